@@ -66,7 +66,7 @@ from cratepy.storage.segment.cold_segments import ColdSegments
 from cratepy.storage.segment.segment import LiveSegment, Segment, verify_segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.shard_stats import measure_segments, shard_metrics, shard_stats
-from cratepy.storage.text.buffered_words import find_rows, has_only_log_indexes, plan_word_test
+from cratepy.storage.text.buffered_words import find_rows, has_searchable_lines, plan_word_test
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.shard_text import ShardText
@@ -904,7 +904,7 @@ class Shard:
         """Return True if the write buffer has enough lines of logs for a segment whose block merges can copy."""
         state = self._core.held
         is_enough = isinstance(state, ShardState) and fills_half_a_block(state.active.row_count, 0)
-        return is_enough and has_only_log_indexes(self.definition)
+        return is_enough and has_searchable_lines(self.definition)
 
     @property
     def wants_merge(self) -> bool:

@@ -46,7 +46,7 @@ from cratepy.storage.maintenance.head_contents import HeadContents
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.segment.segment import LiveSegment, Segment
-from cratepy.storage.text.buffered_words import has_only_log_indexes
+from cratepy.storage.text.buffered_words import has_searchable_lines
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.tombstones import Tombstones
 from cratepy.types.time_spans import Spans
@@ -259,7 +259,7 @@ class ShardMaintainer:
         if buffer.head is not None:
             # A query may be waiting for this refresh, so a full head is left to the background.
             return bool(text_fields(core.layout.definition))
-        if self._has_searchable_lines:
+        if self._are_lines_searched_in_buffer:
             # The same holds for indexing many lines.
             return buffer.row_count > limits.REFRESHED_BUFFER_ROWS_MAX
         new_rows = buffer.row_count - sum(live.segment.rows for live in state.ranges)
@@ -273,9 +273,9 @@ class ShardMaintainer:
         )
 
     @property
-    def _has_searchable_lines(self) -> bool:
+    def _are_lines_searched_in_buffer(self) -> bool:
         """Return True for a table of logs whose recent searches could all read the write buffer."""
-        return not self._core.visibility.needs_text_index and has_only_log_indexes(self._core.layout.definition)
+        return not self._core.visibility.needs_text_index and has_searchable_lines(self._core.layout.definition)
 
     def _build_locked(
         self, *, before_freeze: Callable[[], None] = lambda: None, on_frozen: Callable[[], None] = lambda: None
@@ -315,7 +315,7 @@ class ShardMaintainer:
             removals = core.change_tracker.collect_removals(
                 state.segments, frozen.segment_deletes, frozen, frozen.dead - frozen.refreshed_dead
             )
-            is_slow = frozen.head is not None or self._has_searchable_lines
+            is_slow = frozen.head is not None or self._are_lines_searched_in_buffer
             with self._allow_refreshes() if is_slow else nullcontext():
                 segment, order = self._write_live_rows(frozen)
         self._sync_up_to(frozen.last_seq_no)

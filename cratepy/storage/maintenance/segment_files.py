@@ -36,8 +36,8 @@ from cratepy.storage.segment.mapped_segments import MappedSegments
 from cratepy.storage.segment.segment import LiveSegment, Segment, open_segment, segment_name
 from cratepy.storage.segment.segment_writing import sync_segment, write_deletes, write_segment
 from cratepy.storage.segment.shredding import shred_batches, with_subcolumn_fields
+from cratepy.storage.segment.word_filter_writing import holds_logs
 from cratepy.storage.term_history import Terms
-from cratepy.storage.text.fields import text_fields
 from cratepy.storage.tombstones import Tombstones, write_tombstones
 
 
@@ -53,9 +53,9 @@ def write_buffer(
 ) -> Segment:
     """Write the live rows of a frozen buffer as a segment and open it. The segment is not durable yet.
 
-    Many rows of an indexed table without a sort key are packed, so that merges only have to copy their blocks.
+    Many lines of logs that need no sorting are packed, so that merges only have to copy their blocks.
     """
-    is_final = fills_half_a_block(len(live), 0) and not layout.sort_sources and text_fields(layout.definition)
+    is_final = fills_half_a_block(len(live), 0) and not layout.sort_sources and holds_logs(layout.definition)
     schema = layout.stored_schema(buffer.schemas())
     rows = buffer.table(live, schema)
     if buffer.has_only_ids_of(layout.key_recipe) and can_derive_ids(schema, layout):

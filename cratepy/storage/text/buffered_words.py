@@ -25,6 +25,7 @@ from cratepy.functions.analysis.match_options import FORMULA, match_options
 from cratepy.model.catalog.full_text import Formula, MatchQuery, TextQuery
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.buffer.buffered_segment import BufferedBlock
+from cratepy.storage.segment.word_filter_writing import holds_logs
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.queries import decode_formula
 from cratepy.types.data_types import TypeKind
@@ -50,17 +51,18 @@ class _NeedsIndex(Exception):
     """Only a text index can answer the query."""
 
 
-def has_only_log_indexes(definition: TableDefinition) -> bool:
-    """Return True if the table has text indexes, and each is that of one text column with the analyzer ``logs``."""
-    fields = text_fields(definition)
-    texts = {f"c{column.oid}" for column in definition.columns if column.type.kind == TypeKind.TEXT} if fields else ()
-    return bool(fields) and all(field.analyzer == _LOGS and field.source in texts for field in fields)
+def has_searchable_lines(definition: TableDefinition) -> bool:
+    """Return True for a table of logs in which any text index is that of a text column with the analyzer ``logs``."""
+    if not holds_logs(definition):
+        return False
+    texts = {f"c{column.oid}" for column in definition.columns if column.type.kind == TypeKind.TEXT}
+    return all(field.analyzer == _LOGS and field.source in texts for field in text_fields(definition))
 
 
 def plan_word_test(queries: Sequence[TextQuery], definition: TableDefinition) -> WordTest | None:
     """Return the test for the rows that match all queries, or None if one of them needs a text index."""
     try:
-        return WordTest("and", tuple(map(_plan_query, queries))) if has_only_log_indexes(definition) else None
+        return WordTest("and", tuple(map(_plan_query, queries))) if has_searchable_lines(definition) else None
     except _NeedsIndex:
         return None
 
