@@ -43,6 +43,7 @@ from cratepy.execution.scan.cutoffs import (
 )
 from cratepy.execution.scan.group_keys import ColumnValue
 from cratepy.execution.scan.indexes.comparisons import Comparisons, plan_comparisons
+from cratepy.execution.scan.indexes.term_tests import plan_term_tests
 from cratepy.execution.scan.indexes.text_index import find_match_conditions
 from cratepy.execution.scan.programs import ScanProgram
 from cratepy.execution.scan.series_groups import RowPerGroup, TimeOrder, keep_group_rows
@@ -140,6 +141,9 @@ def _search_first_rows(scan: BlockScan, orders: Sequence[_FirstRows]) -> list[Bl
         scan.decided = scan.program.all_conditions
         if search.comparisons is not None:
             for path in AccessPath.COMPARISONS.with_group:
+                note_path(path, scan.context)
+        if search.term_tests is not None:
+            for path in AccessPath.TERM_TESTS.with_group:
                 note_path(path, scan.context)
     return [kept[block_key] for block_key in sorted(kept) if kept[block_key].row_count]
 
@@ -366,6 +370,7 @@ class _Search:
         self._scan = scan
         #: Tests the filter in each visited block. It is None until the first is read, or if nothing has to be tested.
         self.comparisons: Comparisons | None = None
+        self.term_tests = plan_term_tests(scan.request)
         #: False once rows were kept that have not been tested against the scan's filter.
         self.has_applied_filter = True
 
@@ -427,7 +432,7 @@ class _Search:
     def _prepare(self, cutoff: Cutoff | GroupCutoffs, blocks: Sequence[BlockRows]) -> Declined | None:
         """Plan the filter before the first of the blocks is read. Return a reason if the search should be given up."""
         request = self._scan.request
-        matched = find_match_conditions(request)
+        matched = find_match_conditions(request) | (self.term_tests.conditions if self.term_tests else 0)
         if self.comparisons is None and not request.is_filter_decided(matched):
             # A row may tighten the cutoff only if it is known to pass. That works for `host = 'a'`, but not `x > y`.
             self.comparisons = plan_comparisons(request, blocks)
@@ -450,6 +455,10 @@ class _Search:
         if comparisons is not None:
             cost_rows = comparisons.cost_rows(rows) // overlapping_blocks
             rows = comparisons.select(rows)
+        if self.term_tests is not None:
+            # This counts for little, because nothing else tests terms faster, and it would have to test all blocks.
+            cost_rows += rows.row_count * limits.SEGMENT_BLOCK_ROWS // limits.TERM_TEST_ROWS_MAX
+            rows = self.term_tests.select(rows)
         spend_work(cutoff.estimate_work(rows))
         if isinstance(cutoff, GroupCutoffs) and rows.positions is None:
             # The first rows of the groups of a whole block are cached.
