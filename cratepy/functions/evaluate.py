@@ -44,6 +44,44 @@ Row = Mapping[int, Any]
 NO_COLUMNS: Final[Row] = {}
 #: The key under which a row holds the values of bound operands. No column has this id.
 OPERANDS_KEY: Final = -(2**62)
+#: The functions that decide themselves which of their arguments are evaluated.
+_LAZY_FUNCTIONS: Final = frozenset({"op_and", "op_or", "coalesce", "if", BIND, BOUND_OPERAND})
+
+PreparedExpression = Callable[[Row, StatementContext], Any]
+
+
+def prepare_expression(expression: Expression) -> PreparedExpression:
+    """Return a function that evaluates an expression, for a plan that needs its value in every execution.
+
+    The implementations of its functions are looked up once, which is most of the time that ``$1 - 60000`` takes.
+    """
+    match expression:
+        case Literal(value=value):
+            return lambda _row, _context: value
+        case Cast(is_try=False, type=target, is_implicit=is_implicit):
+            argument, source = prepare_expression(expression.argument), expression.argument.type
+            return lambda row, context: convert(argument(row, context), source, target, is_implicit=is_implicit)
+        case Call(function=name) if name not in _LAZY_FUNCTIONS and not declaration_of(name).takes_context:
+            return _prepare_call(expression)
+        case _:
+            return functools.partial(evaluate_expression, expression)
+
+
+def _prepare_call(call: Call) -> PreparedExpression:
+    arguments = list(map(prepare_expression, call.arguments))
+    takes_null = declaration_of(call.function).takes_null
+    compute: Callable[..., Any] | None = None
+
+    def evaluate(row: Row, context: StatementContext) -> Any:
+        nonlocal compute
+        values = [argument(row, context) for argument in arguments]
+        if not takes_null and None in values:
+            return None
+        # This comes after the test for NULL, because a function may have no implementation for an untyped NULL.
+        compute = compute or row_function(call.function, tuple(a.type for a in call.arguments), call.type)
+        return compute(*values)
+
+    return evaluate
 
 
 def evaluate_expression(expression: Expression, row: Row, context: StatementContext) -> Any:
@@ -60,6 +98,8 @@ def evaluate_expression(expression: Expression, row: Row, context: StatementCont
         case Cast():
             return _evaluate_cast(expression, row, context)
         case Call():
+            if expression.function in _LAZY_FUNCTIONS:
+                return _evaluate_lazy_call(expression, row, context)
             return _evaluate_call(expression, row, context)
         case Case():
             for branch in expression.branches:
@@ -93,7 +133,7 @@ def _evaluate_cast(expression: Cast, row: Row, context: StatementContext) -> Any
     return try_convert(value, source, expression.type)
 
 
-def _evaluate_call(expression: Call, row: Row, context: StatementContext) -> Any:
+def _evaluate_lazy_call(expression: Call, row: Row, context: StatementContext) -> Any:
     function = expression.function
     if function == "op_and" or function == "op_or":
         return _evaluate_and_or(expression, row, context, stops_at=function == "op_or")
@@ -107,8 +147,12 @@ def _evaluate_call(expression: Call, row: Row, context: StatementContext) -> Any
     if function == BIND:
         values = [evaluate_expression(operand, row, context) for operand in expression.arguments[:-1]]
         return evaluate_expression(expression.arguments[-1], ChainMap({OPERANDS_KEY: values}, row), context)  # type: ignore[arg-type]
-    if function == BOUND_OPERAND:
-        return row[OPERANDS_KEY][evaluate_expression(expression.arguments[0], row, context)]
+    assert function == BOUND_OPERAND
+    return row[OPERANDS_KEY][evaluate_expression(expression.arguments[0], row, context)]
+
+
+def _evaluate_call(expression: Call, row: Row, context: StatementContext) -> Any:
+    function = expression.function
     declaration = declaration_of(function)
     arguments = [evaluate_expression(argument, row, context) for argument in expression.arguments]
     if not declaration.takes_null and None in arguments:

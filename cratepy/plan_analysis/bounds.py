@@ -263,7 +263,7 @@ def evaluate_values(term: Term, context: StatementContext | None) -> list[Any] |
     """Return a term's values or the elements of its array, or None if they are unknown. A NULL array gives one NULL."""
     values: list[Any] = []
     try:
-        for constant in term.values:
+        for index, constant in enumerate(term.values):
             if type(constant) is Literal:
                 values.append(constant.value)
             elif context is None and not is_foldable(constant):
@@ -272,7 +272,7 @@ def evaluate_values(term: Term, context: StatementContext | None) -> list[Any] |
             elif type(constant) is Parameter and context is not None:
                 values.append(convert_parameter(context.parameters[constant.index], constant.type))
             else:
-                values.append(evaluate_expression(constant, NO_COLUMNS, context or NO_STATEMENT))
+                values.append(term.prepared_values[index](NO_COLUMNS, context or NO_STATEMENT))
                 # A short list such as "(repeat('a', 1000000), repeat('b', 1000000), …)" can take a lot of memory.
                 if value_bytes(values[-1]) * len(term.values) > row_bytes_max():
                     return None

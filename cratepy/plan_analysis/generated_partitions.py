@@ -12,7 +12,7 @@ from typing import Any, Final
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError
-from cratepy.functions.evaluate import evaluate_expression
+from cratepy.functions.evaluate import PreparedExpression, prepare_expression
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.scalar.time.datetimes import offset_change_ms
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
@@ -32,6 +32,7 @@ class GeneratedPartition:
     """The expression of a partition column that is generated from exactly one other column."""
 
     expression: Expression
+    prepared: PreparedExpression
     #: The column that the expression reads. Its id is the column's oid.
     column: Column
     #: True if the expression gives the same result now as when any stored row was written.
@@ -42,7 +43,7 @@ class GeneratedPartition:
 
     def evaluate(self, value: Any) -> tuple[Any] | None:
         """Return the partition value for this value of the column, in a tuple, or None if computing it fails."""
-        return _try_evaluate(self.expression, {self.column.id: value})
+        return _try_evaluate(self.prepared, {self.column.id: value})
 
     @property
     def is_one_truncation(self) -> bool:
@@ -97,9 +98,10 @@ def _describe(generated: Expression) -> GeneratedPartition | None:
     calls = [part for part in parts if isinstance(part, Call)]
     is_monotone = _is_monotone(generated)
     zoned = [call for call in calls if is_monotone and call.function == "date_trunc" and len(call.arguments) == 3]
-    zones = [_try_evaluate(call.arguments[1], {}) for call in zoned]
+    zones = [_try_evaluate(prepare_expression(call.arguments[1]), {}) for call in zoned]
     return GeneratedPartition(
         expression=generated,
+        prepared=prepare_expression(generated),
         column=columns.popitem()[1],
         is_stable=is_foldable(generated) and not any(call.function in _REDEFINED for call in calls),
         is_monotone=is_monotone,
@@ -112,10 +114,10 @@ def _changes_offset(zone: str, time_ms: int) -> bool:
     return offset_change_ms(zone, time_ms) > 0
 
 
-def _try_evaluate(expression: Expression, row: dict[int, Any]) -> tuple[Any] | None:
+def _try_evaluate(evaluate: PreparedExpression, row: dict[int, Any]) -> tuple[Any] | None:
     """Return the expression's value for the row, in a tuple, or None if computing it fails."""
     try:
-        return (evaluate_expression(expression, row, NO_STATEMENT),)
+        return (evaluate(row, NO_STATEMENT),)
     except CrateError:
         return None
 

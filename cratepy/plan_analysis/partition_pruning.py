@@ -15,7 +15,7 @@ runs. Modelled on CrateDB's ``PartitionResolver`` and ``GeneratedColumnExpander`
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import assert_never
+from typing import NamedTuple, assert_never
 
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import evaluate_expression
@@ -103,25 +103,43 @@ def _partition_column_indexes(scan: Scan) -> dict[int, int]:
     return {column.id: indexes[column.source] for column in scan.columns if column.source in indexes}
 
 
+class _PruningColumns(NamedTuple):
+    """The columns of a scan that can rule out a partition."""
+
+    #: For the id of a partition column, its index among the PARTITIONED BY columns.
+    indexes: dict[int, int]
+    #: For the id of a column such as ts: the partition columns that are generated from it, by their indexes.
+    generated: dict[int, dict[int, GeneratedPartition]]
+    #: The ids of those of both kinds whose bounds can be used.
+    bounded_ids: set[int]
+
+
+def _find_pruning_columns(scan: Scan) -> _PruningColumns:
+    indexes = _partition_column_indexes(scan)
+    # The values of other kinds may be equal although a function tells them apart, as 0.0 and -0.0 are.
+    ids = {column.source: column.id for column in scan.columns if column.type.kind in IDENTICAL_KINDS}
+    by_column: dict[int, dict[int, GeneratedPartition]] = {}
+    for index, column in enumerate(scan.partition_columns):
+        generated = describe_generated(column)
+        if generated is None or not generated.is_stable:
+            continue
+        column_id = ids.get(f"c{generated.column.id}")
+        if column_id is not None:
+            by_column.setdefault(column_id, {})[index] = generated
+    return _PruningColumns(indexes, by_column, by_column.keys() | (indexes.keys() & ids.values()))
+
+
 class _Pruner:
     """Selects the partitions in which the filter of one scan may be true."""
 
     def __init__(self, scan: Scan, context: StatementContext | None) -> None:
         self._context = context
-        self._indexes = _partition_column_indexes(scan)
-        # The values of other kinds may be equal although a function tells them apart, as 0.0 and -0.0 are.
-        ids = {column.source: column.id for column in scan.columns if column.type.kind in IDENTICAL_KINDS}
-        #: For the id of a column such as ts: the partition columns that are generated from it, by their indexes.
-        self._generated: dict[int, dict[int, GeneratedPartition]] = {}
-        for index, column in enumerate(scan.partition_columns):
-            generated = describe_generated(column)
-            if generated is None or not generated.is_stable:
-                continue
-            column_id = ids.get(f"c{generated.column.id}")
-            if column_id is not None:
-                self._generated.setdefault(column_id, {})[index] = generated
-        #: The columns whose bounds can rule out a partition.
-        self._bounded_ids = self._generated.keys() | (self._indexes.keys() & ids.values())
+        # The scan keeps its columns for later executions, as it keeps its restrictions.
+        attributes = vars(scan)
+        if "pruning_columns" not in attributes:
+            attributes["pruning_columns"] = _find_pruning_columns(scan)
+        columns: _PruningColumns = attributes["pruning_columns"]
+        self._indexes, self._generated, self._bounded_ids = columns
 
     def keep(self, restriction: Restriction, entries: _Entries) -> _Entries:
         """Return the partitions that may have a row which satisfies the restriction, in their order."""

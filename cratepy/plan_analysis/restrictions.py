@@ -20,12 +20,14 @@ parameter or ``now() - interval '1 hour'``. Nothing is evaluated here, so one tr
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import cached_property
 from typing import Final
 
 import msgspec
 
 from cratepy import limits
+from cratepy.functions.evaluate import PreparedExpression, prepare_expression
 from cratepy.model.plan.expressions import (
     FALSE,
     MIRRORED_COMPARISONS,
@@ -62,7 +64,7 @@ from cratepy.types.data_types import (
 INEQUALITIES: Final = {"op_<": "op_>=", "op_<=": "op_>", "op_>": "op_<=", "op_>=": "op_<"}
 
 
-class Term(msgspec.Struct, frozen=True):
+class Term(msgspec.Struct, frozen=True, dict=True):
     """A condition without AND and OR, as ``operand <operator> values`` if it has that form."""
 
     #: An expression that is true for the same rows as the term.
@@ -82,6 +84,11 @@ class Term(msgspec.Struct, frozen=True):
     bucket: TimeBucket | None = None
     #: True if the condition reads only parameters and literals, as ``$1 IS NULL`` does.
     is_constant: bool = False
+
+    @cached_property
+    def prepared_values(self) -> Sequence[PreparedExpression]:
+        """The function that computes each of the values."""
+        return list(map(prepare_expression, self.values))
 
     @property
     def plain_column(self) -> Column | None:
