@@ -26,7 +26,7 @@ from cratepy.execution.promql.sample_rows import (
 )
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.promql import labels as label_sets
-from cratepy.functions.promql.labels import NAME, Labels
+from cratepy.functions.promql.labels import FEW_SERIES, NAME, Labels
 from cratepy.functions.promql.series import Context
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
@@ -34,13 +34,11 @@ from cratepy.model.plan.relations import SeriesInput
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.storage.segment.label_sets import parse_labels, split_labels, to_label_text
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import TEXT, TypeKind
+from cratepy.types.data_types import BIGINT, TEXT, TypeKind
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 from cratepy.types.string_arrays import take_strings
 from cratepy.work_budget import run_to_fill_cache, spend_work
 
-#: Python parses this many label sets as fast as the kernels start.
-_FEW_SERIES: Final = 16
 #: The label sets that are split at once, which bounds the intermediate arrays.
 _SLICE_SERIES: Final = 65_536
 #: The memory that a series takes in a column and in its copies, even if it lacks that label.
@@ -138,7 +136,9 @@ def _encode_key(key: Column, rows: Sequence[_FirstRows]) -> np.ndarray:
     if is_fixed_width(kind := arrow_type(key.type)):
         found = [part_rows.numbers(key, positions) for part_rows, positions in rows]
         if all(is_valid is None for _, is_valid in found):
-            return _encode(from_numpy(np.concatenate([values for values, _ in found]), kind))
+            keys = np.concatenate([values for values, _ in found])
+            is_few = len(keys) <= FEW_SERIES and key.type == BIGINT
+            return label_sets.number_keys(keys.tolist()) if is_few else _encode(from_numpy(keys, kind))
     if kind == pa.string_view():
         return _encode(_read_strings(key, rows))
     return _encode(pa.concat_arrays([read_array(part_rows, key, positions) for part_rows, positions in rows]))
@@ -185,7 +185,7 @@ def _split_texts(texts: pa.Array, context: Context) -> Labels:
     size = texts.get_total_buffer_size()
     context.reserve(2 * size)
     spend_work(_BYTE_NS * size)
-    if len(texts) <= _FEW_SERIES:
+    if len(texts) <= FEW_SERIES:
         return _from_objects(texts.to_pylist(), context)
     parts = []
     for start in range(0, len(texts), _SLICE_SERIES):

@@ -14,12 +14,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from cratepy.functions.promql.labels import EMPTY, Labels, remember, to_dicts
+from cratepy.functions.promql.labels import EMPTY, FEW_SERIES, Labels, remember, to_dicts
 from cratepy.types.string_arrays import string_offsets
 
 _SPACE, _QUOTE, _BACKSLASH = b' "\\'
-#: Up to this many series, Python is faster than the kernels.
-_FEW_SERIES: Final = 64
 #: With more names than this, most series lack most labels, and Python only visits those that they have.
 _DENSE_NAMES_MAX: Final = 40
 #: The series that are printed at once, which bounds the intermediate strings.
@@ -34,16 +32,19 @@ def print_label_sets(labels: Labels) -> pa.Array:
 
 
 def _print_label_sets(labels: Labels) -> pa.Array:
-    if labels.count <= _FEW_SERIES or not 0 < len(labels.columns) <= _DENSE_NAMES_MAX:
+    if labels.count <= FEW_SERIES or not 0 < len(labels.columns) <= _DENSE_NAMES_MAX:
         return pa.array([msgspec.json.encode(label_set).decode() for label_set in to_dicts(labels)], pa.string_view())
     parts = []
     for start in range(0, labels.count, _SLICE_SERIES):
-        pairs = []
-        for name in sorted(labels.columns):
-            values = labels.columns[name].slice(start, _SLICE_SERIES)
-            pair = join_strings(f'{msgspec.json.encode(name).decode()}:"', escape_strings(values), '",')
-            pairs.append(pc.if_else(pc.equal(values, EMPTY), EMPTY, pair))
-        parts.append(join_strings("{", pc.ascii_rtrim(join_strings(*pairs), ","), "}").cast(pa.string_view()))
+        columns = {name: labels.columns[name].slice(start, _SLICE_SERIES) for name in sorted(labels.columns)}
+        pieces: list[pa.Array | str] = ["{"]
+        for name, values in columns.items():
+            pair = (f'{msgspec.json.encode(name).decode()}:"', escape_strings(values), '",')
+            if np.diff(string_offsets(values)).all():
+                pieces += pair  # Every series has this label, which is usual.
+            else:
+                pieces.append(pc.if_else(pc.equal(values, EMPTY), EMPTY, join_strings(*pair)))
+        parts.append(join_strings(pc.ascii_rtrim(join_strings(*pieces), ","), "}").cast(pa.string_view()))
     return pa.concat_arrays(parts)
 
 

@@ -9,7 +9,7 @@ is made of them here. Groups, orders and printed texts are cached by that identi
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
 from dataclasses import field
 from typing import Any, Final, TypeVar
 
@@ -22,7 +22,7 @@ from cratepy.caches import Cache, CacheName
 from cratepy.functions.promql.arrays import Indexes
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
-from cratepy.types.fixed_width import from_numpy
+from cratepy.types.fixed_width import from_numpy, view_numbers
 
 NAME: Final = "__name__"
 #: The labels that describe a metric. An operation that changes the meaning of the values drops them.
@@ -31,6 +31,8 @@ EMPTY: Final = pa.scalar("", pa.string())
 #: UTF-8 never has this byte, so label values that are joined by it cannot be confused.
 _SEPARATOR: Final = pa.scalar(b"\xff", pa.binary())
 _END: Final = pa.scalar("\0", pa.string())
+#: Python parses, groups, orders or prints this many label sets in the time that Arrow's kernels need to start.
+FEW_SERIES: Final = 32
 #: With more names than this, most series lack most labels, and Python only visits those that they have.
 _DENSE_NAMES_MAX: Final = 40
 #: The memory that a series takes in a column and in its copies, even if it lacks that label.
@@ -205,10 +207,19 @@ def group(labels: Labels) -> tuple[Indexes, Indexes]:
     return remember(labels, "groups", lambda: _find_groups(labels), lambda found: 2 * found[0].nbytes)
 
 
+def number_keys(keys: Iterable[Hashable]) -> Indexes:
+    """Number a few keys in the order of their first occurrences: ``7 9 7`` gives ``0 1 0``."""
+    numbers: dict[Hashable, int] = {}
+    return np.array([numbers.setdefault(key, len(numbers)) for key in keys], np.int64)
+
+
 def _find_groups(labels: Labels) -> tuple[Indexes, Indexes]:
-    columns = [column.view(pa.binary()) for column in labels.columns.values()]
-    keys = columns[0] if len(columns) == 1 else pc.binary_join_element_wise(*columns, _SEPARATOR)
-    ids = keys.dictionary_encode().indices.to_numpy().astype(np.int64)
+    if labels.count <= FEW_SERIES:
+        ids = number_keys(zip(*[column.to_pylist() for column in labels.columns.values()], strict=True))
+    else:
+        columns = [column.view(pa.binary()) for column in labels.columns.values()]
+        keys = columns[0] if len(columns) == 1 else pc.binary_join_element_wise(*columns, _SEPARATOR)
+        ids = view_numbers(keys.dictionary_encode().indices).astype(np.int64)
     is_first: np.ndarray = np.ones(labels.count, np.bool_)
     np.greater(ids[1:], np.maximum.accumulate(ids)[:-1], out=is_first[1:])
     return _freeze(ids), _freeze(is_first.nonzero()[0])
@@ -232,6 +243,9 @@ def order(labels: Labels) -> Indexes:
 
 
 def _find_order(labels: Labels) -> Indexes:
+    if labels.count <= FEW_SERIES:
+        label_lists = [list(label_set.items()) for label_set in to_dicts(labels)]
+        return _freeze(np.array(sorted(range(labels.count), key=label_lists.__getitem__), np.int64))
     names = sorted(labels.columns)
     # The names do not matter if all series have the same. A missing label shows as a separator without a value.
     keys = pc.binary_join_element_wise(*(labels.columns[name] for name in names), EMPTY, _END)

@@ -6,7 +6,9 @@ replaced by a longer copy, and a value is never changed, so a reader that still 
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 from typing import Any, Final
 
 import numpy as np
@@ -72,6 +74,9 @@ class ArrowPieces:
         pieces = self._pieces
         if len(pieces) == 1 or not len(rows):
             return pieces[0][2].take(to_indexes(rows))
+        first, _, piece = pieces[bisect_right(pieces, rows.min(), key=itemgetter(0)) - 1]
+        if rows.max() < first + len(piece):
+            return piece.take(to_indexes(rows - first))  # For example, the series of one host arrived together.
         later_starts = np.array([first for first, _, _ in pieces[1:]])
         owners: np.ndarray = np.asarray(later_starts.searchsorted(rows, side="right"), np.uint16)
         order = owners.argsort(kind="stable")
@@ -81,8 +86,6 @@ class ArrowPieces:
             for (first, _, piece), start, end in zip(pieces, cuts, cuts[1:], strict=False)
             if start < end
         ]
-        if len(parts) == 1:
-            return parts[0]
         return self._concatenate(parts).take(to_indexes(invert_order(order)))
 
 

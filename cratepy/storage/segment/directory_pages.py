@@ -238,12 +238,17 @@ class NumberList:
             yield page[:, bisect_left(page[0].data, low) : bisect_left(page[0].data, high)]
 
     def narrow(self, start: int, end: int, wanted: np.ndarray) -> np.ndarray:
-        """Return the items of the ascending range ``start`` to ``end`` that are in pages with a wanted number."""
+        """Return the items of the ascending range ``start`` to ``end`` that are in pages with a wanted number.
+
+        The wanted numbers ascend, and there is at least one.
+        """
         size = self._list.page_items
         first, last = start // size, (end - 1) // size
-        if first == last:
-            return self.read(start, end).ravel()
-        numbers = np.unique(np.searchsorted(self._list.firsts[first + 1 : last + 1], wanted, side="right")) + first
+        firsts: Sequence[Any] = self._list.firsts
+        low, high = (bisect_right(firsts, wanted.item(at), first + 1, last + 1) - 1 for at in (0, -1))
+        if high <= low + 1:
+            return self.read(max(start, low * size), min(end, (high + 1) * size)).ravel()
+        numbers = np.unique(np.searchsorted(firsts[first + 1 : last + 1], wanted, side="right")) + first
         spans = ((max(start, number * size), min(end, (number + 1) * size)) for number in numbers.tolist())
         return np.concatenate([self.read(*span)[0] for span in spans])
 
