@@ -327,6 +327,10 @@ def _find_stored_rows(child: Relation, inputs: Sequence[FragmentInput], given: S
     parts = [SelectedRows(StoredRows(rows.block, sources), rows.positions, rows.row_count) for rows in blocks]
     parts = [part for part in parts if part.row_count]
     known_runs = cast("Sequence[KnownRuns]", inputs[0].known_runs)  # Only `read_selected_rows` fills this field.
+    if given.layout:
+        # These runs are of stored series, whose names and labels have yet to be computed and tested.
+        parts += [SelectedRows(known.runs.rows, known.runs.positions, known.row_count) for known in known_runs]
+        known_runs = ()
     return InputRows(given, parts, sources, listed=inputs[0].label_sets, known_runs=known_runs)
 
 

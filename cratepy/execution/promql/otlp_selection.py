@@ -22,9 +22,9 @@ from cratepy.functions.promql import otlp_names
 from cratepy.functions.promql.matchers import list_accepted, matches_missing_label, select_values
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
-from cratepy.storage.read.series_selection import Options, ValueTest
+from cratepy.storage.read.series_selection import FindOptions, ListLabels, Options, ValueTest
 from cratepy.storage.segment.blocks import Layout
-from cratepy.storage.segment.series_directory import STRING, SeriesDirectory
+from cratepy.storage.segment.series_directory import STRING
 from cratepy.types.data_types import TEXT
 from cratepy.work_budget import spend_work
 
@@ -52,10 +52,8 @@ def check_metrics(source: str | None, matchers: Sequence[LabelMatcher]) -> Itera
         yield ValueTest(source=source, evaluate=evaluate, name=("OTLP", name_matchers))
 
 
-def check_labels(
-    sources: Sources, matchers: Sequence[LabelMatcher], make_test: MakeTest
-) -> Iterator[Callable[[SeriesDirectory, Layout], Options | None]]:
-    """Yield for each matcher that needs a label the function that finds its tests in a directory."""
+def check_labels(sources: Sources, matchers: Sequence[LabelMatcher], make_test: MakeTest) -> Iterator[FindOptions]:
+    """Yield for each matcher that needs a label the function that finds its tests for a directory or a head."""
     if objects := list_label_objects(sources):
         for matcher in matchers:
             if matcher.name not in (NAME_LABEL, *_ROW_LABELS) and _needs_label(matcher):
@@ -77,17 +75,17 @@ def list_label_objects(sources: Sources) -> list[str]:
 
 
 def _find_options(
-    matcher: LabelMatcher, objects: Sequence[str], make_test: MakeTest, directory: SeriesDirectory, layout: Layout
+    matcher: LabelMatcher, objects: Sequence[str], make_test: MakeTest, list_labels: ListLabels, layout: Layout
 ) -> Options | None:
-    """Return tests of which a series passes one if it can have a matching label, or None if the directory cannot tell.
+    """Return tests of which a series passes one if it can have a matching label, or None if the keys are not known.
 
     A key is compared with the matcher if its string is the label. Of any other key it is enough that it exists.
     """
     tests = []
     for source in objects:
-        if (entries := directory.list_labels(source)) is None:
+        if (entries := list_labels(source)) is None:
             return None
-        keys = [key for key in entries if matcher.name in otlp_names.list_labels_of(key)]
+        keys = sorted(key for key in entries if matcher.name in otlp_names.list_labels_of(key))
         are_strings = all(
             entries[key].type == STRING and layout.types.get(subcolumn_path(source, key), TEXT) == TEXT for key in keys
         )

@@ -88,7 +88,18 @@ class StoredRows:
         return table.pick(slice(None))
 
     def flags(self, column: Column, positions: Positions) -> np.ndarray | None:
-        return _read_flags(self, column, positions) if self.may_be_true(column) else None
+        if not self.may_be_true(column):
+            return None
+
+        def unpack() -> tuple[np.ndarray, int]:
+            flags = self.block.column_once(source).fill_null(False).to_numpy(zero_copy_only=False)
+            return flags, flags.nbytes
+
+        # One pod that has ended gives a whole block a staleness marker, and nearly all of its series have none.
+        source = self.sources[column.id]
+        flags = self.block.compute_cached(source, "flags", unpack)
+        flags = flags if positions is None else flags[positions]
+        return flags if np.count_nonzero(flags) else None
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         if column.type == BIGINT and not self.may_be_null(column):
@@ -107,7 +118,7 @@ class StoredRows:
 
     def texts(self, column: Column, positions: Positions) -> tuple[np.ndarray, Mapping[str | None, int]]:
         if (coded := self.block.codes_by_value(self.sources[column.id])) is None:
-            return _encode_texts(self.array(column, positions))
+            return encode_texts(self.array(column, positions))
         return coded[0] if positions is None else coded[0][positions], coded[1]
 
 
@@ -141,7 +152,7 @@ class ComputedRows:
         return bool(self.array(column, None).null_count)
 
     def texts(self, column: Column, positions: Positions) -> tuple[np.ndarray, Mapping[str | None, int]]:
-        return _encode_texts(self.array(column, positions))
+        return encode_texts(self.array(column, positions))
 
 
 @dataclass(slots=True)
@@ -181,7 +192,7 @@ class DerivedRows:
         return True
 
     def texts(self, column: Column, positions: Positions) -> tuple[np.ndarray, Mapping[str | None, int]]:
-        return _encode_texts(self.array(column, positions))
+        return encode_texts(self.array(column, positions))
 
 
 class SelectedRows(NamedTuple):
@@ -229,7 +240,8 @@ def _read_flags(rows: RunRows, column: Column, positions: Positions) -> np.ndarr
     return flags.fill_null(False).to_numpy(zero_copy_only=False) if flags.true_count else None
 
 
-def _encode_texts(texts: pa.Array) -> tuple[np.ndarray, Mapping[str | None, int]]:
+def encode_texts(texts: pa.Array) -> tuple[np.ndarray, Mapping[str | None, int]]:
+    """Return a code for each text, and the code of each distinct one."""
     encoded = texts.cast(pa.large_string()).dictionary_encode(null_encoding="encode")
     return encoded.indices.to_numpy(), {text: code for code, text in enumerate(encoded.dictionary.to_pylist())}
 
@@ -279,7 +291,7 @@ ScannedRuns = Runs[SampleRows]
 class KnownRuns(NamedTuple):
     """Runs whose series a head or a directory has named."""
 
-    runs: Runs[RunRows]
+    runs: Runs[SampleRows]
     #: Stands for the head or the segment, without keeping it in memory. A number in it always has the same labels.
     origin: Hashable
     #: The number of each run's series there.

@@ -11,7 +11,7 @@ label sets, which follows in any case.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -81,7 +81,7 @@ def read_selected_rows(
     plan = operator.children[number]
     assert isinstance(plan, Scan)
     program = bind_fragment(plan).scans[id(plan)]
-    selector = _describe_selector(operator, number, plan, context)
+    selector = _describe_selector(operator, number, program.analyze(_list_sources), context)
     lister = _make_lister(operator, number, selector, context, check)
     reducer: Reducer | None = None
     if lister is not None:
@@ -135,8 +135,10 @@ def _make_reader(
     context: StatementContext,
     account: Callable[[int], None],
 ) -> SeriesReader | None:
-    """Return the reader of an input's series, or None unless it has floats whose labels and times decide the filter."""
-    if given.layout or len(given.fields) != 1 or not (selector.name and selector.labels):
+    """Return the reader of an input's series, or None unless their stored labels and times decide the filter."""
+    if not given.layout and not (len(given.fields) == 1 and selector.name and selector.labels):
+        return None  # For example, the table has native histograms.
+    if given.layout == METRIC_FIELDS and not selector.labels:
         return None
     if is_closed(AccessPath.SERIES_DIRECTORIES, context):
         return None
@@ -159,7 +161,7 @@ def _make_reader(
     if decided != program.all_conditions:
         return None  # For example, the table is a view with a condition of its own.
     times = range(first_time, last_time + 1)
-    return SeriesReader(given, sources, tests, times=times, account_for_part=account)
+    return SeriesReader(given, sources, selector.matchers, times=times, account_for_part=account)
 
 
 def _note_reader(parts: Sequence[KnownRuns], context: StatementContext) -> None:
@@ -177,17 +179,19 @@ def _remove_filter(program: ScanProgram) -> Scan:
     return replace(program.plan, filter=None)
 
 
-def _describe_selector(operator: SeriesEvaluation, number: int, scan: Scan, context: StatementContext) -> _Selector:
-    """Translate the selector of the operator's input with this number for the layout of its table."""
+def _describe_selector(
+    operator: SeriesEvaluation, number: int, stored: Mapping[int, str], context: StatementContext
+) -> _Selector:
+    """Translate the selector of the operator's input with this number for its table, whose sources are ``stored``."""
     given = operator.inputs[number]
-    name = _find_source(scan, given.name, TypeKind.TEXT)
-    labels = _find_source(scan, given.labels, TypeKind.OBJECT)
+    name = _find_source(stored, given.name, TypeKind.TEXT)
+    labels = _find_source(stored, given.labels, TypeKind.OBJECT)
     matchers = _bind_matchers(operator, given.selector, context)
     is_listing = operator.output == LABEL_SETS and (operator.lists_names or operator.listed_label is not None)
     listed_series = None
     if given.layout == OTLP_POINTS:
         # Names and labels are computed from the metric and the attributes, so the tests only rule some series out.
-        sources = {item.name: _find_source(scan, item.expression) for item in given.fields}
+        sources = {item.name: _find_source(stored, item.expression) for item in given.fields}
         name = sources["metric"]
         tests: list[Matcher] = [
             *otlp_selection.check_metrics(name, matchers),
@@ -198,7 +202,7 @@ def _describe_selector(operator: SeriesEvaluation, number: int, scan: Scan, cont
     else:
         tests = [test for matcher in matchers if (test := _make_test(matcher, name, labels))]
         if given.layout == METRIC_FIELDS and is_listing and labels:
-            fields = [_find_source(scan, item.expression) for item in given.fields]
+            fields = [_find_source(stored, item.expression) for item in given.fields]
             listed_series = describe_field_list(operator, labels, fields)
     return _Selector(name=name, labels=labels, matchers=tests, listed_series=listed_series)
 
@@ -216,13 +220,13 @@ def _make_lister(
     return LabelLister(operator, name=selector.name, labels=selector.labels, check=check)
 
 
-def _find_source(scan: Scan, expression: Expression, kind: TypeKind | None = None) -> str | None:
+def _find_source(stored: Mapping[int, str], expression: Expression, kind: TypeKind | None = None) -> str | None:
     """Return the name in storage of an expression that is a table's own column, of this kind if one is given."""
     if not isinstance(expression, Column) or kind not in (None, expression.type.kind):
         return None
     if expression.type.kind is TypeKind.TEXT and expression.type != TEXT:
         return None  # A string with a length may be padded.
-    source = next(column.source for column in scan.columns if column.id == expression.id)
+    source = stored[expression.id]
     return None if source.startswith("_") else source
 
 

@@ -9,34 +9,37 @@ the query's period. The result is a list of runs (:mod:`cratepy.execution.promql
 
 Whatever this cannot read is left to the scan of blocks: segments without a directory or with deleted rows, the ordinary
 rows of a write buffer, and cold shards.
+
+A stored series of OTLP or line protocol stands for several series of PromQL, so its runs are only candidates. They are
+taken from heads. A segment is left to the scan unless its directory shows that it has none.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
+from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 import numpy as np
-import pyarrow as pa
 
+from cratepy.execution.promql.head_samples import HeadSamples
 from cratepy.execution.promql.sample_rows import KnownRuns, Positions, Runs, StoredRows, as_column
+from cratepy.execution.scan.indexes.interface import Matcher
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.relations import SeriesInput
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.chunks.column_cache import ColumnCache
-from cratepy.storage.head.growing_columns import NumberColumn
 from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.head.sorted_rows import SortedRows
-from cratepy.storage.read.head_selection import find_series
+from cratepy.storage.read.head_selection import find_series, list_labels, narrow_series
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.read.series_selection import SegmentSeries, SeriesCondition, ValueTest
-from cratepy.storage.rows.cells import cast_stored_column
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.series_directory import SeriesDirectory, Stretches, expand_ranges
-from cratepy.types.arrow import arrow_type
+from cratepy.types.data_types import TypeKind
 from cratepy.work_budget import spend_bytes, spend_work
 
 if TYPE_CHECKING:
@@ -49,45 +52,6 @@ _TIME_NS: Final = 6
 #: The time in nanoseconds for sorting a stretch, and the memory of a block's cached stretches beyond their table.
 _STRETCH_NS: Final = 50
 _BLOCK_BYTES: Final = 400
-
-
-class HeadSamples:
-    """Some rows of a head, as ``RunRows``. Strings are returned as they are stored, and not as views."""
-
-    __slots__ = ("_head", "_rows", "_sources")
-
-    def __init__(self, head: SeriesHead, rows: np.ndarray, sources: Mapping[int, str]) -> None:
-        self._head = head
-        self._rows = rows
-        self._sources = sources
-
-    def array(self, column: Column, positions: Positions) -> pa.Array:
-        head, source = self._head, self._sources[column.id]
-        rows = self._rows if positions is None else self._rows[positions]
-        if source in head.points.columns:
-            stored = head.points.take_column(source, rows)
-        else:
-            stored = head.read_series(source, head.row_numbers[rows])
-        return stored if stored.type == pa.string() else cast_stored_column(stored, arrow_type(column.type))
-
-    def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
-        head, source = self._head, self._sources[column.id]
-        rows = self._rows if positions is None else self._rows[positions]
-        table = head.points
-        if source not in table.columns:
-            table = head.series
-            rows = head.row_numbers[rows]
-        stored = table.columns[source]
-        assert isinstance(stored, NumberColumn)
-        return stored.take_numbers(rows, table.row_count)
-
-    def flags(self, column: Column, positions: Positions) -> np.ndarray | None:
-        if self._sources[column.id] not in self._head.points.columns:
-            return None
-        values, is_valid = self.numbers(column, positions)
-        if not np.count_nonzero(values):
-            return None
-        return values if is_valid is None else values & is_valid
 
 
 class _BlockStretches(msgspec.Struct, frozen=True):
@@ -106,21 +70,23 @@ class SeriesReader:
         self,
         given: SeriesInput,
         sources: Mapping[int, str],
-        tests: Sequence[ValueTest],
+        matchers: Sequence[Matcher],
         *,
         times: range,
         account_for_part: Callable[[int], None],
     ) -> None:
-        """``tests`` have names, and ``times`` are as stored. ``account_for_part`` gets the bytes of each part."""
+        """The tests have names, and ``times`` are as stored. ``account_for_part`` gets the bytes of each part."""
         self._given = given
         self._sources = sources
-        self._tests = tests
+        self._tests = [test for test in matchers if isinstance(test, ValueTest)]
+        self._option_finders = [find for find in matchers if not isinstance(find, ValueTest)]
         self._first_time = times.start
         self._last_time = times.stop - 1
         self._account_for_part = account_for_part
         self._time = as_column(given.time)
-        self._value = as_column(given.fields[0].expression)
-        self._series_sources = [sources[as_column(part).id] for part in (given.name, given.labels, *given.keys)]
+        self._values = [as_column(field.expression) for field in given.fields]
+        identifying = (given.name, given.labels, *given.keys)
+        self._series_sources = [sources[part.id] for part in identifying if isinstance(part, Column)]
         self._head_parts: list[KnownRuns] = []
         self._block_parts: list[KnownRuns] = []
 
@@ -138,10 +104,9 @@ class SeriesReader:
 
         # The shard calls this with the segments of one refresh, and fails its copy if a directory is damaged.
         def choose_blocks(segments: Sequence[SearchableSegment], layout: Layout) -> Mapping[object, Sequence[int]]:
-            has_planned_types = self._has_planned_types(layout)
             ranges_by_head: dict[SeriesHead, list[SearchableSegment]] = {}
             for live in segments:
-                if live.deletes is not None or not has_planned_types:
+                if live.deletes is not None or layout.widenings:
                     left.append(live)
                 elif isinstance(live.segment, HeadSegment):
                     ranges_by_head.setdefault(live.segment.head, []).append(live)
@@ -159,10 +124,12 @@ class SeriesReader:
         return shard.with_segments(left) if left else None
 
     def _has_planned_types(self, layout: Layout) -> bool:
-        """Return False if values may have to be converted, because a column has been widened."""
-        if layout.widenings:
-            return False
-        return all(layout.types.get(self._sources[column.id]) == column.type for column in (self._time, self._value))
+        """Return False if times or values may have to be converted, because a column has been widened."""
+        types, sources = layout.types, self._sources
+        return all(
+            column.type.kind is TypeKind.OBJECT or types.get(sources[column.id]) == column.type
+            for column in (self._time, *self._values)
+        )
 
     # --- heads -------------------------------------------------------------------------------------------------------
 
@@ -170,7 +137,7 @@ class SeriesReader:
         self, head: SeriesHead, ranges: Sequence[SearchableSegment], layout: Layout, cache: ColumnCache
     ) -> bool:
         """Add one run for each selected series that has rows in these ranges. Return False if a scan has to."""
-        if not self._has_columns(head, layout):
+        if head.key.time != self._sources[self._time.id] or layout.types.get(head.key.time) != self._time.type:
             return False
         overlapping = []
         for live in ranges:
@@ -183,6 +150,11 @@ class SeriesReader:
         numbers = find_series(head, self._tests, cache)
         if numbers is None:
             return False
+        if len(numbers) and not self._has_columns(head, layout):
+            return False
+        for find_options in self._option_finders:
+            if len(numbers) and (options := find_options(partial(list_labels, head), layout)):
+                numbers = narrow_series(head, numbers, options, cache)
         if len(numbers):
             rows, lengths = self._list_head_rows(overlapping, numbers)
             if any(not self._covers(part.first_time, part.last_time) for part in overlapping):
@@ -194,16 +166,13 @@ class SeriesReader:
         return True
 
     def _has_columns(self, head: SeriesHead, layout: Layout) -> bool:
-        """Return True if a head keeps the labels with its series, and the times and values with its rows."""
-        if head.key.time != self._sources[self._time.id] or not head.series.columns.keys() >= {*self._series_sources}:
+        """Return True if a head keeps the labels with its series, and each value is stored in it or is NULL."""
+        if not self._has_planned_types(layout) or not head.series.columns.keys() >= {*self._series_sources}:
             return False
-        if not isinstance(head.points.columns.get(self._sources[self._value.id]), NumberColumn):
-            return False
-        if self._given.is_stale is None:
-            return True
-        # A head that lacks this column has no staleness marker, unless the column has a missing value.
-        source = self._sources[as_column(self._given.is_stale).id]
-        return source in head.points.columns or not (source in head.series.columns or source in layout.missing)
+        is_stale = [] if self._given.is_stale is None else [as_column(self._given.is_stale)]
+        sources = {self._sources[column.id] for column in (*self._values, *is_stale)}
+        absent = sources.difference(head.points.columns, head.series.columns)
+        return not any(source[0] == "_" or source in layout.missing or source in layout.subcolumns for source in absent)
 
     def _list_head_rows(self, ranges: Sequence[SortedRows], numbers: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the head's rows of some series in these ranges, series by series, and how many each has."""
@@ -234,6 +203,11 @@ class SeriesReader:
             return None
         if time.minimum > self._last_time or time.maximum < self._first_time:
             return []
+        if self._given.layout:
+            candidates = _select_series(live, directory, layout, self._tests).series
+            return None if candidates is None or len(candidates) else []
+        if not self._has_planned_types(layout):
+            return None
         if not all(directory.is_constant(source, layout) for source in self._series_sources):
             return None
         name = ("stretches", *[(test.source, test.label, test.name) for test in self._tests])
@@ -300,6 +274,15 @@ def _describe_runs(
     return KnownRuns(Runs(rows, positions, lengths.cumsum() - lengths, lengths), origin, series, layout.types)
 
 
+def _select_series(
+    live: SearchableSegment, directory: SeriesDirectory, layout: Layout, tests: Sequence[ValueTest]
+) -> SegmentSeries:
+    """Return the series of a segment that pass those tests that its directory can decide."""
+    selection = SegmentSeries(live, directory, layout, ())
+    selection.select([SeriesCondition(1 << bit, ((test,),)) for bit, test in enumerate(tests)])
+    return selection
+
+
 def _list_stretches(
     live: SearchableSegment, directory: SeriesDirectory, layout: Layout, tests: Sequence[ValueTest]
 ) -> tuple[list[_BlockStretches] | None, int]:
@@ -307,8 +290,7 @@ def _list_stretches(
 
     The stretches are None if the directory cannot decide all tests.
     """
-    selection = SegmentSeries(live, directory, layout, ())
-    selection.select([SeriesCondition(1 << bit, ((test,),)) for bit, test in enumerate(tests)])
+    selection = _select_series(live, directory, layout, tests)
     name_bytes = sum([len(str(test.name)) for test in tests])
     if selection.decided != (1 << len(tests)) - 1:
         return None, name_bytes

@@ -10,7 +10,7 @@ for each series, which is kept in the node's cache of indexes and is extended as
 from __future__ import annotations
 
 import threading
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import numpy as np
@@ -19,7 +19,9 @@ import pyarrow as pa
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.growing_columns import with_room
 from cratepy.storage.head.series_head import SeriesHead
-from cratepy.storage.read.series_selection import ValueTest
+from cratepy.storage.read.series_selection import Options, ValueTest
+from cratepy.storage.segment.directory_pages import Page
+from cratepy.storage.segment.series_directory import JSON_TEXT, NO_NUMBERS, STRING, ColumnEntry
 from cratepy.types.fixed_width import view_numbers
 from cratepy.work_budget import spend_bytes, spend_work
 
@@ -32,6 +34,9 @@ _TEST_NS: Final = 10_000
 #: The memory of a cache entry, and of a value in a dictionary beyond its characters.
 _ENTRY_BYTES: Final = 1_024
 _VALUE_BYTES: Final = 160
+#: The labels of a head have types, but no pages.
+_STRING_LABEL: Final = ColumnEntry(STRING, Page(0, 0, 0))
+_JSON_LABEL: Final = ColumnEntry(JSON_TEXT, Page(0, 0, 0))
 
 
 class _SeriesCodes:
@@ -64,13 +69,33 @@ class _SeriesCodes:
         self.series_count = end
 
 
-def find_series(head: SeriesHead, tests: Sequence[ValueTest], cache: ColumnCache) -> np.ndarray | None:
-    """Return the ascending numbers of the series that pass all tests, or None if one cannot be evaluated.
+def list_labels(head: SeriesHead, source: str) -> Mapping[str, ColumnEntry] | None:
+    """Return the labels of an object column with their types, as a directory does, or None if they are unknown."""
+    labels = head.labels.find_labels(source, head.series_count)
+    if labels is None:
+        return None
+    return {name: _JSON_LABEL if name in labels.json_names else _STRING_LABEL for name in labels.names}
+
+
+def narrow_series(head: SeriesHead, numbers: np.ndarray, options: Options, cache: ColumnCache) -> np.ndarray:
+    """Return those of some series that pass all tests of any option, or all of them if a test cannot be evaluated."""
+    passing = []
+    for tests in options:
+        if (found := find_series(head, tests, cache, numbers)) is None:
+            return numbers
+        passing.append(found)
+    return passing[0] if len(passing) == 1 else np.unique(np.concatenate(passing))
+
+
+def find_series(
+    head: SeriesHead, tests: Sequence[ValueTest], cache: ColumnCache, numbers: np.ndarray | None = None
+) -> np.ndarray | None:
+    """Return those of the ascending ``numbers``, or of all series, that pass all tests, or None if one cannot be
+    evaluated.
 
     The series include those whose rows no refresh has shown yet. Only strings can be tested.
     """
     series_count = head.series_count
-    numbers: np.ndarray | None = None
     # A list of values usually leaves fewer series than a pattern does.
     for test in sorted(tests, key=lambda test: test.values is None):
         column = _find_codes(head, test, series_count, cache.indexes)
@@ -87,7 +112,9 @@ def find_series(head: SeriesHead, tests: Sequence[ValueTest], cache: ColumnCache
             passing_values = _test_values(head, column.values, test, cache.indexes)
             if passing_values is None:
                 return None
-            passes = passing_values[codes]
+            if not np.count_nonzero(passing_values):
+                return NO_NUMBERS
+            passes = passing_values.take(codes)
         numbers = passes.nonzero()[0] if numbers is None else numbers[passes]
         if not len(numbers):
             break

@@ -33,6 +33,7 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.series_directory import (
     NO_NUMBERS,
+    ColumnEntry,
     DirectoryColumn,
     SeriesDirectory,
     Stretches,
@@ -84,8 +85,10 @@ class ValueTest(msgspec.Struct, frozen=True, kw_only=True):
 
 #: An OR of ANDs: ``a OR (b AND c)`` is ``[[a], [b, c]]``.
 Options = Sequence[Sequence[ValueTest]]
-#: Returns the options of a condition for one directory, or None if that directory cannot decide it.
-FindOptions = Callable[[SeriesDirectory, Layout], Options | None]
+#: Returns the labels that the series of a directory or a head have in an object column, or None if they are unknown.
+ListLabels = Callable[[str], Mapping[str, ColumnEntry] | None]
+#: Returns the options of a condition for series with those labels, or None if they cannot decide it.
+FindOptions = Callable[[ListLabels, Layout], Options | None]
 
 
 class SeriesCondition(msgspec.Struct, frozen=True):
@@ -202,7 +205,8 @@ class SegmentSeries:
         cache_names = []
         for condition in conditions:
             if condition.find_options is not None:
-                condition = SeriesCondition(condition.bits, condition.find_options(self.directory, self.layout) or ())
+                options = condition.find_options(self.directory.list_labels, self.layout)
+                condition = SeriesCondition(condition.bits, options or ())
             tests = condition.tests
             if tests and all(map(self._has_column, tests)):
                 usable.append(condition)

@@ -9,10 +9,11 @@ import re
 import pytest
 
 from cratepy import limits
-from cratepy.execution.promql import samples
+from cratepy.execution.promql import samples, series_reader
 from tests import effort
 from tests.execution.scan.test_series_filters import connect
 from tests.simulation.nodes.scripts import run_local_script
+from tests.storage.series import inserting_into_heads
 
 _KEY = "PRIMARY KEY (series_id, time)) CLUSTERED BY (series_id) INTO {shards} SHARDS WITH (refresh_interval = 0,"
 _ROWS = """FROM generate_series({first}, {last}) AS times (t), generate_series(0, {pods} - 1) AS pods (p),
@@ -112,6 +113,43 @@ def test_lists_have_the_series_with_a_live_row_in_their_period(tmp_path, table, 
             await run(f"DELETE FROM {table} WHERE {deleted} AND time BETWEEN 10000 AND 45000")
 
     run_local_script(script, tmp_path)
+
+
+@pytest.mark.parametrize("table", _TABLES)
+@pytest.mark.parametrize("seed", effort.seeds(short=1, long=20))
+def test_selectors_read_from_a_head_what_a_plain_scan_reads(tmp_path, monkeypatch, table, seed):
+    chance, (definition, rows, deleted, texts) = random.Random(seed), _TABLES[table]
+    monkeypatch.setattr(limits, "HEAD_RANGE_ROWS_MAX", 400)
+    heads, make_samples = [], series_reader.HeadSamples
+    monkeypatch.setattr(series_reader, "HeadSamples", lambda *given: heads.append(1) or make_samples(*given))
+
+    async def compare(run):
+        await run(f"REFRESH TABLE {table}")
+        for matcher in chance.sample(texts.split(), effort.choose(short=5, long=10)):
+            matchers = ['__name__=~".+"', matcher, *chance.sample(texts.split(), chance.choice((0, 0, 1)))]
+            query = f"{{{','.join(matchers)}}}[{chance.choice((4, 60))}s]"
+            sql, answers = f"SELECT * FROM promql_arrays('{query}', {chance.randrange(15, 35) * 1000})", []
+            for closed in ("all", ""):
+                await run(f"SET closed_access_paths = '{closed}'")
+                answers.append(await run(sql))
+            assert answers[1] == answers[0], sql
+
+    async def script(node):
+        await (run := connect(node))(f"CREATE TABLE {table} {definition.format(shards=1)}")
+        await run("SET GLOBAL \"promql.promote_resource_attributes\" = 'pod'")
+        await run(f"INSERT INTO {table} {rows.format(first=0, last=9, pods=6, condition='m > 0')}")
+        await run(f"OPTIMIZE TABLE {table} WITH (max_num_segments = 1)")
+        # The second insert brings new series and new keys into a head that queries have already read.
+        for first, last, pods in ((10, 15, 3), (16, 32, 12)):
+            await run(f"INSERT INTO {table} {rows.format(first=first, last=last, pods=pods, condition='true')}")
+            await compare(run)
+        await run(f"ALTER TABLE {table} ADD COLUMN added double DEFAULT 7")
+        await run(f"DELETE FROM {table} WHERE {deleted} AND time > 30000")
+        await compare(run)
+
+    with inserting_into_heads("resource", "kind", "unit", "is_monotonic"):
+        run_local_script(script, tmp_path)
+    assert heads
 
 
 @pytest.mark.parametrize(
