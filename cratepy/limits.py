@@ -882,6 +882,10 @@ LOG_HEAD_CHARS_MAX: Final = 256
 #: The length and the nesting of a body of JSON or logfmt whose fields become attributes.
 LOG_BODY_CHARS_MAX: Final = 128 * KIB
 LOG_BODY_DEPTH_MAX: Final = 16
+#: The records of OTLP whose bodies are read together.
+LOG_BODY_CHUNK_RECORDS: Final = 256
+#: The parameter by which a client of Elasticsearch chooses parts of a reply.
+FILTER_PATH_CHARS_MAX: Final = 512
 #: How far the time in the body of a shipper's record may be ahead of its arrival, and still become the record's time.
 LOG_BODY_TIME_AHEAD_S: Final = 5
 #: Elasticsearch's ``_bulk``: the line of an action, and the items of a reply that is encoded on the event loop.
@@ -1666,6 +1670,8 @@ FILE_WARNING_CHARACTERS_MAX: Final = 1_000
 FILE_CALLS_MAX: Final = 64
 #: The lines at the start of a file from which the format of a log is recognized.
 LOG_SAMPLE_LINES: Final = 100
+#: The lines at the start of a file of log records among which a header of CSV is looked for.
+LOG_HEADER_LINES_MAX: Final = 5
 #: The lines that the option ``multiline`` joins to one row. Further lines begin another row.
 LOG_RECORD_LINES_MAX: Final = 10_000
 #: Rows of a Parquet file that a query takes at once.

@@ -18,12 +18,12 @@ from cratepy.errors import CrateError, UnsupportedFeature
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.ingest.batches import Batch, Outcome, shorten
 from cratepy.protocols.ingest.shippers.parameters import read_field_names
+from cratepy.protocols.ingest.shippers.reply_filters import ReplyFilter
 from cratepy.server.ingest.calls import Call
+from cratepy.server.ingest.elasticsearch_pages import describe_installed, describe_server
 from cratepy.server.ingest.endpoint import Endpoint, Reply
 from cratepy.server.ingest.shippers import SCHEMA_PREFIX, find_target, is_rsyslog
 
-#: Senders choose their dialect by this version, and Beats refuse a server that is older than they are.
-_VERSION: Final = "8.19.0"
 #: The official clients refuse a server without this header.
 _HEADERS: Final = "x-elastic-product: Elasticsearch\r\n"
 _PATH: Final = re.compile(SCHEMA_PREFIX + r"/elasticsearch(?:/+(?P<rest>.*?))?/?", re.DOTALL)
@@ -32,10 +32,17 @@ _BULK_PATH: Final = re.compile(rf"(?:{_INDEX}/(?:[^/]+/)?)?_bulk")
 #: Before version 8, a type could take the place of ``_doc``. rsyslog still sends one by default.
 _DOCUMENT_PATH: Final = re.compile(rf"{_INDEX}/(?:_doc|_create|[^/_][^/]*+(?!.*/_))(?:/(?P<id>.+))?", re.DOTALL)
 _SETUP_PATH: Final = re.compile(
-    r"(?:_template|_index_template|_component_template|_ilm/policy|_ingest/pipeline|_data_stream|_alias)/(?P<name>[^/]+)"
-    rf"|{_INDEX}"
+    r"(?P<kind>_template|_index_template|_component_template|_ilm/policy|_ingest/pipeline|_data_stream|_alias)"
+    rf"/(?P<name>[^/]+)|{_INDEX}"
 )
-_LICENSE: Final = {"uid": "cratepy", "type": "basic", "mode": "basic", "status": "active"}
+#: What the reply to a single document says besides its index and its id.
+_CREATED: Final = {
+    "_version": 1,
+    "result": "created",
+    "_shards": {"total": 1, "successful": 1, "failed": 0},
+    "_seq_no": 0,
+    "_primary_term": 1,
+}
 _ERROR_TYPES: Final = {401: "security_exception", 403: "security_exception", 503: "unavailable_shards_exception"}
 
 
@@ -53,7 +60,7 @@ async def _write_bulk(call: Call) -> Reply:
     clock = call.session.services.clock
     started, path = clock.monotonic(), _BULK_PATH.fullmatch(_strip_prefix(call.request))
     assert path is not None
-    target, names = find_target(call), read_field_names(call.query)
+    target, names, chosen = find_target(call), read_field_names(call.query), _read_filter(call)
 
     def decode(body: bytes) -> Any:
         from cratepy.protocols.ingest.shippers.bulk import decode_bulk
@@ -62,8 +69,9 @@ async def _write_bulk(call: Call) -> Reply:
 
     batches, outcome, items = await call.decode_logs(decode)
     await call.write(batches, outcome)
-    encode = partial(items.encode_reply, outcome, took_ms=int(1000 * (clock.monotonic() - started)))
-    is_quick = outcome.total <= (limits.FEW_ROWS_MAX if outcome.refused else limits.BULK_INLINE_ITEMS_MAX)
+    encode = partial(items.encode_reply, outcome, took_ms=int(1000 * (clock.monotonic() - started)), chosen=chosen)
+    is_plain = not outcome.refused and chosen.is_empty
+    is_quick = outcome.total <= (limits.BULK_INLINE_ITEMS_MAX if is_plain else limits.FEW_ROWS_MAX)
     return Reply(200, encode() if is_quick else await trio.to_thread.run_sync(encode), "application/json", _HEADERS)
 
 
@@ -71,7 +79,7 @@ async def _write_document(call: Call) -> Reply:
     """Write the one document of a request."""
     path = _DOCUMENT_PATH.fullmatch(_strip_prefix(call.request))
     assert path is not None
-    target, names = find_target(call), read_field_names(call.query)
+    target, names, chosen = find_target(call), read_field_names(call.query), _read_filter(call)
 
     def decode(body: bytes) -> tuple[list[Batch], Outcome]:
         from cratepy.protocols.ingest.shippers.bulk import decode_document
@@ -81,38 +89,31 @@ async def _write_document(call: Call) -> Reply:
     outcome = await call.write(*await call.decode_logs(decode))
     if outcome.refused:
         return _describe_error(call.request, 400, outcome.errors[0][1])
-    return _json_reply(201, {"_index": path["index"], "_id": path["id"] or "", "_version": 1, "result": "created"})
+    return _json_reply(201, chosen.apply({"_index": path["index"], "_id": path["id"] or "", **_CREATED}))
 
 
 async def _answer_other(call: Call) -> Reply:
     """Answer a request with which a sender prepares itself. Raises UnsupportedFeature for any other one."""
     request, rest = call.request, _strip_prefix(call.request)
     cluster_name, is_read = call.session.services.cluster.state.cluster_name, request.method in ("GET", "HEAD")
-    version = {"number": _VERSION, "build_flavor": "default", "minimum_wire_compatibility_version": "7.17.0"}
-    pages: dict[str, Any] = {
-        "": {
-            "name": "cratepy",
-            "cluster_name": cluster_name,
-            "cluster_uuid": cluster_name,
-            "version": version,
-            "tagline": "You Know, for Search",  # The clients of version 7 check this text.
-        },
-        "_license": {"license": _LICENSE},
-        "_xpack": {"license": _LICENSE, "features": {"ilm": {"available": False, "enabled": False}}},
-        "_cluster/health": {"cluster_name": cluster_name, "status": "green", "timed_out": False},
-        "_cat/health": [{"cluster": cluster_name, "status": "green"}],
-    }
-    if is_read and rest in pages:
-        return _json_reply(200, pages[rest])
+    page = describe_server(rest, cluster_name) if is_read else None
     if (setup := _SETUP_PATH.fullmatch(rest)) is not None:
         if is_read:
-            return _json_reply(200, {setup["name"] or setup["index"]: {}})
-        if request.method == "PUT" or (request.method == "POST" and setup["name"]):
-            return _json_reply(200, {"acknowledged": True})
+            page = describe_installed(setup["kind"], setup["name"] or setup["index"])
+        elif setup["name"] and request.method in ("PUT", "POST"):
+            page = {"acknowledged": True}
+        elif request.method == "PUT":
+            page = {"acknowledged": True, "shards_acknowledged": True, "index": setup["index"]}
+    if page is not None:
+        return _json_reply(200, _read_filter(call).apply(page))
     raise UnsupportedFeature(
         f"Elasticsearch's {request.method} /{shorten(rest)} is not supported. Documents can only be added, as with "
         "_bulk. Query the table otel.logs with SQL."
     )
+
+
+def _read_filter(call: Call) -> ReplyFilter:
+    return ReplyFilter(call.query.get("filter_path", ""))
 
 
 def _strip_prefix(request: Request) -> str:

@@ -23,6 +23,7 @@ from cratepy.protocols.ingest.shippers.documents import DocumentReader
 from cratepy.protocols.ingest.shippers.json_texts import prepare_text, split_lines
 from cratepy.protocols.ingest.shippers.parameters import Target
 from cratepy.protocols.ingest.shippers.records import LogRecords
+from cratepy.protocols.ingest.shippers.reply_filters import ReplyFilter
 from cratepy.records import dataclass
 
 _ACTIONS: Final = ("index", "create", "update", "delete")
@@ -33,6 +34,15 @@ _ACTION_BYTES: Final = 500
 class _Metadata(msgspec.Struct, gc=False):
     index: str | int | float | None = msgspec.field(default=None, name="_index")
     id: str | int | float | None = msgspec.field(default=None, name="_id")
+
+
+class _ActionLine(msgspec.Struct, gc=False):
+    """A line with one of the actions. Other members are ignored, such as the attempts that winston counts there."""
+
+    index: _Metadata | None = None
+    create: _Metadata | None = None
+    update: _Metadata | None = None
+    delete: _Metadata | None = None
 
 
 class _Action(msgspec.Struct, gc=False):
@@ -50,7 +60,7 @@ class BulkItems:
 
     actions: list[_Action | None]
 
-    def encode_reply(self, outcome: Outcome, *, took_ms: int) -> bytes:
+    def encode_reply(self, outcome: Outcome, *, took_ms: int, chosen: ReplyFilter | None = None) -> bytes:
         """Return the body of the reply. Fluent Bit looks for ``"errors":false,"items":[`` in its beginning."""
         items = [None if action is None else action.item for action in self.actions]
         for positions, error in outcome.refused_parts:
@@ -58,11 +68,15 @@ class BulkItems:
             for position in positions:
                 if (action := self.actions[position - 1]) is not None:
                     items[position - 1] = _encode_item(action.name, action.index, action.id, result)
+        if chosen is not None and not chosen.is_empty:
+            decoded = {item: msgspec.json.decode(item) for item in set(items) if item}
+            listed = list(map(decoded.__getitem__, filter(None, items)))
+            return _encode(chosen.apply({"took": took_ms, "errors": bool(outcome.refused), "items": listed}))
         has_errors = b"true" if outcome.refused else b"false"
         return b'{"took":%d,"errors":%b,"items":[%b]}' % (took_ms, has_errors, b",".join(filter(None, items)))
 
 
-_decode_action: Final = make_json_decoder(dict[str, _Metadata]).decode
+_decode_action: Final = make_json_decoder(_ActionLine).decode
 _encode: Final = msgspec.json.Encoder().encode
 
 
@@ -130,10 +144,9 @@ def _read_action(line: bytes, index: str | None) -> _Action | None:
     if len(line) > limits.BULK_ACTION_BYTES_MAX:
         return None
     try:
-        ((name, metadata),) = _decode_action(line).items()
+        members = msgspec.structs.asdict(_decode_action(line)).items()
+        ((name, metadata),) = [member for member in members if member[1] is not None]
     except (ValueError, RecursionError):
-        return None
-    if name not in _ACTIONS:
         return None
     given_index, given_id = (None if value in (None, "") else str(value) for value in (metadata.index, metadata.id))
     index = given_index or index
