@@ -28,8 +28,9 @@ class IngestKey(msgspec.Struct, frozen=True, kw_only=True):
     protocol: str
     schema: str = ""
     table: str = ""
+    #: Repeated rows are log records that were skipped as a retry.
     #: Refused rows are lost. The sender of deferred rows was told to send them again.
-    outcome: Literal["accepted", "refused", "deferred"]
+    outcome: Literal["accepted", "repeated", "refused", "deferred"]
     reason: str = ""
 
 
@@ -65,7 +66,7 @@ class IngestCounts:
             self._counts[key] = _add_up(count, self._counts.pop(key, None))
             while len(self._counts) > limits.INGEST_COUNTERS_MAX and self._fold_oldest():
                 pass
-        if key.outcome != "accepted":
+        if key.outcome in ("refused", "deferred"):
             self._log_failure(count)
 
     def list_counts(self) -> Sequence[IngestCount]:

@@ -181,6 +181,8 @@ class Outcome:
     #: The table of the rows, if this is the outcome of only one table.
     table: RelationName | None = None
     written_by_table: dict[RelationName, int] = field(default_factory=dict)
+    #: Those of the written rows that are log records which an earlier request has stored.
+    retried_by_table: dict[RelationName, int] = field(default_factory=dict)
     refusals: dict[tuple[RelationName | None, type[CrateError]], RefusedRows] = field(default_factory=dict)
     #: The positions of all refused rows, each group with an error that stands for its rows.
     refused_parts: list[tuple[Sequence[int] | np.ndarray, CrateError]] = field(default_factory=list)
@@ -209,6 +211,7 @@ class Outcome:
         self.written_by_table[other.table] = self.written_by_table.get(other.table, 0) + other.written
         self.written += other.written
         self.skipped += other.skipped
+        self.retried_by_table |= other.retried_by_table
         self.warnings += [warning for warning in other.warnings if warning not in self.warnings]
         self._add_errors(other.errors)
         self.refused_parts += other.refused_parts

@@ -6,6 +6,8 @@ some were written.
 
 from __future__ import annotations
 
+from functools import partial
+
 from cratepy.errors import CrateError
 from cratepy.execution.ingest_counts import IngestCounts, IngestKey
 from cratepy.model.catalog.names import RelationName
@@ -15,10 +17,13 @@ from cratepy.server.ingest.statuses import reason_of
 
 
 def count_rows(counts: IngestCounts, protocol: str, outcome: Outcome, call: Call) -> None:
-    """Count the accepted and the refused rows of a request that was served to its end."""
+    """Count the accepted, the repeated and the refused rows of a request that was served to its end."""
     for table, rows in outcome.written_by_table.items():
-        if rows:
-            counts.add(IngestKey(protocol=protocol, schema=table.schema, table=table.name, outcome="accepted"), rows)
+        make_key = partial(IngestKey, protocol=protocol, schema=table.schema, table=table.name)
+        if retried := outcome.retried_by_table.get(table, 0):
+            counts.add(make_key(outcome="repeated"), retried, user=call.session.user)
+        if rows > retried:
+            counts.add(make_key(outcome="accepted"), rows - retried)
     by_reason: dict[IngestKey, list[RefusedRows]] = {}
     for refused in outcome.refusals.values():
         schema, name = _name_target(refused.table, call)

@@ -120,6 +120,8 @@ async def _write_blocks(
         else:
             outcome.written += len(skipped)
             outcome.skipped += len(skipped)
+            if batch.sent is not None or batch.ids is not None:
+                outcome.retried_by_table[batch.table] = outcome.skipped
     for refusal in prepared.refusals:
         count_refused(outcome, refusal.positions, refusal.error)
 

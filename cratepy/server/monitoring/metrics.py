@@ -41,6 +41,7 @@ from cratepy.storage.shard_stats import SHARD_METRICS
 _COLLECT_ACTION: Final = "node/metrics"
 _INGEST_OUTCOMES: Final = {
     "accepted": "the node has acknowledged",
+    "repeated": "the node has skipped as a retry of stored log records",
     "refused": "the node has refused for good",
     "deferred": "the sender has to send again",
 }
@@ -151,7 +152,7 @@ class Metrics:
         access = Access(self._cluster.state.roles, user)
         counts = restrict_counts(self._services.execution.ingest_counts.list_counts(), access)
         for outcome, text in _INGEST_OUTCOMES.items():
-            labels = ["protocol", "schema", "table", *(() if outcome == "accepted" else ("reason",))]
+            labels = ["protocol", "schema", "table", *(() if outcome in ("accepted", "repeated") else ("reason",))]
             rows = CounterMetricFamily(f"cratepy_ingest_{outcome}_rows", f"Rows of agents that {text}", labels=labels)
             requests = CounterMetricFamily(
                 f"cratepy_ingest_{outcome}_requests", f"Requests of agents with data that {text}", labels=labels
