@@ -50,6 +50,7 @@ async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_fi
     call.check_may_write(schema)
     keys = call.find_keys(schema, [table])
     may_lose_deltas = signal == "metrics" and "point_id" not in keys.get(table, ("point_id",))
+    reads_bodies = signal == "logs" and reads_log_bodies(call, schema)
 
     def decode(body: bytes) -> tuple[list[Batch], Outcome]:
         from cratepy.protocols.ingest.otlp.decoder import decode_export_request
@@ -62,6 +63,7 @@ async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_fi
             now_us=call.arrival_us,
             allowance=call.allowance,
             keys=keys,
+            reads_bodies=reads_bodies,
             cache=call.known_series,
             tuples_max=0 if may_lose_deltas else limits.FEW_ROWS_MAX,
         )

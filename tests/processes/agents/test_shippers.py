@@ -150,7 +150,8 @@ def test_senders_are_told_that_all_is_set_up_and_queries_are_refused_by_name(clu
         assert request(node, "GET", f"/elasticsearch{path}")[0] == 200, path
     for path in ("_index_template/filebeat-8", "_template/logstash", "_data_stream/a", "_ingest/pipeline/a", "app"):
         assert request(node, "HEAD", f"/elasticsearch/{path}") == (200, b"")
-        assert request(node, "PUT", f"/elasticsearch/{path}", b"{}") == (200, b'{"acknowledged":true}')
+        more = b',"shards_acknowledged":true,"index":"app"' * (path == "app")
+        assert request(node, "PUT", f"/elasticsearch/{path}", b"{}") == (200, b'{"acknowledged":true%b}' % more)
     for method, path in [("POST", "app/_search"), ("GET", "_search"), ("DELETE", "app"), ("POST", "a/b/1/_update")]:
         status, reply = request(node, method, f"/elasticsearch/{path}", b"{}")
         assert (status, f"{method} /{path} is not supported".encode() in reply) == (400, True)
@@ -160,6 +161,54 @@ def test_senders_are_told_that_all_is_set_up_and_queries_are_refused_by_name(clu
     for path in ("/system/events", "/app/_doc", "/app/_create/_a%2Fb"):
         assert send(node, "single", f"/elasticsearch{path}", document)[0] == 201
     assert select(node, "single.logs", "time, body") == [{"time": NOW_MS, "body": "alone"}] * 3
+
+
+def test_replies_have_what_typed_clients_require_and_only_what_filter_path_names(cluster):
+    node = cluster.nodes[0]
+    reply = send(node, "filtered", "/elasticsearch/app/_doc", b"{}")[1]
+    assert reply.keys() >= {"_id", "_index", "_version", "result", "_shards"}
+    version = json.loads(request(node, "GET", "/elasticsearch?filter_path=version.build_*")[1])["version"]
+    assert version.keys() == {"build_date", "build_flavor", "build_hash", "build_snapshot", "build_type"}
+    body = b'{"index":{"pipeline":null},"attempts":0}\n{"message":"from winston"}\n{"delete":{}}\n'
+    statuses = [{"index": {"status": 201}}, {"delete": {"status": 400}}]
+    for path, expected in {
+        "errors,items.*.status": {"errors": True, "items": statuses},
+        "**.status,-items.delete": {"items": statuses[:1]},
+        "items.**.type": {"items": [{"delete": {"error": {"type": "illegal_argument_exception"}}}]},
+        "-took,-it*": {"errors": True},
+        "errors.none": {},
+    }.items():
+        assert send(node, "filtered", f"/elasticsearch/_bulk?filter_path={path}", body) == (200, expected)
+
+
+@pytest.mark.parametrize("count", [1, 300])
+def test_skipped_repeats_are_counted_and_an_applications_date_makes_none(cluster, count):
+    node, schema = cluster.nodes[0], f"repeats_{count}"
+    for name in ("date", "time") * 3:
+        body = shippers.encode_lines([{name: NOW + 1500, "message": f"paid {number}"} for number in range(count)])
+        assert send(node, schema, "/jsonlines", body) == (200, {"rowcount": count})
+    assert select(node, f"{schema}.logs", "count(*) AS n", "") == [{"n": 4 * count}]
+    counts = node.sql(f"SELECT outcome, row_count FROM sys.ingest_counts WHERE table_schema = '{schema}'")["rows"]
+    assert dict(counts) == {"accepted": 4 * count, "repeated": 2 * count}
+    assert b"cratepy_ingest_repeated_rows_total{" in request(node, "GET", "/metrics")[1]
+
+
+def test_bodies_are_not_read_if_the_setting_or_the_table_forbids_it(cluster):
+    node, line = cluster.nodes[0], "level=warn status=502"
+
+    def read(schema):
+        assert send(node, schema, "/jsonlines", shippers.encode_lines([{"message": line}]))[0] == 200
+        assert post(node, "logs", schema, encode_logs([{"body": {"string_value": line}}])) == (200, b"")
+        return [row["attributes"] for row in select(node, f"{schema}.logs", "attributes")]
+
+    assert read("read_bodies") == [{"status": 502}] * 2
+    node.sql("CREATE TABLE strict_keys.logs (attributes OBJECT(STRICT)) WITH (column_policy = 'dynamic')")
+    assert read("strict_keys") == [{}] * 2
+    node.sql("SET GLOBAL ingest.read_log_bodies = false")
+    try:
+        assert read("unread_bodies") == [{}] * 2
+    finally:
+        node.sql("RESET GLOBAL ingest.read_log_bodies")
 
 
 def test_rsyslog_gets_a_reply_that_it_cannot_take_for_a_delivery(cluster):

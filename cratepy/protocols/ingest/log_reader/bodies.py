@@ -11,7 +11,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.protocols.ingest.log_reader.fields import Fields, flatten, is_deeper, spell_long_integers
+from cratepy.protocols.ingest.log_reader.fields import Fields, flatten, has_long_number, is_deeper, spell_long_integers
 from cratepy.protocols.ingest.log_reader.line_heads import LineHead, read_head
 
 _KEY: Final = r"[A-Za-z_@][\w./@-]*+"
@@ -19,9 +19,8 @@ _VALUE: Final = r'"(?:[^"\\]++|\\.)*+"|[^\s"]*+'
 _PAIR: Final = re.compile(rf"({_KEY})=({_VALUE})")
 #: A single pair is as likely the beginning of a sentence.
 _PAIRS: Final = re.compile(rf"(?>{_KEY}=(?:{_VALUE})(?:[ \t]++|(?=[\r\n])|\Z)){{2,}}+")
-#: Longer numbers and those with leading zeros are usually ids, and stay strings.
+#: Only a number that prints as it was written becomes one, so that ids and versions keep their digits.
 _NUMBER: Final = re.compile(r"(?!-0\Z)-?(?:0|[1-9][0-9]{0,14})(\.[0-9]{1,17})?")
-_LONG_NUMBER: Final = re.compile(r"[0-9]{19}")
 _BOOLEANS: Final = {"true": True, "false": False}
 _NO_HEAD: Final = LineHead(None, None, None, "", 0)
 _decode: Final = msgspec.json.Decoder().decode
@@ -42,23 +41,25 @@ def _read_fields(text: str) -> Fields:
     if len(text) > limits.LOG_BODY_CHARS_MAX:
         return {}
     if text.startswith("{"):
-        return _read_json(text)
+        document = decode_object(text) or {}
+        return flatten(document) if text.find("{", 1) > 0 else document
     if (pairs := _PAIRS.match(text)) is None:
         return {}
     # Of equal keys the first counts, because loggers write their own fields before those of the application.
     return {key: _read_value(value) for key, value in reversed(_PAIR.findall(text, 0, pairs.end()))}
 
 
-def _read_json(text: str) -> Fields:
+def decode_object(text: str) -> Fields | None:
+    """Return the JSON object that a text is, or None if it is none or is too deeply nested."""
+    if not text.lstrip().startswith("{"):
+        return None
     try:
-        document = _decode(text)
+        document: Fields = _decode(text)
     except (ValueError, RecursionError):
-        return {}
-    objects, depth_max = text.count("{"), limits.LOG_BODY_DEPTH_MAX
-    if objects + text.count("[") > depth_max and is_deeper(document, depth_max):
-        return {}
-    fields: Fields = spell_long_integers(document) if _LONG_NUMBER.search(text) else document
-    return flatten(fields) if objects > 1 else fields
+        return None
+    if text.count("{") + text.count("[") > limits.LOG_BODY_DEPTH_MAX and is_deeper(document, limits.LOG_BODY_DEPTH_MAX):
+        return None
+    return spell_long_integers(document) if has_long_number(text.encode()) else document
 
 
 def _read_value(text: str) -> Any:
@@ -68,8 +69,13 @@ def _read_value(text: str) -> Any:
             return _decode(text)
         except ValueError:
             return text[1:-1]
+    return read_scalar(text)
+
+
+def read_scalar(text: str) -> Any:
+    """Return the number or the boolean that a text spells, or else the text."""
     if (number := _NUMBER.fullmatch(text)) is None:
         return _BOOLEANS.get(text, text)
     if number[1] is None:
         return int(text)
-    return fraction if repr(fraction := float(text)).rstrip("0") == text.rstrip("0") else text
+    return fraction if repr(fraction := float(text)) == text else text

@@ -12,7 +12,7 @@ from cratepy.records import dataclass
 from cratepy.types.data_types import TypeKind
 from cratepy.types.time_zones import TimeZone
 
-_READ_COLUMNS: Final = ("time", "body", "severity_text", "severity_number", "trace_id", "span_id")
+_READ_COLUMNS: Final = ("time", "body", "severity_text", "severity_number", "trace_id", "span_id", "resource")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,14 +9,22 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from itertools import chain, repeat
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from cratepy import limits
 
 #: The fields of a record or of a resource by name.
 Fields = dict[str, Any]
 
+_DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
+_LONG_NUMBER: Final = b"0" * len(str(2**63))
+
 _Value = TypeVar("_Value")
+
+
+def has_long_number(text: bytes) -> bool:
+    """Return True if a JSON text may have an integer beyond 64 bits."""
+    return _LONG_NUMBER in text.translate(_DIGITS_TO_ZERO)
 
 
 def spell_long_integers(value: Any) -> Any:

@@ -54,6 +54,8 @@ _LEVEL_AFTER_TIME: Final = re.compile(
     rf"|\S++(?: \S++)?\r?\n({_UPPER}|CONFIG): )",  # java.util.logging
     re.ASCII,
 )
+#: Docker Compose numbers the containers of a service.
+REPLICA_NUMBER: Final = re.compile(r"[-_][0-9]{1,4}\Z")
 _LETTERS: Final = {"D": "DEBUG", "I": "INFO", "W": "WARNING", "E": "ERROR", "C": "CRITICAL", "F": "FATAL"}
 _REDIS_MARKS: Final = {" . ": "debug", " - ": "verbose", " * ": "notice", " # ": "warning"}
 

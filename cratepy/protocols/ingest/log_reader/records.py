@@ -6,7 +6,6 @@ a record that has a time, a severity and a plain message costs only one look at 
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import compress, count
@@ -17,14 +16,12 @@ from cratepy.protocols.ingest.log_reader import usual_fields as usual
 from cratepy.protocols.ingest.log_reader.bodies import begins_with_fields, split_body
 from cratepy.protocols.ingest.log_reader.context import FieldNames, ReadContext
 from cratepy.protocols.ingest.log_reader.fields import Fields, flatten_all, take_field
-from cratepy.protocols.ingest.log_reader.line_heads import read_head
+from cratepy.protocols.ingest.log_reader.line_heads import REPLICA_NUMBER, read_head
 from cratepy.protocols.ingest.log_reader.times import read_head_time_ns, take_times
 from cratepy.records import dataclass
 
 #: The memory of a field that is read from a body, apart from its text.
 _FIELD_BYTES: Final = 150
-#: Docker Compose numbers the containers of a service.
-_REPLICA: Final = re.compile(r"[-_][0-9]{1,4}\Z")
 _USUAL_NAMES: Final = FieldNames()
 
 _read_severities: Final = partial(usual.read_repeated, usual.read_severity)
@@ -160,8 +157,11 @@ def _read_bodies(read: ReadRecords, indexes: list[int], context: ReadContext) ->
             read.severity_texts[index] = head.level
         if head.time and not read.times_ns[index]:
             read.times_ns[index] = read_head_time_ns(head.time, context)
-        if head.container and (head.time or head.level or fields or _REPLICA.search(head.container)):
-            fields = {"container.name": head.container, "compose_service": _REPLICA.sub("", head.container)} | fields
+        if head.container and (head.time or head.level or fields or REPLICA_NUMBER.search(head.container)):
+            fields = {
+                "container.name": head.container,
+                "compose_service": REPLICA_NUMBER.sub("", head.container),
+            } | fields
         if fields:
             read.body_fields[index] = fields
             allowance.take(taken := len(body) + _FIELD_BYTES * max(len(fields), body.count(",")))

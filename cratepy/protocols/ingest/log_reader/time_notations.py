@@ -18,7 +18,7 @@ MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", 
 _MONTH_NUMBERS: Final = {name: number for number, name in enumerate(MONTHS, 1)}
 _EPOCH: Final = datetime.date(1970, 1, 1)
 _MONTH: Final = f"(?P<month>{'|'.join(MONTHS)})"
-_WEEKDAY: Final = "(?:(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun),? )?"
+_WEEKDAY: Final = "(?:[A-Z][a-z]{2},? )?"
 _CLOCK: Final = (
     r"(?P<hour>\d\d?):(?P<minute>\d\d):(?P<second>\d\d)(?:[.,:](?P<fraction>\d++))?(?!\d)"
     r"(?:[ \u202f]?(?P<half>[AP]M|[ap]m)\b)?"
@@ -35,7 +35,7 @@ def list_notations(clock: str) -> tuple[str, ...]:
         # Access logs, Tomcat, Redis, PHP and HTTP.
         rf"{_WEEKDAY}(?P<day>\d\d?)[-/ ]{_MONTH}[-/ ](?P<year>\d{{4}})[: ]{clock}",
         # Syslog, and Apache's errors.
-        rf"{_WEEKDAY}{_MONTH} +(?P<day>\d\d?) {clock}(?: (?P<year>(?:19|20)\d\d)\b)?",
+        rf"{_WEEKDAY}{_MONTH} +(?P<day>\d\d?) {clock}(?: (?P<year>\d{{4}})\b)?",
         # java.util.logging, and the dates of JavaScript.
         rf"{_WEEKDAY}{_MONTH} (?P<day>\d\d?),? (?P<year>\d{{4}}),? {clock}",
     )

@@ -70,7 +70,8 @@ def take_times(
         type(record.get("date")) is float and (context.is_fluent_bit or "log" in record) for record in records
     ]
     sent_ns = found.copy()
-    take(usual.DOUBTFUL_TIME_FIELDS, read)
+    for name in usual.DOUBTFUL_TIME_FIELDS:
+        take((name,), read_time if name == "t" else read)
     for index in compress(count(), is_stamped):
         if "date" not in records[index]:
             sent_ns[index] = found[index]

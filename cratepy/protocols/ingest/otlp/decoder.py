@@ -34,12 +34,14 @@ from cratepy.protocols.ingest.fixed_tables import (
     name_enum,
 )
 from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING
+from cratepy.protocols.ingest.log_reader.context import ReadContext
 from cratepy.protocols.ingest.otlp.attributes import (
     convert_attributes,
     convert_value,
     describe_resource,
     list_point_attributes,
 )
+from cratepy.protocols.ingest.otlp.log_bodies import UnreadRows, add_severities
 from cratepy.protocols.ingest.otlp.log_columns import decode_log_columns
 from cratepy.protocols.ingest.otlp.point_series import PointSeries
 from cratepy.protocols.ingest.otlp.tables import LOGS, METRICS, SPANS
@@ -89,6 +91,7 @@ def decode_export_request(
     keys: TableKeys | None = None,
     cache: KnownSeries = NO_CACHE,
     tuples_max: int = 0,
+    reads_bodies: bool = True,
 ) -> tuple[list[Batch], Outcome]:
     """Return the batch for the signal's table in the schema, and an outcome that counts the invalid records.
 
@@ -97,15 +100,16 @@ def decode_export_request(
     lacks the memory for it.
     """
     records = RecordCollector(schema, _TABLES[signal], allowance or Allowance())
+    context = ReadContext(now_us=now_us, allowance=records.allowance, reads_bodies=reads_bodies)
     # Only rows are compared for equal keys, which a user's own table of logs may have.
     is_columnar = signal == "logs" and not is_json and not LOGS.find_key(keys or {})
-    if is_columnar and (found := _add_log_columns(body, records, cache, now_us)) is not None:
+    if is_columnar and (found := _add_log_columns(body, records, cache, context)) is not None:
         return [replace(batch, sent=found) for batch in records.build_batches({})], records.outcome
     reader = MessageReader(_SIGNALS[signal][0], body, allowance=records.allowance, is_json=is_json)
     scopes = _walk_scopes(reader, signal, records, cache)
     sent = None
     if signal == "logs":
-        times_ns, observed_ns = _add_logs(reader, scopes, records, now_us)
+        times_ns, observed_ns = _add_logs(reader, scopes, records, context)
         sent = SentRecords(digest=digest_request(body, "otlp"), times_ns=times_ns, observed_ns=observed_ns)
     elif signal == "traces":
         _add_spans(reader, scopes, records, is_json=is_json)
@@ -201,7 +205,9 @@ def _convert_nested_time(time_ns: int) -> datetime | None:
 # --- logs ------------------------------------------------------------------------------------------------------------
 
 
-def _add_log_columns(body: bytes, records: RecordCollector, cache: KnownSeries, now_us: int) -> SentRecords | None:
+def _add_log_columns(
+    body: bytes, records: RecordCollector, cache: KnownSeries, context: ReadContext
+) -> SentRecords | None:
     """Add all records of a binary request at once, or return None if they have to be read one by one."""
 
     def list_origins(request: bytes) -> list[Row] | None:
@@ -212,28 +218,37 @@ def _add_log_columns(body: bytes, records: RecordCollector, cache: KnownSeries, 
         is_damaged = not checked.is_empty or reader.has_repaired or any(list(parts) for parts, _, _ in scopes)
         return None if is_damaged else [origin for _, origin, _ in scopes]
 
-    if (columns := decode_log_columns(body, list_origins, records.allowance, now_us=now_us)) is None:
+    if (columns := decode_log_columns(body, list_origins, records.allowance, now_us=context.now_us)) is None:
         return None
+    if (rows := add_severities(columns.rows, columns.times_ns | columns.observed_ns, context)) is None:
+        records.allowance.used_bytes -= columns.rows.nbytes
+        return None
+    flat = columns.flat
+    if rows is not columns.rows:
+        flat = replace(flat, text_bytes=flat.text_bytes + rows.nbytes - columns.rows.nbytes)
     positions = np.arange(1, records.advance(columns.rows.num_rows) + 1)
-    records.add_columns(
-        LOGS, ColumnRows(rows=columns.rows, positions=positions, conflicts=np.arange(0), flat=columns.flat)
-    )
+    records.add_columns(LOGS, ColumnRows(rows=rows, positions=positions, conflicts=np.arange(0), flat=flat))
     return SentRecords(digest=digest_request(body, "otlp"), times_ns=columns.times_ns, observed_ns=columns.observed_ns)
 
 
-def _add_logs(reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, now_us: int) -> np.ndarray:
+def _add_logs(
+    reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, context: ReadContext
+) -> np.ndarray:
     """Add the log records, and return the times and the observed times that the sender has given the valid ones."""
-    times_ns: list[int] = []
+    times_ns, unread = list[int](), UnreadRows(context)
     for parts, origin, _ in scopes:
         for part in parts:
             try:
-                row = _convert_log_record(record := reader.parse(part), now_us)
+                row = _convert_log_record(record := reader.parse(part), context.now_us)
             except InvalidRecord as error:
                 records.refuse(error)
                 continue
             json_bytes = len(row["attributes"]) + (len(row["body"]) if row["is_body_json"] else 0)
             records.add(LOGS, row, JSON_FACTOR * json_bytes, shared=origin)
             times_ns += record.time_unix_nano, record.observed_time_unix_nano
+            if not (row["severity_number"] or row["severity_text"]):
+                unread.add(row, times_ns[-2] or times_ns[-1])
+    unread.complete()
     return np.array(times_ns, np.uint64).reshape(-1, 2).T
 
 
