@@ -7,8 +7,12 @@ from __future__ import annotations
 
 import contextlib
 import re
+from dataclasses import replace
+from functools import partial
 from typing import Final
 from urllib.parse import parse_qsl
+
+import trio
 
 from cratepy import limits
 from cratepy.errors import BadRequest, ColumnUnknown, RelationAlreadyExists, RequestTimeout
@@ -19,7 +23,7 @@ from cratepy.execution.writes.key_columns import assign_columns
 from cratepy.execution.writes.schema_evolution import has_source_keys
 from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.model.catalog.inferred_types import declared_type
-from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.source_keys import match_keys
 from cratepy.model.catalog.sql_text import quote_literal
@@ -30,7 +34,9 @@ from cratepy.model.plan.relations import ExternalScan
 from cratepy.model.plan.walk import operators
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.http.statements import has_query_flag
-from cratepy.server.ingest.tables import session_catalog
+from cratepy.protocols.ingest.log_reader.context import is_log_table
+from cratepy.protocols.ingest.otlp.tables import LOGS
+from cratepy.server.ingest.tables import create_table, session_catalog
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
@@ -42,6 +48,9 @@ _EXTENSIONS: Final = re.compile(
     re.IGNORECASE,
 )
 _CSV_NAME: Final = re.compile(r"\.[ctp]sv(?:\.\w+)?\Z", re.IGNORECASE)
+#: The options that ``read_file`` has beyond those of COPY FROM.
+_QUERY_OPTIONS: Final = ("sample_size", "normalize_names", "types", "guessed_types")
+_LOGS_NAME: Final = RelationName("otel", LOGS.name)
 
 
 async def upload(session: Session, request: Request) -> Result:
@@ -84,6 +93,11 @@ async def _load(session: Session, request: Request, parts: tuple[str, ...], warn
         services.uploads[uri] = request.body
         stack.callback(services.uploads.pop, uri)
         table = None if catalog.find(parts) is None else catalog.table(parts, "INSERT")
+        if await _holds_log_records(request.body, options, table or catalog.new_name(parts), has_types=bool(types)):
+            options["log_records"] = "true"
+            if table is None and not is_preview:
+                await session.compile(_build_read_query(uri, options, types))  # A bad file creates no table.
+                table = await create_table(session, catalog.new_name(parts), LOGS.build_template())
         if table is None:
             query = _build_read_query(uri, options, types)
             head, stand_in = f"CREATE TABLE {quoted_name(*parts)} AS", "SELECT 1 AS a"
@@ -106,6 +120,25 @@ async def _load(session: Session, request: Request, parts: tuple[str, ...], warn
         if table is not None:
             await services.execution.refresh_best_effort([table.uuid])
     return Result(rowcount=result.rowcount, warnings=(*warnings, *result.notices, *result.warnings))
+
+
+async def _holds_log_records(
+    body: bytes, options: dict[str, str], target: TableDefinition | RelationName, *, has_types: bool
+) -> bool:
+    """Return what the options say, or else True if the target is a table of logs and the file is no export of it."""
+    from cratepy.execution.external.files.options import parse_copy_options
+    from cratepy.execution.external.files.record_detection import holds_log_records
+    from cratepy.execution.external.files.sources import make_uploaded_file
+
+    given = parse_copy_options({name: value for name, value in options.items() if name not in _QUERY_OPTIONS}, None)
+    if given.reads_log_records is not None or has_types:
+        return bool(given.reads_log_records)
+    if isinstance(target, TableDefinition):
+        is_for_logs, columns = is_log_table(target), [column.name for column in target.columns]
+    else:
+        is_for_logs, columns = target == _LOGS_NAME, list(LOGS.columns)
+    holds = partial(holds_log_records, make_uploaded_file(body), replace(given, auto_detect=True), columns)
+    return is_for_logs and await trio.to_thread.run_sync(holds)
 
 
 def _resolve_table_name(given: str, catalog: CatalogView) -> tuple[tuple[str, ...], tuple[str, ...]]:
@@ -138,6 +171,9 @@ async def _match_columns(
     column whose type was inferred from earlier values is read so that no value changes.
     """
     files = await _describe_file(session, uri, options)
+    if options.get("log_records") == "true":
+        names = [c.name for c in files.columns if not c.is_hidden and (table.column(c.name) or c.name == "body")]
+        return _build_read_query(uri, options, types, selected=", ".join(map(quoted_name, names))), names, []
     if files.options["format"] == "lines":
         targets, warnings = await _match_lines(session, table, files, uri, options)
     else:

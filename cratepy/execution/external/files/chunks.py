@@ -40,7 +40,12 @@ from cratepy.execution.external.files.formats.csv_records import (
 )
 from cratepy.execution.external.files.formats.csv_rewriting import CsvRewriter
 from cratepy.execution.external.files.formats.json_splitting import JsonSplitter
-from cratepy.execution.external.files.formats.line_records import LineFormat, detect_line_format, find_records_end
+from cratepy.execution.external.files.formats.line_records import (
+    LineFormat,
+    detect_line_format,
+    find_last_record,
+    find_records_end,
+)
 from cratepy.execution.external.files.formats.parquet_rows import may_match
 from cratepy.execution.external.files.formats.parquet_sizes import choose_batch_rows, dictionary_columns
 from cratepy.execution.external.files.formats.parsed_block import Chunk
@@ -218,6 +223,7 @@ class _TextChunker:
     dialect: CsvDialect | None = None
     rewriter: CsvRewriter | None = None
     line_format: LineFormat | None = None
+    record_before: str = ""
     splitter: JsonSplitter = field(default_factory=JsonSplitter)
     #: The size of ``rest`` when it last held no complete JSON row.
     incomplete_bytes: int = 0
@@ -261,7 +267,16 @@ class _TextChunker:
             self.skip_lines, self.line = self.skip_lines - len(skipped), self.line + len(skipped)
         if end := find_records_end(self.rest, self.line_format, is_last=is_final):
             data, self.rest = self.rest[:end], self.rest[end:]
-            yield Chunk(data, self.line, self.raw.tell(), self.encoding, line_format=self.line_format)
+            yield Chunk(
+                data,
+                self.line,
+                self.raw.tell(),
+                self.encoding,
+                line_format=self.line_format,
+                record_before=self.record_before,
+            )
+            if self.options.reads_log_records and not is_final:
+                self.record_before = find_last_record(data) or self.record_before
             self.line += data.count(b"\n")
         if len(self.rest) > limits.COPY_LINE_BYTES_MAX and b"\n" not in self.rest:
             raise BadCopyFileFormat(f"line {self.line} is longer than {limits.COPY_LINE_BYTES_MAX} bytes")

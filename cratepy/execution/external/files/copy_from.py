@@ -37,9 +37,11 @@ from cratepy.execution.external.files.formats.parquet_values import ParquetValue
 from cratepy.execution.external.files.formats.parsed_block import Chunk, ParsedBlock, UnknownNames, check_new_columns
 from cratepy.execution.external.files.line_rows import choose_line_targets, parse_lines
 from cratepy.execution.external.files.log_patterns import MESSAGE, TIME_TYPE, list_columns
+from cratepy.execution.external.files.log_records import RECORD_COLUMNS, parse_log_records
 from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.external.files.path_columns import add_path_columns, read_path_values
 from cratepy.execution.external.files.progress import CopyProgress, FileSummary
+from cratepy.execution.external.files.record_detection import choose_record_options, holds_log_records
 from cratepy.execution.external.files.sources import SourceFile, find_files
 from cratepy.execution.external.files.values.cells import convert_strings
 from cratepy.execution.external.files.values.json_types import finalize_type, infer_type
@@ -56,6 +58,7 @@ from cratepy.model.catalog.source_keys import match_keys, propose_name
 from cratepy.model.plan.plans import CopyFromPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.protocols.ingest.log_reader.context import is_log_table
 from cratepy.types.data_types import BIGINT, OBJECT, TEXT, UNDEFINED, DataType, is_undetermined
 
 _T = TypeVar("_T")
@@ -144,7 +147,7 @@ class _CopyFromState:
         self._plan = plan
         #: The options for the current file, which may complete those of the statement.
         self._options = self._given_options = replace(options, now_ms=context.now_ms)
-        #: For a file of lines, the table's column for each of its columns that is imported.
+        #: For lines and log records, the table's column for each of their columns that is imported.
         self._line_targets: dict[str, str] = {}
         self._context = context
         self._progress = progress
@@ -212,9 +215,10 @@ class _CopyFromState:
                     chunk = await trio.to_thread.run_sync(
                         next, chunks, None, limiter=self._threads, abandon_on_cancel=True
                     )
-                    chunk = None if chunk is None else await self._rename_columns(chunk)
-                    if chunk is not None and isinstance(chunk.data, pa.RecordBatch) and self._unknown == "added":
-                        await self._add_columns(chunk.data)
+                    if chunk is not None and not self._options.reads_log_records:
+                        chunk = await self._rename_columns(chunk)
+                        if isinstance(chunk.data, pa.RecordBatch) and self._unknown == "added":
+                            await self._add_columns(chunk.data)
                 except CrateError as error:
                     summary.record_read_error(error)
                     break
@@ -237,6 +241,12 @@ class _CopyFromState:
         because it takes another request.
         """
         options = self._options = self._given_options
+        if await self._holds_log_records(file):
+            await self._require_columns({"body": TEXT} if self._plan.targets is None else {})
+            chosen = await self._run_in_thread(partial(choose_record_options, file, options))
+            self._options = replace(options, reads_log_records=True, **chosen)
+            self._line_targets = {name: name for name in RECORD_COLUMNS if name in self._wanted}
+            return replace(file, format=chosen["format"])
         is_open = options.format is None and file.format == "json" and not re.search(r"\.(nd)?json", file.uri)
         if file.format == "lines" or (is_open and (file.path or ".log" in file.uri)):
             beginning = await self._run_in_thread(partial(read_beginning, file, options))
@@ -256,6 +266,15 @@ class _CopyFromState:
         check_time_options(options, {column.name: column.type for column in self._layout.columns}, name)
         self._options = replace(options, time_field=name)
         return file
+
+    async def _holds_log_records(self, file: SourceFile) -> bool:
+        """Return what the option says, or else True if the table is one of logs and the file is no export of it."""
+        options = self._given_options
+        if options.reads_log_records is not None:
+            return options.reads_log_records
+        if self._plan.targets is not None or self._plan.partition or not is_log_table(self._layout.definition):
+            return False
+        return await self._run_in_thread(partial(holds_log_records, file, options, self._wanted))
 
     async def _run_in_thread(self, work: Callable[[], _T]) -> _T:
         return await trio.to_thread.run_sync(work, limiter=self._threads, abandon_on_cancel=True)
@@ -390,8 +409,9 @@ class _CopyFromState:
 
         Runs on a worker thread.
         """
-        if chunk.line_format is not None:
-            parsed = parse_lines(chunk, self._options)
+        are_records = self._options.reads_log_records
+        if are_records or chunk.line_format is not None:
+            parsed = (parse_log_records if are_records else parse_lines)(chunk, self._options)
             found = dict(zip(parsed.targets, parsed.columns, strict=True))
             parsed.targets = tuple(self._line_targets.values())
             parsed.columns = [found[name] for name in self._line_targets]
@@ -408,7 +428,8 @@ class _CopyFromState:
         else:
             parsed = parse_json(chunk, wanted, layout, memory, unknown=self._unknown)
         read_time_fields(parsed, layout, self._options)
-        convert_strings(parsed, layout, self._options, is_csv=chunk.has_cells, may_widen=True, suggests_options=True)
+        has_cells = chunk.has_cells and not are_records
+        convert_strings(parsed, layout, self._options, is_csv=has_cells, may_widen=True, suggests_options=True)
         add_path_columns(parsed, self._path_values, layout, self._options)
         round_times(parsed, layout, stored)
         return parsed

@@ -22,9 +22,9 @@ from cratepy.execution.external.files.detection import (
     doubt_header,
     may_be_lines,
 )
+from cratepy.execution.external.files.file_columns import csv_names, parse_csv_strings
 from cratepy.execution.external.files.formats.csv_dialect import DOUBTFUL_HEADER
 from cratepy.execution.external.files.formats.csv_header import Header, number_repeated_names
-from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
 from cratepy.execution.external.files.formats.json_rows import decode_json_lines
 from cratepy.execution.external.files.formats.long_numbers import Digits, has_long_fractions
 from cratepy.execution.external.files.formats.parquet_rows import column_type
@@ -32,12 +32,12 @@ from cratepy.execution.external.files.formats.parquet_values import ParquetValue
 from cratepy.execution.external.files.formats.parsed_block import Chunk
 from cratepy.execution.external.files.line_rows import parse_lines
 from cratepy.execution.external.files.log_patterns import TIME_TYPE, list_columns
+from cratepy.execution.external.files.log_records import RECORD_COLUMNS
 from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.external.files.path_columns import infer_folder_types
+from cratepy.execution.external.files.record_detection import choose_record_options
 from cratepy.execution.external.files.scans import (
-    csv_names,
     existing_files,
-    make_file_layout,
     prefix_errors_with_uri,
     raise_first_error,
 )
@@ -77,6 +77,8 @@ def infer_file_table(call: FileCall, outside: ExternalAccessPolicy) -> FileTable
     """
     given = dict(call.options)
     options: dict[str, SettingValue] = {"empty_string_as_null": True, "auto_detect": True, **given}
+    if parse_copy_options(given, None).reads_log_records:
+        return _describe_log_records(call, options, outside)
     notices = _choose_format(call, options, outside)
     survey = _SchemaSurvey(options, call.sample_rows, notices=notices)
     files = existing_files(call.uris, parse_copy_options(options, None), outside)
@@ -100,6 +102,19 @@ def infer_file_table(call: FileCall, outside: ExternalAccessPolicy) -> FileTable
         if doubt := doubt_header(survey.first_header, has_only_text=has_only_text):
             return replace(table, notices=(doubt, *table.notices))
     return table
+
+
+def _describe_log_records(call: FileCall, options: dict[str, SettingValue], outside: ExternalAccessPolicy) -> FileTable:
+    """Return the format of files that are read as log records, and the columns that all such files have."""
+    if call.types or call.inferred_types:
+        raise SQLParseError("The option types does not apply to log records, whose columns are fixed")
+    given = parse_copy_options(dict(call.options), None)
+    files = existing_files(call.uris, given, outside)
+    with prefix_errors_with_uri(first := next((file for file in files if file.size_bytes), files[0])):
+        options |= choose_record_options(first, given)
+    columns = [FileColumn(name, name, kind, is_verified=True) for name, kind in RECORD_COLUMNS.items()]
+    columns += _path_columns(files, given, call, RECORD_COLUMNS)
+    return FileTable(uris=call.uris, options=options, columns=tuple(columns), converted=tuple(RECORD_COLUMNS))
 
 
 def _make_table(
@@ -261,9 +276,7 @@ class _SchemaSurvey:
         self._unnamed.update(set(names) - set(chunk.header.names or names))
         for name in names:
             self._merge_type(name, TEXT)
-        parsed = parse_csv(
-            chunk, names, names, make_file_layout(()), options, CsvParseState("texts"), unknown="ignored"
-        )
+        parsed = parse_csv_strings(chunk, options)
         if not options.ignore_errors:
             raise_first_error(parsed)
         for name, values in zip(names, parsed.columns, strict=True):
@@ -370,6 +383,8 @@ def _choose_format(call: FileCall, options: dict[str, SettingValue], outside: Ex
             chosen, guesses = choose_line_options(beginning, checked)
             options |= chosen
             notices += guesses
+            if LINES_NOTICE in notices and not chosen["pattern"]:
+                notices.append("say log_records => true to get the time, the level and the fields of each line")
     return notices
 
 

@@ -20,7 +20,6 @@ LINE_NUMBER: Final = "line_number"
 MESSAGE: Final = "message"
 TIME: Final = "time"
 TIME_TYPE: Final = with_micros(TIMESTAMPTZ)
-MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 
 _LEVEL: Final = "(?:TRACE|DEBUG|INFO|NOTICE|WARN|WARNING|ERROR|SEVERE|CRITICAL|FATAL)"
 _CLOCK: Final = r"\d{1,2}:\d\d:\d\d"

@@ -31,7 +31,7 @@ _OPTIONS: Final = frozenset(
         "empty_string_as_null", "delimiter", "format", "header", "skip", "encoding", "decimal_separator", "date_order",
         "null_string", "comment", "escape", "auto_detect", "ignore_errors", "filename", "hive_partitioning",
         "unquoted_empty_as_null", "validation", "timezone", "pattern", "multiline", "keep_unmatched", "time_field",
-        "time_unit", "year", "digits_as_dates", *BUCKET_OPTIONS,
+        "time_unit", "year", "digits_as_dates", "log_records", "message_field", "service", *BUCKET_OPTIONS,
     }
 )  # fmt: skip
 #: The options that show that a file is CSV, and those that only lines have.
@@ -93,6 +93,11 @@ class CopyOptions:
     multiline: bool | str = False
     #: Whether a line that does not match the pattern is a row. Otherwise it is an error.
     keeps_unmatched: bool = True
+    #: Whether the rows are log records with the columns of ``otel.logs``. None leaves that to the file and the table.
+    reads_log_records: bool | None = None
+    #: For log records: the field that holds the message, and the service of those that name none.
+    message_field: str | None = None
+    service: str | None = None
     #: The column that holds the time, and the unit of its numbers: ``s``, ``ms``, ``us`` or ``ns``.
     time_field: str | None = None
     time_unit: str | None = None
@@ -172,6 +177,9 @@ def parse_copy_options(options: Mapping[str, SettingValue], format: str | None) 
         time_field=None if options.get("time_field") is None else str(options["time_field"]),
         time_unit=_choice_option(options, "time_unit", *NANOS_PER_UNIT),
         year=year,
+        reads_log_records=_parse_log_records(options),
+        message_field=str(options.get("message_field") or "") or None,
+        service=str(options.get("service") or "") or None,
         bucket={name: str(options[name]) for name in BUCKET_OPTIONS if name in options},
         is_shared=_boolean_option(options, "shared", default=False) if "shared" in options else None,
         readers_max=_non_negative_option(options, "num_readers", 0) or None,
@@ -238,6 +246,16 @@ def _parse_multiline(options: Mapping[str, SettingValue]) -> bool | str:
         _check_expression("multiline", value)
         return value
     return _boolean_option(options, "multiline", default=False)
+
+
+def _parse_log_records(options: Mapping[str, SettingValue]) -> bool | None:
+    """Return the ``log_records`` option, which the options that only log records have imply. None means not set."""
+    implying = {"message_field", "service"}.intersection(options)
+    if not _boolean_option(options, "log_records", default=True):
+        if implying:
+            raise SQLParseError(f"The option {min(implying)} needs log_records = true")
+        return False
+    return True if implying or "log_records" in options else None
 
 
 def _check_expression(name: str, expression: str) -> None:

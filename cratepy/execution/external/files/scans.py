@@ -6,7 +6,7 @@ The first unreadable row fails the query, unless the option ``ignore_errors`` is
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -17,18 +17,17 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import ColumnUnknown, CrateError
 from cratepy.execution.batches import batch_of
-from cratepy.execution.column_values import column_of_raw_values, column_of_values
+from cratepy.execution.column_values import column_of_raw_values, column_of_values, to_storage_array
 from cratepy.execution.engine.inputs import FileChunks, ParquetFiles
 from cratepy.execution.engine.parquet import decoded_type
 from cratepy.execution.external.files.chunks import open_parquet, open_source_file, read_chunks
-from cratepy.execution.external.files.encodings import decode_leniently
-from cratepy.execution.external.files.formats.csv_header import HEADER_BYTES
-from cratepy.execution.external.files.formats.csv_records import parse_records
+from cratepy.execution.external.files.file_columns import csv_names, make_file_layout
 from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
 from cratepy.execution.external.files.formats.json_rows import make_json_parse_state, parse_json
 from cratepy.execution.external.files.formats.parquet_rows import parse_parquet
 from cratepy.execution.external.files.formats.parsed_block import Chunk, ParsedBlock
 from cratepy.execution.external.files.line_rows import parse_lines
+from cratepy.execution.external.files.log_records import parse_log_records
 from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.external.files.path_columns import display_path, may_have_matches, read_folder_values
 from cratepy.execution.external.files.sources import SourceFile, find_files
@@ -37,11 +36,8 @@ from cratepy.execution.external.files.values.inferred_columns import fit_to_infe
 from cratepy.execution.external.files.values.log_times import read_time_fields, spell_time_numbers
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.scan.pruning import column_ranges
-from cratepy.execution.writes.rows.layout import TableLayout, make_layout
-from cratepy.model.catalog.inferred_types import mark_as_inferred
-from cratepy.model.catalog.names import RelationName, quoted_name
-from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
-from cratepy.model.plan.external import FileColumn, FileTable
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.plan.external import FileTable
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExternalScan, ScanColumn, output_columns
 from cratepy.model.settings.access_paths import Declined
@@ -100,11 +96,12 @@ class FileScan:
     def chunks(self) -> Iterator[tuple[SourceFile, Chunk]]:
         """Yield each chunk with its file, skipping files whose path columns cannot match the filter."""
         types = {source: column.type for source, column in self._path_columns.items()}
+        wanted = None if self._options.reads_log_records else self._wanted
         for file in existing_files(self._table.uris, self._options, self._outside):
             if not may_have_matches(self._path_values(file), types, self._path_ranges):
                 continue
             with prefix_errors_with_uri(file):
-                for chunk in read_chunks(file, self._options, self._wanted, self._ranges):
+                for chunk in read_chunks(file, self._options, wanted, self._ranges):
                     for notice in chunk.header.notices if chunk.header else ():
                         if notice not in self._table.notices:
                             self._report.add_note(f"{file.uri}: {notice}")
@@ -173,7 +170,7 @@ class FileScan:
         Failed rows raise an error, or are skipped with ``ignore_errors``.
         """
         with prefix_errors_with_uri(file):
-            parsed = self._parse_raw(chunk)
+            parsed, has_cells = self._parse_raw(chunk), chunk.has_cells and not self._options.reads_log_records
             values = dict(zip(parsed.targets, parsed.columns, strict=True))
             parsed.targets, parsed.absent = tuple(name for name in self._wanted if name in values), {}
             parsed.columns = [
@@ -187,10 +184,10 @@ class FileScan:
                         index,
                         column,
                         self._report.add_note,
-                        is_csv=chunk.has_cells,
+                        is_csv=has_cells,
                         stringifies=column.name not in self._strings,
                     )
-            convert_strings(parsed, self._layout, self._options, is_csv=chunk.has_cells, suggests_options=True)
+            convert_strings(parsed, self._layout, self._options, is_csv=has_cells, suggests_options=True)
             for subject, warning in parsed.warnings.items():
                 self._report.add_note(warning.replace(" = ", " => "), subject)
             read = self._all if self._options.ignore_errors else [column.source for column in self._scan.columns]
@@ -211,7 +208,9 @@ class FileScan:
         """Report the rows that have errors, and return the columns without them."""
         self._report.add_skipped(len(parsed.errors), parsed.describe_errors(file.uri, parsed.errors))
         kept = pa.array(np.delete(np.arange(parsed.count), list(parsed.errors)))
-        return [column.take(kept) for column in columns]
+        # Arrow cannot take from the string views of the engine.
+        pairs = zip(columns, self._scan.columns, strict=True)
+        return [to_storage_array(array, column.type).take(kept).cast(array.type) for array, column in pairs]
 
     def _hint(self, parsed: ParsedBlock) -> str:
         """Return a suffix for an error message that names the option that would read the first failed row, or ""."""
@@ -230,6 +229,8 @@ class FileScan:
     def _parse_raw(self, chunk: Chunk) -> ParsedBlock:
         """Parse a chunk with the parser of its format."""
         layout = self._layout
+        if self._options.reads_log_records:
+            return parse_log_records(chunk, self._options)
         if chunk.line_format is not None:
             return parse_lines(chunk, self._options)
         if not isinstance(chunk.data, bytes):
@@ -315,27 +316,6 @@ def _find_checked_columns(table: FileTable, format: str | None) -> set[str]:
     if format == "parquet":
         return {column.source for column in columns if column.source in table.converted}
     return {column.source for column in columns if format == "json" or not column.is_verified}
-
-
-def make_file_layout(columns: Sequence[FileColumn], checked: Collection[str] = ()) -> TableLayout:
-    """Build the table layout that the parsers need from a file's columns.
-
-    The ``checked`` columns are marked as inferred.
-    """
-    plain = (ColumnDefinition(oid=oid, name=c.source, type=c.type) for oid, c in enumerate(columns, 1))
-    defined = tuple(mark_as_inferred(column) if column.name in checked else column for column in plain)
-    return make_layout(TableDefinition(name=RelationName("", "file"), uuid="", oid=0, columns=defined))
-
-
-def csv_names(chunk: Chunk) -> list[str]:
-    """Return the column names of a CSV chunk, naming each unnamed column by its position (``column1``, …)."""
-    header = chunk.header
-    assert header is not None
-    names = header.names
-    if not names:
-        first = parse_records(decode_leniently(chunk.data[:HEADER_BYTES]), header.delimiter, 1, is_regular=False)
-        names = ("",) * max((len(record.cells) for record in first), default=0)
-    return [name or f"column{number}" + "_" * (f"column{number}" in names) for number, name in enumerate(names, 1)]
 
 
 def existing_files(uris: Sequence[str], options: CopyOptions, outside: ExternalAccessPolicy) -> list[SourceFile]:

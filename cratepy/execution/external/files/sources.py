@@ -88,10 +88,7 @@ def _expand_uri(uri: str, shown: str, options: CopyOptions, outside: ExternalAcc
     """Yield the files that a URI names: an upload, a web file, bucket objects or local files."""
     scheme = "" if os.path.isabs(uri) or ":" not in uri else uri.partition(":")[0].lower()
     if uri in outside.uploads:
-        body = outside.uploads[uri]
-        yield SourceFile(
-            uri="the upload", open=lambda: io.BufferedReader(io.BytesIO(body)), size_bytes=len(body), is_upload=True
-        )
+        yield make_uploaded_file(outside.uploads[uri])
     elif scheme in ("http", "https"):
         web = WebFile(uri, outside)
         yield SourceFile(uri=shown, open=web.open, size_bytes=web.size)
@@ -107,6 +104,13 @@ def _expand_uri(uri: str, shown: str, options: CopyOptions, outside: ExternalAcc
         yield from (_local_file(f"file://{p}", p) for p in glob.iglob(path, recursive=True) if os.path.isfile(p))
     else:
         yield _local_file(shown, path)
+
+
+def make_uploaded_file(body: bytes) -> SourceFile:
+    """Return the file that is the body of a request."""
+    return SourceFile(
+        uri="the upload", open=lambda: io.BufferedReader(io.BytesIO(body)), size_bytes=len(body), is_upload=True
+    )
 
 
 def _local_file(uri: str, path: str) -> SourceFile:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
@@ -24,6 +24,8 @@ from cratepy.sql.parse.grammar.type_names import parse_type
 from cratepy.sql.parse.tokens import END, tokenize_statements
 from cratepy.types.data_types import TEXT, Field, with_millis
 
+_RECORD_OPTIONS: Final = frozenset({"log_records", "message_field", "service"})
+
 
 def calls_file_function(context: Context, node: tree.Function) -> bool:
     """Return True if a function in FROM reads files. ``read_lines`` yields to a user's function, which may be older."""
@@ -39,6 +41,8 @@ def file_scan(context: Context, node: tree.Function) -> ExternalScan:
     call = _parse_file_call(context, node)
     if context.is_ddl and not context.stores_rows and _reads_logs(call):
         context.require(Capability.LOG_FILES, "Reading log files in a definition")
+    if context.is_ddl and not context.stores_rows and dict(call.options).keys() & _RECORD_OPTIONS:
+        context.require(Capability.LOG_RECORDS, "Reading log records in a definition")
     # A client needs no privilege to read what it has just uploaded.
     if not all(uri.startswith("upload://") for uri in call.uris):
         context.catalog.access.require("FILES")

@@ -72,6 +72,8 @@ TABLES: Final = {
     "lines_in_cells": "line,n\nMar  3 09:00:01 gate cron[1]: started,1\nMar  3 09:00:02 gate cron[1]: ended,2\n",
     "capitals": "ERROR CODE,INFO TEXT\n1,a\n2,b\n",
     "one_capital": "ERROR CODE\n1\n2\n",
+    "bars_and_times": "time|level|text\n2026-03-03 09:00:01|INFO|up\n2026-03-03 09:00:02|WARN|slow\n",
+    "levels_as_names": "error\tinfo\n1\t2\n",
     "short_rows": "a,b,c\n1,2\n3,4,5\n",
 }
 
@@ -79,6 +81,8 @@ TABLES: Final = {
 DOUBTFUL_TABLES: Final = {
     "no_header": "2026-03-03T09:00:01Z,INFO,started\n2026-03-03T09:00:02Z,WARN,slow\n",
     "no_header_spaces": "2026-03-03 09:00:01,123,a b\n2026-03-03 09:00:02,456,c d\n",
+    "bars": "host  | load\nweb-1 | 5\nweb-1 | 6\nweb-2 | 7\n",
+    "bars_and_levels": "host  | error\nweb-1 | WARN a\nweb-2 | WARN b\n",
     "twelve_hours": "3/3/2026 9:00:01 AM,a\n3/3/2026 9:00:02 AM,b\n",
     "title": "Exported 2026-03-03 09:00:01 by the shop\nid,name\n1,a\n2,b\n",
     "one_column_of_lines": "message\n2026-03-03 09:00:01 INFO started up\n2026-03-03 09:00:02 INFO slowed down\n",

@@ -28,6 +28,7 @@ from cratepy.model.plan.external import FileCall, FileTable
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from tests.execution.external.files.copying import write
 from tests.execution.external.files.sample_logs import DOUBTFUL_TABLES, LOGS, TABLES
+from tests.protocols.ingest.log_reader.logger_lines import LINES, make_line
 
 _PIECES = ("E 1 ", "E 22 ", " ", "\tat ", ",", '"', "\\", "é", "😀", "\0", "\x0b", "\u2028", "x" * 300, "")
 _EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)
@@ -56,6 +57,16 @@ def test_a_log_is_recognized_and_is_never_read_as_csv_without_a_warning(tmp_path
         assert describe(path, format="csv").notices
     except BadCopyFileFormat as error:
         assert "line" in error.message  # An error is as good as a warning.
+
+
+@pytest.mark.parametrize("banner", ["", "Starting the shop now\n"])
+@pytest.mark.parametrize("messages", [("up", "slow", "down"), ("a, b", "c", 'd; "e"'), ("a, b", "c, d", "e, f")])
+def test_the_lines_of_no_logger_are_read_as_csv(tmp_path: Path, banner: str, messages: tuple[str, ...]) -> None:
+    texts = {name: banner + "".join(make_line(name, message) + "\n" for message in messages) for name in LINES}
+    formats = {
+        name: describe(write(tmp_path, "a", text)).options["format"] for name, text in texts.items() if text[0] != "{"
+    }
+    assert [name for name in formats if formats[name] != "lines"] == []
 
 
 @pytest.mark.parametrize("name", [*TABLES, *DOUBTFUL_TABLES])

@@ -18,6 +18,7 @@ from cratepy.execution.external.files.formats.csv_records import Record, parse_r
 from cratepy.execution.external.files.formats.csv_rewriting import CsvRewriter
 from cratepy.execution.external.files.log_patterns import LOG_LINE
 from cratepy.execution.external.files.options import CopyOptions
+from cratepy.protocols.ingest.log_reader.line_heads import REPLICA_NUMBER, read_head
 from cratepy.records import dataclass
 
 _DELIMITERS: Final = ",;\t|"
@@ -34,6 +35,11 @@ DOUBTFUL_HEADER: Final = (
     "format => 'lines' if the file is not CSV"
 )
 _LOG_LINE: Final = re.compile(LOG_LINE)
+#: The lines of MySQL's logs and of W3C's extended format, which CSV would skip as comments or titles.
+_LOG_COMMENT: Final = re.compile(
+    r"\A(?:#[^\n]*+\n)*?(?:# User@Host: |# Query_time: |#Fields: )|\A[^\n]*started with:\n|\n# User@Host: "
+)
+_TEXT_AFTER_TIME: Final = re.compile(r"\]| [a-z]| ++[^\s,;|]++ ++[^\s,;|]| ?\| ++\d{3} \|")
 #: Parts of records that are rare in the name of a column: a time of day, a date, an address, a key with its value.
 _RECORD_PART: Final = re.compile(r"\d:\d\d:\d\d|\d{4}[-/.]\d\d[-/.]\d\d|\d+(?:\.\d+){3}|\w=\w")
 #: The delimiter and the header are found from this many records.
@@ -135,25 +141,57 @@ def is_log(text: str) -> bool:
     """
     text = re.sub(r"\r\n?", "\n", text).lstrip("\0")
     lines = text.split("\n")
+    if _LOG_COMMENT.search(text) or _is_from_containers(lines[:_FIRST_RECORDS]):
+        return True
     delimiter = _choose_delimiter(_HASH_LINE.sub("", text), None)
     rows = _first_rows(_HASH_LINE.sub("", text), delimiter)
     if not rows:
         return False
     header = _first_full_row(rows) or rows[0]
     below, width = rows[rows.index(header) + 1 :], len(header.cells)
-    logged = sum(_LOG_LINE.match(lines[row.line - 1]) is not None for row in rows)
+    logged = sum(_is_logged(lines[row.line - 1]) for row in rows)
     is_regular = width > 1 and {len(row.cells) for row in below} == {width} and len(below) >= rows.index(header)
-    if _LOG_LINE.match(lines[header.line - 1]) and (logged > 1 or not is_regular):
+    if _is_logged(lines[header.line - 1]) and (logged > 1 or not is_regular):
         return True
     if is_regular:
         return False
-    if _LOG_LINE.match(lines[rows[0].line - 1]) and (width == 1 or not _has_names(header)):
+    if _is_logged(lines[rows[0].line - 1]) and (width == 1 or not _has_names(header)):
         return True
     is_refused = any(row.error is not None or len(row.cells) > width for row in below)
     if header is not rows[0] or not _has_names(header):
         records = sum(_RECORD_PART.search(lines[row.line - 1]) is not None for row in rows)
         return 2 * logged > len(rows) or (is_refused and not _has_names(header) and 2 * records > len(rows))
-    return is_refused and width == 1 and 2 * logged > len(rows)
+    return width == 1 and 2 * logged > len(rows) and (is_refused or len(header.cells[0].split()) > 2)
+
+
+def _is_logged(line: str) -> bool:
+    """Return True if a line begins as those of a log do, and not with cells that hold a time and a level."""
+    if _LOG_LINE.match(line) or line.startswith('{"'):
+        return True
+    head = read_head(line)
+    if head.container:
+        return False
+    if head.time and _TEXT_AFTER_TIME.match(head.payload, head.time_end):
+        return True
+    before, _, after = head.payload.partition(head.level or "\n")
+    return after.startswith((":", "]", "[")) or (bool(before) and after.startswith((" ", "|", "\t")))
+
+
+def _is_from_containers(lines: Sequence[str]) -> bool:
+    """Return True for the output of Docker Compose, in which each line has a container's name and a bar.
+
+    A table with bars differs in that its first row is a header, whose first cell is not like those below it.
+    """
+    heads = [read_head(line) for line in lines if line.strip()]
+    named = [head for head in heads if head.container]
+    if 2 * len(named) <= len(heads):
+        return False
+    first, names = named[0], [head.container or "" for head in named]
+    if "|" in next(filter(str.strip, lines)) and heads[0] is not first:
+        return False
+    is_record = first.time or first.level or first.payload.startswith('{"')
+    has_rows = len({head.payload.count("|") for head in named}) == 1 and "|" in first.payload
+    return not has_rows and bool(is_record or names[0] in names[1:] or all(map(REPLICA_NUMBER.search, names)))
 
 
 def _has_names(row: Record) -> bool:

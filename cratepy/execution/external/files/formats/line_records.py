@@ -14,15 +14,24 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.execution.external.files.encodings import is_utf8
-from cratepy.execution.external.files.log_patterns import LOG_LINE, MONTHS, expand_pattern
+from cratepy.execution.external.files.log_patterns import LOG_LINE, expand_pattern
 from cratepy.execution.external.files.options import CopyOptions
+from cratepy.protocols.ingest.log_reader.bodies import begins_with_fields
+from cratepy.protocols.ingest.log_reader.line_heads import read_head
+from cratepy.protocols.ingest.log_reader.time_notations import MONTHS
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 
 #: The lines of the stack traces of Java, Python, .NET, Node.js and Go.
-_TRACE_LINE: Final = (
+TRACE_LINE: Final = (
     r"^(?:\s|$|Caused by: |Traceback \(|During handling of |The above exception |goroutine \d|created by "
     r"|[\w.$]*(?:Error|Exception)(?::|$)|[\w./()*]+\(.*\)$)"
+)
+#: Log records also begin with an object, with the time of a slow query of MySQL, with a container of Docker Compose
+#: unless the rest is indented, and with a level in lower case, as in .NET and in a panic of Go.
+_RECORD_START: Final = (
+    rf'{LOG_LINE}|^(?:\{{\s?"|# Time: |[\w.-]+ +\| \S'
+    "|(?:trce|dbug|debug|info|warn|fail|error|crit|panic|fatal error): )"
 )
 #: With more lines than these for each line that looks like a record's first, the resemblance is taken for chance.
 _OTHER_LINES_PER_RECORD_MAX: Final = 10
@@ -56,10 +65,10 @@ def detect_line_format(beginning: bytes, options: CopyOptions) -> LineFormat:
     elif options.multiline and options.pattern:
         starts = expand_pattern(options.pattern)
     elif options.multiline:
-        lines = sample_lines(beginning)
-        lines = lines.filter(pc.invert(pc.match_substring_regex(lines, _TRACE_LINE)))
-        is_log = pc.match_substring_regex(lines, LOG_LINE).true_count * _OTHER_LINES_PER_RECORD_MAX > len(lines)
-        starts, continuation = (LOG_LINE,) if is_log else (), _TRACE_LINE
+        lines, start = sample_lines(beginning), _RECORD_START if options.reads_log_records else LOG_LINE
+        lines = lines.filter(pc.invert(pc.match_substring_regex(lines, TRACE_LINE)))
+        is_log = pc.match_substring_regex(lines, start).true_count * _OTHER_LINES_PER_RECORD_MAX > len(lines)
+        starts, continuation = (start,) if is_log else (), TRACE_LINE
     month = _MONTH_AND_DAY.search(beginning.decode("latin-1"))
     return LineFormat(
         ends_in_returns=_ends_in_returns(beginning),
@@ -119,3 +128,17 @@ def find_records_end(data: bytes, line_format: LineFormat, *, is_last: bool) -> 
     if last_start == 0:
         return end if len(data) > limits.COPY_LINE_BYTES_MAX else 0
     return int(np.flatnonzero(np.frombuffer(data, np.uint8) == ord("\n"))[last_start - 1]) + 1
+
+
+def find_last_record(data: bytes) -> str | None:
+    """Return the last line of a text that has a time or fields, unless more lines follow it than a record may have."""
+    end = len(data) - 1
+    for _ in range(limits.LOG_RECORD_LINES_MAX):
+        if end <= 0:
+            break
+        start = data.rfind(b"\n", 0, end) + 1
+        head = read_head(line := data[start:end].decode(errors="replace"))
+        if head.time or begins_with_fields(head.payload):
+            return line
+        end = start - 1
+    return None

@@ -53,6 +53,8 @@ class Chunk:
     faults: Mapping[int, str] = field(default_factory=dict)
     #: Set for files of plain lines only.
     line_format: LineFormat | None = None
+    #: For lines that are log records: the last line before the chunk that has a time.
+    record_before: str = ""
 
     @property
     def has_cells(self) -> bool:

@@ -6,7 +6,6 @@ any other string. Digits beyond microseconds are cut off.
 
 from __future__ import annotations
 
-import calendar
 import datetime
 from collections.abc import Mapping, Sequence
 from decimal import Decimal
@@ -17,14 +16,15 @@ import pyarrow as pa
 
 from cratepy.errors import SQLParseError
 from cratepy.execution.external.files.formats.parsed_block import ParsedBlock
-from cratepy.execution.external.files.log_patterns import MONTHS
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.external.files.values.dates import make_date_normalizer
 from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.protocols.ingest.log_reader.context import ReadContext
+from cratepy.protocols.ingest.log_reader.time_notations import MONTHS, choose_year, list_notations
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.epoch_units import NANOS_PER_UNIT, UNIT_THRESHOLDS
-from cratepy.types.temporal import MICROS, MILLIS
+from cratepy.types.temporal import MICROS
 
 _ISO: Final = (
     r"^\d{4}-\d\d-\d\d(?:[T ](?:[01]\d|2[0-3]):[0-5]\d(?::[0-5]\d(?:\.\d{1,6})?)?"
@@ -32,15 +32,7 @@ _ISO: Final = (
 )
 _CLOCK: Final = r"(?P<hour>\d\d?)[:.](?P<minute>\d\d?)[:.](?P<second>\d\d?)(?:[.,:](?P<fraction>\d{1,6})\d*)?"
 _ZONE: Final = r"(?: ?(?P<zone>Z|UTC|GMT|[+-]\d\d(?::?\d\d)?)(?: [A-Z]{3,5})?)?"
-_MONTH: Final = f"(?P<month>{'|'.join(MONTHS)})"
-_NOTATIONS: Final = (
-    # Docker, log4j, nginx's errors, PostgreSQL and Go.
-    rf"^(?P<year>\d{{4}})[-/.]?(?P<month>\d\d)[-/.]?(?P<day>\d\d)[T -]{_CLOCK}{_ZONE}$",
-    # Access logs, Tomcat and Redis.
-    rf"^(?P<day>\d\d?)[-/ ]{_MONTH}[-/ ](?P<year>\d{{4}})[: ]{_CLOCK}{_ZONE}$",
-    # Syslog, and Apache's errors.
-    rf"^(?:[A-Z][a-z]{{2}} )?{_MONTH} +(?P<day>\d\d?) {_CLOCK}{_ZONE}(?: (?P<year>\d{{4}}))?$",
-)
+_NOTATIONS: Final = tuple(f"^{notation}$" for notation in list_notations(_CLOCK + _ZONE))
 #: Spark and HDFS. These notations need ``date_order = 'ymd'``.
 _SHORT_YEAR_NOTATIONS: Final = (
     rf"^(?P<short_year>[0-6]\d)[-/.](?P<month>\d\d)[-/.](?P<day>\d\d) {_CLOCK}{_ZONE}$",
@@ -51,7 +43,6 @@ _DIGIT_DATE: Final = r"^(?:19|20)\d\d[01]\d[0-3]\d(?:[0-2]\d[0-5]\d[0-5]\d)?$"
 #: The microseconds of the years 1 to 9999.
 _FIRST_MICROS: Final = -62_135_596_800 * MICROS.per_second
 _END_MICROS: Final = 253_402_300_800 * MICROS.per_second
-_EPOCH: Final = datetime.date(1970, 1, 1)
 
 
 def check_time_options(options: CopyOptions, types: Mapping[str, DataType], time_field: str | None) -> None:
@@ -64,6 +55,8 @@ def check_time_options(options: CopyOptions, types: Mapping[str, DataType], time
 
 def list_time_fields(names: Sequence[str], layout: TableLayout, options: CopyOptions) -> list[str]:
     """Return the columns that the options for times apply to. ``time_unit`` alone means every timestamp column."""
+    if options.reads_log_records:
+        return []  # Their reader has applied the options.
     if options.time_field is not None:
         return [name for name in names if name == options.time_field]
     found = (layout.find(name) for name in names if options.time_unit is not None)
@@ -165,7 +158,8 @@ def _format_parts(
     year = parts["year"] if "year" in parts else join("20", parts["short_year"], "")
     if (is_missing := pc.equal(year, "")).true_count:
         days = join(month, day, "-").dictionary_encode()
-        years = [_choose_year(text, options, first_month) for text in days.dictionary.to_pylist()]
+        context = ReadContext(now_us=options.now_ms * 1000, year=options.year, first_month=first_month)
+        years = [choose_year(int(text[:2]), int(text[3:]), context) for text in days.dictionary.to_pylist()]
         year = pc.if_else(is_missing, pa.array([f"{number:04}" for number in years]).take(days.indices), year)
         if options.year is None:
             warnings[".year"] = (
@@ -177,19 +171,6 @@ def _format_parts(
         clock = join(clock, pc.ascii_rpad(parts["fraction"], 6, "0"), ".")
         clock = join(clock, pc.if_else(pc.is_in(parts["zone"], pa.array(("UTC", "GMT"))), "Z", parts["zone"]), "")
     return join(join(year, month, day, "-"), clock, " ")
-
-
-def _choose_year(month_and_day: str, options: CopyOptions, first_month: int) -> int:
-    """Return the year of a day that is written as ``MM-DD``."""
-    if options.year is not None:
-        # A line may be a little older than the first one. A month further back is one of the next year.
-        return options.year + (int(month_and_day[:2]) < first_month - 1)
-    # The clocks of the file's time zone may be ahead of UTC.
-    tomorrow = _EPOCH + datetime.timedelta(days=options.now_ms // MILLIS.per_day + 1)
-    year = tomorrow.year - (month_and_day > f"{tomorrow:%m-%d}")
-    while month_and_day == "02-29" and not calendar.isleap(year):
-        year -= 1
-    return year
 
 
 def parse_times(texts: pa.Array, options: CopyOptions, warnings: dict[str, str], *, first_month: int = 1) -> pa.Array:
