@@ -1154,7 +1154,7 @@ WORD_FILTER_SLICE_ROWS: Final = 8_192
 WORD_FILTER_ENTRIES_MAX: Final = 4_000_000
 #: The words of one term that are looked up in such a filter. In a cold partition, each may cost a request.
 WORD_FILTER_PROBES_MAX: Final = 4
-#: The rows that a scan tests for the terms of a search before it lets the statement be cancelled.
+#: The rows that a scan tests for one term of a search before it lets the statement be cancelled.
 TERM_TEST_ROWS_MAX: Final = 2_000_000
 #: The merge policy counts a row as at least this many bytes, however well it is compressed.
 MERGE_ROW_BYTES_MIN: Final = 64

@@ -9,16 +9,19 @@ from __future__ import annotations
 import functools
 import json
 import random
+import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final, Literal
 from unittest import mock
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import DiskFull, ShardFailed
+from cratepy.functions.analysis.term_tests import get_term, has_term
 from cratepy.model.catalog.full_text import IndexedSource, MatchQuery
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, ColumnDefinition, TableDefinition
@@ -26,12 +29,13 @@ from cratepy.model.cluster.routing import composite_id
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.operations import ColumnRange, SearchRequest, WriteBatch
+from cratepy.storage.read.term_search import TermFinder
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.segment import segment_writing
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
-from cratepy.types.arrow import stored_type
+from cratepy.types.arrow import from_arrow, stored_type
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT, TIMESTAMPTZ_MICROS, DataType, Field, object_of
 from tests.crash import ledger as ledgers
 from tests.crash.disk import SECTOR, SimulatedDisk
@@ -112,7 +116,7 @@ class Setup:
                     name=name,
                     type=data_type,
                     index="fulltext" if name == "w" else "plain",
-                    analyzer="standard" if name == "w" else None,
+                    analyzer="logs" if name == "w" else None,
                 )
                 for oid, (name, data_type) in enumerate(self.columns + self.key_columns, 1)
             ),
@@ -440,6 +444,20 @@ class Session:
         self._check_directories()
         if self.setup.has_text_index:
             self._check_search(state)
+            self._check_words()
+
+    def _check_words(self) -> None:
+        """Look up words of each column in the filters, which a table gets because it has the analyzer for logs."""
+        for block in self.shard.blocks():
+            if block.live.segment.filters is None:
+                continue
+            for _, source in block.layout.columns[1 : len(self.setup.columns)]:
+                values = from_arrow(block.column(source), block.layout.types[source])
+                word = re.findall("w?[0-9]+", f"0 {values[-1]}")[-1]
+                live = block.stored_positions(np.arange(block.row_count))
+                among = np.isin(np.arange(block.stored.row_count), live)
+                found = TermFinder(get_term(word, False)).find_rows(block, source, among, uses_filters=True)
+                assert found[live].tolist() == [has_term(value, word, False) for value in values], (source, word)
 
     def _check_directories(self) -> None:
         """Check that each directory of series has the values of its segment's rows, and that no filter hides one."""
@@ -552,7 +570,8 @@ def _probe_filters(segments: Sequence[SearchableSegment], layout: Layout) -> dic
     for segment in (live.segment for live in segments):
         if segment.filters is None:
             continue
-        for source in segment.filters.by_source.keys() & layout.types.keys():
+        worded = {name for words in segment.filters.word_filters.values() for name in words.chunks}
+        for source in (segment.filters.by_source.keys() | worded) & layout.types.keys():
             for index, block in enumerate(segment.blocks):
                 stored = block.column(source)
                 for value in () if stored is None else stored.drop_null().to_pylist():

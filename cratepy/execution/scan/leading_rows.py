@@ -456,8 +456,8 @@ class _Search:
             cost_rows = comparisons.cost_rows(rows) // overlapping_blocks
             rows = comparisons.select(rows)
         if self.term_tests is not None:
-            # This counts for little, because nothing else tests terms faster, and it would have to test all blocks.
-            cost_rows += rows.row_count * limits.SEGMENT_BLOCK_ROWS // limits.TERM_TEST_ROWS_MAX
+            # This counts for little, because the engine is no faster at it.
+            cost_rows += self.term_tests.weigh(rows) * limits.SEGMENT_BLOCK_ROWS // limits.TERM_TEST_ROWS_MAX
             rows = self.term_tests.select(rows)
         spend_work(cutoff.estimate_work(rows))
         if isinstance(cutoff, GroupCutoffs) and rows.positions is None:

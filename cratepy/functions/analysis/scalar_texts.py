@@ -86,7 +86,7 @@ def list_texts(values: pa.Array) -> Iterator[Texts]:
     elif values.type not in (pa.string(), pa.large_string()):
         values = (values.view(pa.int64()) if pa.types.is_timestamp(values.type) else values).cast(pa.string())
     offsets = _read_offsets(values)
-    cuts = np.searchsorted(offsets, np.arange(offsets[0], offsets[-1], _PIECE_BYTES)).tolist()
+    cuts = np.asarray(offsets.searchsorted(np.arange(offsets[0], offsets[-1], _PIECE_BYTES))).tolist()
     for first, end in pairwise(sorted({0, *cuts, len(values)})):
         yield make_texts(values[first:end], rows[first:end])
 
@@ -110,7 +110,8 @@ def list_json_scalars(documents: Texts) -> Iterator[Texts]:
     has_escapes = b"\\" in data
     masked = data.replace(b"\\\\", b"__").replace(b'\\"', b"__") if has_escapes else data
     quotes = np.flatnonzero(np.frombuffer(masked, np.uint8) == _QUOTE)
-    starts, ends = quotes[::2] + 1, quotes[1::2]
+    starts: np.ndarray = quotes[::2] + 1
+    ends = quotes[1::2]
     # The structure is what is left without the characters of strings: {"":"","":5}.
     between = cut_strings(data, np.append(0, ends), np.append(starts, len(data)))
     structure = make_texts(between, np.arange(len(between)))

@@ -133,7 +133,8 @@ def _match_texts(texts: Texts, term: SearchTerm) -> np.ndarray:
     starts = _find_bytes(texts, term.anchor)
     holders = texts.locate(starts)
     if len(starts) and term.is_anchor and ESCAPE.encode() not in texts.data:
-        ends, text_ends = starts + len(term.anchor), texts.offsets[holders + 1]
+        ends: np.ndarray = starts + len(term.anchor)
+        text_ends = texts.offsets[holders + 1]
         before = _NEIGHBORS.take(texts.characters.take(starts - 1)) * (starts > texts.offsets[holders])
         after = _NEIGHBORS.take(texts.characters.take(ends, mode="clip")) * (ends < text_ends)
         neighbors = np.maximum(before, after)

@@ -54,12 +54,9 @@ class TermFinder:
             key = layout.subcolumns.get(source)
             if key is None or stored.has(source) or innermost(key.type) != TEXT:
                 return ALL_SLICES
-            # A text without a chunk of its own is one of the scalars of its object.
+            # A text without a chunk of its own is made of scalars of its object, which may lie in several chunks.
             return self.find_slices(live, index, key.base, layout)
-        slices = 0
-        for name in names:
-            slices |= places.get_slices(index, name)
-        return slices
+        return places.get_slices(index, *names)
 
     def find_rows(self, block: LiveBlock, source: str, among: np.ndarray, *, uses_filters: bool) -> np.ndarray:
         """Return a mask of those of some live rows in which a column has the term."""

@@ -8,6 +8,8 @@ One page therefore answers a search of the whole record. See decision 0129.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import reduce
+from operator import or_
 from typing import Final
 
 import msgspec
@@ -57,31 +59,34 @@ class WordFilter(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class WordPlaces:
-    """The slices in which one chunk may have all of some words, for the blocks of one filter."""
+    """The slices and chunks in which some words may be, for the blocks of one filter."""
 
     def __init__(self, word_filter: WordFilter, entries: NumberList, hashes: Sequence[int]) -> None:
         """Look the words up. There is at least one."""
         self._filter = word_filter
         count = word_filter.block_count * word_filter.block_slices
-        found: set[tuple[int, ...]] | None = None
+        #: For each word, its slices as bits, by the index of a block and the number of a chunk.
+        self._words: list[dict[tuple[int, int], int]] = []
         for word_hash in hashes:
             first = (word_hash * word_filter.fingerprints >> WORD_HASH_BITS) * count
-            places = set()
+            self._words.append(slices := {})
             for numbers, chunks in entries.read_between(first, first + count):
                 spend_work(_PROBE_NS + _ENTRY_NS * len(numbers))
-                places.update(zip((numbers - first).tolist(), chunks.tolist(), strict=True))
-            if not (found := places if found is None else found & places):
+                for number, chunk in zip(numbers.tolist(), chunks.tolist(), strict=True):
+                    block, in_block = divmod(number - first, word_filter.block_slices)
+                    key = word_filter.first_block + block, chunk
+                    slices[key] = slices.get(key, 0) | 1 << in_block
+            if not slices:
                 break
-        self._slices: dict[tuple[int, int], int] = {}
-        for number, chunk in found or ():
-            block, in_block = divmod(number, word_filter.block_slices)
-            key = word_filter.first_block + block, chunk
-            self._slices[key] = self._slices.get(key, 0) | 1 << in_block
 
-    def get_slices(self, block: int, chunk: str) -> int:
-        """Return a bit for each slice of a block in which a chunk may have the words."""
-        number = self._filter.chunks.get(chunk)
-        return ALL_SLICES if number is None else self._slices.get((block, number), 0)
+    def get_slices(self, block: int, *chunks: str) -> int:
+        """Return a bit for each slice of a block in which each word may be in one of some chunks."""
+        numbers, found = self._filter.chunks, ALL_SLICES
+        if not all(name in numbers for name in chunks):
+            return ALL_SLICES
+        for slices in self._words:
+            found &= reduce(or_, [slices.get((block, numbers[name]), 0) for name in chunks], 0)
+        return found
 
 
 def list_searched_subcolumns(block: StoredBlock, source: str) -> list[str]:

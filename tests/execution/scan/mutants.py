@@ -44,6 +44,8 @@ class Mutant:
 
 _SELECTION: Final = "storage/read/series_selection.py"
 _FILTERS: Final = "storage/segment/block_filters.py"
+_WORDS: Final = "storage/segment/word_filters.py"
+_TERM_SEARCH: Final = "storage/read/term_search.py"
 _COLUMN_INDEX: Final = "storage/read/column_index.py"
 _DIRECTORIES: Final = "execution/scan/indexes/series_directories.py"
 _DICTIONARIES: Final = "execution/scan/indexes/dictionary_filters.py"
@@ -54,10 +56,33 @@ _FILTER_TESTS: Final = "tests/storage/segment/test_block_filters.py"
 _COLUMN_INDEX_TESTS: Final = "tests/storage/read/test_column_index.py"
 _INDEX_TESTS: Final = "tests/execution/scan/test_indexes.py"
 _SELECTOR_TESTS: Final = "tests/execution/promql/test_matcher_bounds.py"
+_TERM_TESTS: Final = "tests/search/test_term_tests.py"
+_WORD_TESTS: Final = "tests/storage/segment/test_word_filters.py"
+_WORD_SCAN_TESTS: Final = "tests/execution/scan/test_word_filters.py"
 _MEMBER_TESTS: Final = "tests/execution/scan/test_block_filters.py"
 
 # fmt: off
 MUTANTS: Final = (
+    Mutant("a word of a filter keeps its case", _WORDS,
+           "(at_each_byte[starts] | _LOWER_CASE)", "at_each_byte[starts]", _TERM_TESTS),
+    Mutant("a color is part of a word of a filter", _WORDS,
+           "texts = texts.shorten_colors()", "pass", _TERM_TESTS),
+    Mutant("a word with the Kelvin sign is split", _WORDS,
+           "if letter.encode() in texts.data:", "if False:", _TERM_TESTS),
+    Mutant("a chunk that no filter lists has no words", _WORDS,
+           "return ALL_SLICES", "return 0", _WORD_SCAN_TESTS),
+    Mutant("a word is only in its last slice", _WORDS,
+           "slices.get(key, 0) | 1", "1", _WORD_TESTS),
+    Mutant("a word is taken from a sub-column that converts it", _TERM_SEARCH,
+           "if len(rows) and not is_first:", "if False:", _WORD_TESTS),
+    Mutant("a widened key has the words of its object", _TERM_SEARCH,
+           " or stored.has(source) or innermost(key.type) != TEXT", "", _WORD_TESTS),
+    Mutant("an added column has no words", _TERM_SEARCH,
+           " or source in layout.missing", "", _WORD_SCAN_TESTS),
+    Mutant("NOT keeps only the slices with the word", "execution/scan/indexes/word_filters.py",
+           ' or condition.operator == "not"', "", _WORD_SCAN_TESTS),
+    Mutant("words are decided in untested blocks", "execution/scan/indexes/term_tests.py",
+           "*given.parts[index:]]", "*given.parts[index:]], tests.conditions", _WORD_SCAN_TESTS),
     Mutant("a period that fits into a gap is certain to have a row", _SELECTION,
            "gap_bits < selected_times", "gap_bits <= selected_times", _SELECTION_TESTS),
     Mutant("a deleted row proves its series", _SELECTION,

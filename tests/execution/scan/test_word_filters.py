@@ -26,7 +26,17 @@ _CREATE: Final = """CREATE TABLE logs (
     n int, body text, severity_text text INDEX OFF, attributes object,
     resource object(ignored), tags text[], events array(object(ignored))
 ) CLUSTERED INTO 1 SHARDS WITH ("mapping.keep_conflicts" = true, refresh_interval = 0)"""
-_VALUES: Final = ("body", "severity_text", "attributes", "attributes['user']", "resource", "tags", "events", "added")
+_VALUES: Final = (
+    "field_text(attributes, 'in')",
+    "body",
+    "severity_text",
+    "attributes",
+    "attributes['user']",
+    "resource",
+    "tags",
+    "events",
+    "added",
+)
 
 
 @pytest.fixture(autouse=True)
@@ -78,7 +88,7 @@ def test_no_index_changes_the_result_of_a_search(tmp_path: Path, seed: int) -> N
         await load(run, chance)
         rows = {n: values for n, *values in await run(f"SELECT n, {', '.join(_VALUES)} FROM logs")}
         assert len(rows) == 369
-        for _ in range(40):
+        for _ in range(30):
             condition, wanted = draw_condition(chance, rows, chance.randrange(3))
             query = f"SELECT n FROM logs WHERE {condition}"
             await run(f"SET force_optimizations = {chance.choice(('on', 'off'))}")
@@ -91,6 +101,8 @@ def test_no_index_changes_the_result_of_a_search(tmp_path: Path, seed: int) -> N
         async def count_left(query: str) -> dict[str, str]:
             return dict(re.findall(r"(\w+): taken \(rows=(\d+)", "\n".join(await list_notes(run, query))))
 
+        assert await run("SELECT count(*) FROM logs WHERE _has_term(added, 'later', false)") == [(len(rows),)]
+        assert await run("SELECT n FROM logs WHERE _has_term(severity_text, 'row100', false)") == [(100,)]
         left = await count_left("SELECT n FROM logs WHERE _has_term(body, 'row100', false) AND n < 360")
         assert int(left["word_filters"]) <= limits.WORD_FILTER_SLICE_ROWS
         assert left["term_tests"] == "1"

@@ -98,7 +98,14 @@ def test_a_search_of_chunks_finds_what_the_values_have(
     assert shard.blocks()[0].stored.has("c3.shape")
     later = object_of((*(Field(*key) for key in {**_KEYS, "count": DOUBLE, "error": TEXT}.items()), _OBJECT.fields[-1]))
     shard.update_definition(table((*LOGS[:2], ("attributes", later), LOGS[3], ("added", TEXT))))
-    keys = (*(f"c3['{key}']" for key in (*_KEYS, "error")), "c3['in']['error']::text", "c4['user']")
+    keys = (
+        *(f"c3['{key}']" for key in (*_KEYS, "error")),
+        "c3['in']['error']::text",
+        "c4['user']",
+        "c3['in']::field",
+        "c3['ratio']::field",
+        "c3['count']::field",
+    )
     for source in (*_RECORD, "c5", *keys):
         for block in shard.blocks():
             values = from_arrow(block.column(source), block.layout.type_of(source))
@@ -109,6 +116,12 @@ def test_a_search_of_chunks_finds_what_the_values_have(
                 among = np.arange(len(values)) % chance.choice((1, 1, 3)) == 0
                 found = finder.find_rows(block, source, among, uses_filters=chance.random() < 0.7)
                 assert (found == wanted & among).all(), (source, term)
+
+
+def test_a_phrase_may_span_the_chunks_that_a_field_is_made_of(tmp_path: Path) -> None:
+    objects = [json.dumps({"in": {"free": f"f{row}", "user": f"u{row}"}}) for row in range(600)]
+    shard = write(tmp_path, LOGS, [(None, None, text, None) for text in objects])
+    assert list_candidates(shard, "f5 u5", ["c3['in']::field"]) == set(range(16))
 
 
 def test_a_probe_of_all_columns_reads_three_pages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

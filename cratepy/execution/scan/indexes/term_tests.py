@@ -31,6 +31,10 @@ class TermTests(msgspec.Struct, frozen=True):
     conditions: int
     uses_filters: bool
 
+    def weigh(self, rows: BlockRows) -> int:
+        """Return the cost of :meth:`select`, as a number of rows that are tested for one term."""
+        return rows.row_count * len({test.finder for test in _list_tests(self.wanted) if test is not None})
+
     def select(self, rows: BlockRows) -> BlockRows:
         """Return those of one block's rows that pass."""
         if not self.conditions & ~rows.decided:
@@ -57,15 +61,17 @@ class TermTests(msgspec.Struct, frozen=True):
 
 def plan_term_tests(request: ScanRequest) -> TermTests | None:
     """Return the conditions to test, or None if there are none or the path is closed."""
-    conditions = {bit: found for bit, found in list_term_conditions(request).items() if _has_only_terms(found)}
+    conditions = {bit: found for bit, found in list_term_conditions(request).items() if all(_list_tests(found))}
     if not conditions or is_closed(AccessPath.TERM_TESTS, request.context):
         return None
     uses_filters = not is_closed(AccessPath.WORD_FILTERS, request.context)
     return TermTests(Combination("and", tuple(conditions.values())), sum(conditions), uses_filters)
 
 
-def _has_only_terms(condition: TermCondition) -> bool:
-    return all(map(_has_only_terms, condition.operands)) if isinstance(condition, Combination) else bool(condition)
+def _list_tests(condition: TermCondition) -> list[TermTest | None]:
+    if isinstance(condition, Combination):
+        return [test for operand in condition.operands for test in _list_tests(operand)]
+    return [condition]
 
 
 def decide_terms(request: ScanRequest, given: Blocks) -> Blocks | None:
@@ -79,7 +85,7 @@ def decide_terms(request: ScanRequest, given: Blocks) -> Blocks | None:
             break
         if tested_rows >= limits.TERM_TEST_ROWS_MAX:
             return Selection([*kept, *given.parts[index:]])
-        tested_rows += rows.row_count
+        tested_rows += tests.weigh(rows)
         if (passed := tests.select(rows)).row_count:
             kept.append(passed)
             kept_rows += passed.row_count
