@@ -15,10 +15,10 @@ from typing import Final
 
 import psutil
 
-from benchmarks.live import log_lines, queries
+from benchmarks.live import queries
 from benchmarks.live.client import Action, Client, run_schedules
 from benchmarks.live.heads import WrittenHeads
-from benchmarks.live.log_lines import Search, Shippers
+from benchmarks.live.log_traffic import LogTraffic
 from benchmarks.live.plan import PAST_SCRAPES_MIN, Plan
 from benchmarks.live.senders import REQUEST_SAMPLES, SCRAPE_S, Request, Scraper, Services, Telegrafs, name_host
 from benchmarks.logs.stores import VictoriaLogs
@@ -27,14 +27,12 @@ from benchmarks.series import ingest
 from benchmarks.series.servers import Cratepy, Prometheus, Server, WrongData
 
 #: The names under which the times of actions are recorded.
-DASHBOARD, RULES, SEARCH = "a dashboard", "ten rules", "a search with its histogram"
+DASHBOARD, RULES = "a dashboard", "ten rules"
 SAMPLES, OTLP, TELEGRAF = f"a request of {REQUEST_SAMPLES:,} samples", "an export of OTLP", "a flush of Telegraf"
-LINES, _OTHER = f"a request of {log_lines.LINES_PER_FLUSH} log lines", "a shorter request of samples"
+_OTHER: Final = "a shorter request of samples"
 HEAD: Final = "writing a head on request"
 _REFRESH_S: Final = 5
-_BROWSER_CONNECTIONS, _LOADING_CONNECTIONS, _SHIPPING_THREADS = 6, 3, 4
-#: The past has this many seconds of log lines, in requests of this many seconds.
-_PAST_LOGS_S, _PAST_FLUSH_S = 200, 20
+_BROWSER_CONNECTIONS, _LOADING_CONNECTIONS = 6, 3
 #: In the past, the agents flush and a panel is read only after this many scrapes, so that they add little to its cost.
 _PAST_FLUSH_SCRAPES: Final = 4
 
@@ -85,7 +83,8 @@ def measure(server: Server, log_server: VictoriaLogs | None, plan: Plan, *, quie
         outcome = day.measure_present(past_sample_cpu_us=past_sample_cpu_us, past_line_cpu_us=past_line_cpu_us)
         if log_server is not None:
             log_server.refresh(SAMPLES_TABLE)
-        day.check_lines()
+        if day.logs is not None:
+            day.logs.check_lines()
     if isinstance(server, Cratepy):
         outcome = replace(outcome, restart_s=_time_restart(server, outcome.plan))
     return outcome
@@ -130,7 +129,8 @@ class _Day:
             TELEGRAF: Telegrafs(plan.agents, is_native=not isinstance(server, Prometheus)),
         }
         self._past_flushes = self._past_samples = 0
-        self._shippers = Shippers(is_ours=self._is_ours)
+        #: Set once the length of the past is settled, if the server gets logs.
+        self.logs: LogTraffic | None = None
         self._heads = WrittenHeads(server.node, shards=len(server.urls)) if isinstance(server, Cratepy) else None
 
     # --- the past ----------------------------------------------------------------------------------------------------
@@ -140,11 +140,12 @@ class _Day:
         if self._log_client is None:
             return None
         cpu_began_s = ingest.cpu_seconds(self._pids)
-        for start_s in range(self._plan.start_s - _PAST_LOGS_S, self._plan.start_s, _PAST_FLUSH_S):
-            for shipper in range(self._plan.agents):
-                self._log_client.send(self._shippers.encode(shipper, start_ms=start_s * 1000, seconds=_PAST_FLUSH_S))
+        self.logs = LogTraffic(
+            self._log_client, shippers=self._plan.agents, start_s=self._plan.start_s, is_ours=self._is_ours
+        )
+        lines = self.logs.load_past()
         ingest.wait_until_quiet(self._server, self._pids, self._quiet_s)
-        return (ingest.cpu_seconds(self._pids) - cpu_began_s) / self._shippers.counts.total() * 1e6
+        return (ingest.cpu_seconds(self._pids) - cpu_began_s) / lines * 1e6
 
     def load_past_samples(self) -> float:
         """Write the samples of the past, which settles its length, and return the processor time of one in µs."""
@@ -200,9 +201,8 @@ class _Day:
             self._client.send(request)
         for rule in queries.RULES:
             self._client.send(queries.encode_instant_query(rule, time_s=self._plan.start_s))
-        if self._log_client is not None:
-            search = Search.choose(random.Random(0), shippers=1, now_ms=self._plan.start_s * 1000)
-            list(map(self._log_client.send, search.encode(is_ours=self._is_ours)))
+        if self.logs is not None:
+            self.logs.warm_up()
         ingest.wait_until_quiet(self._server, self._pids, self._quiet_s)
 
     def _count_heads(self) -> int | None:
@@ -280,24 +280,10 @@ class _Day:
 
     def _schedule_logs(self, browser: ThreadPoolExecutor) -> list[list[Action]]:
         """Return the schedules of the shippers, and that of the person who searches."""
-        client, plan = self._log_client, self._plan
-        if client is None:
+        if self.logs is None:
             return []
-        shipping: list[list[Action]] = [[] for _ in range(_SHIPPING_THREADS)]
-        for second in range(plan.seconds):
-            for shipper in range(plan.agents):
-                request = self._shippers.encode(shipper, start_ms=(plan.start_s + second) * 1000, seconds=1)
-                action = Action(second + shipper / plan.agents, LINES, functools.partial(client.send, request))
-                shipping[shipper % _SHIPPING_THREADS].append(action)
-
-        def ask(requests: Sequence[Request]) -> None:
-            list(browser.map(client.send, requests))
-
-        chance, searching = random.Random(5), []
-        for second in range(4, plan.seconds, _REFRESH_S):
-            search = Search.choose(chance, shippers=plan.agents, now_ms=(plan.start_s + second) * 1000)
-            searching.append(Action(second + 0.5, SEARCH, functools.partial(ask, search.encode(is_ours=self._is_ours))))
-        return [*shipping, searching]
+        period = self._plan.start_s, self._plan.seconds
+        return [*self.logs.schedule_lines(*period), self.logs.schedule_searches(*period, browser)]
 
     # --- the answers -------------------------------------------------------------------------------------------------
 
@@ -325,15 +311,3 @@ class _Day:
         self._server.refresh(SAMPLES_TABLE)
         if isinstance(self._server, Cratepy):
             self._server.node.sql("REFRESH TABLE otel.logs, otel.metrics, telegraf.mem")
-
-    def check_lines(self) -> None:
-        """Raise WrongData unless the search for each word in each service finds as many lines as were written."""
-        if self._log_client is None:
-            return
-        for (word, service), wanted in self._shippers.counts.items():
-            search = Search(word=word, service=service, start_ms=(self._plan.start_s - _PAST_LOGS_S) * 1000)
-            replies = map(self._log_client.send, search.encode(is_ours=self._is_ours))
-            newest, histogram = (log_lines.read_rows(reply, is_ours=self._is_ours) for reply in replies)
-            found = sum(int(str(row[-1])) for row in histogram)
-            if found != wanted or len(newest) != min(wanted, 100):
-                raise WrongData(f"{search} counts {found:,} of {wanted:,} lines, and shows {len(newest)}")

@@ -13,7 +13,7 @@ from benchmarks.promql.report import PEERS
 from benchmarks.size import options as size_options
 
 #: The part ``million`` runs only if it is named.
-_USUAL_PARTS: Final = ("day", "pods")
+_USUAL_PARTS: Final = ("day", "lines", "pods")
 #: The defaults that ``--quick`` changes. The day keeps its series and its pace.
 _QUICK: Final = {"seconds": 75, "heads": 2, "pods": 200}
 
@@ -35,7 +35,7 @@ def parse_options(parts: Collection[str]) -> Options:
     parser = argparse.ArgumentParser(prog="python -m benchmarks.live", description="Measures a normal day.")
     peers = (*PEERS, VictoriaLogs.name)
     add = parser.add_argument
-    add("parts", nargs="*", choices=[*parts, []], help=f"the parts to run (default: {' and '.join(_USUAL_PARTS)})")
+    add("parts", nargs="*", choices=[*parts, []], help=f"the parts to run (default: {', '.join(_USUAL_PARTS)})")
     add("--quick", action="store_true", help=f"change these defaults: {_QUICK}")
     add("--size", type=float, default=Options.size, help="a factor for series and lines (default: BENCH_SIZE, or 1)")
     add("--seconds", type=int, default=Options.seconds, help="how long each server is measured")

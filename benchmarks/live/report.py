@@ -9,19 +9,21 @@ import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from benchmarks.common import Claim
-from benchmarks.live import day, million
+from benchmarks.live import day, fresh_lines, million
 from benchmarks.live.day import Outcome
+from benchmarks.live.log_traffic import LINES, SEARCH
 from benchmarks.live.options import Options
 from benchmarks.live.plan import Plan, make_plan
 from benchmarks.logs.stores import VictoriaLogs
 from benchmarks.promql.report import PEERS, check_answers
 from benchmarks.series import programs
 from benchmarks.series.report import OURS
-from benchmarks.series.servers import Prometheus, Server, VictoriaMetrics, WrongData
+from benchmarks.series.servers import Cratepy, Prometheus, Server, VictoriaMetrics, WrongData
 from benchmarks.size import asking, questions
 from benchmarks.size.fleet import Fleet
 from benchmarks.size.stores import MEMORY_LIMIT, Store
@@ -65,7 +67,7 @@ class Row:
 def run(options: Options | None = None) -> list[Claim]:
     """Print the table, and return a claim for each aim. Raises WrongData if a server has lost data."""
     options = options or Options()
-    if set(options.parts) != {"million"}:
+    if set(options.parts) - {"million", "lines"}:
         try:
             programs.require(program for name, program in PEERS.items() if name not in options.without)
         except programs.MissingPrograms as error:
@@ -121,8 +123,12 @@ def _make_empty_directory(options: Options, server: str, contents: str) -> Path:
     return directory
 
 
+def _has_log_server(options: Options) -> bool:
+    return VictoriaLogs.name not in options.without and programs.VICTORIA_LOGS.find() is not None
+
+
 def _day(options: Options) -> Iterator[Row]:
-    has_log_server = VictoriaLogs.name not in options.without and programs.VICTORIA_LOGS.find() is not None
+    has_log_server = _has_log_server(options)
     servers: dict[str, Server] = {}
     for name, version in _list_versions(options).items():
         directory = _make_empty_directory(version, OURS, "day")
@@ -194,11 +200,15 @@ def list_day_rows(outcomes: Mapping[str, Outcome], *, has_log_server: bool) -> I
     yield Row(f"{day.SAMPLES}: median", "ms", summarize(day.SAMPLES, statistics.median), within(1))
     yield Row("loading the past: a sample", "CPU µs", collect("past_sample_cpu_us"), within(0.6))
     yield Row(f"{day.SAMPLES}: longest", "ms", summarize(day.SAMPLES, max))
-    for action in (day.OTLP, day.TELEGRAF, day.LINES, day.SEARCH):
+    for action in (day.OTLP, day.TELEGRAF, LINES):
         yield Row(f"{action}: median", "ms", summarize(action, statistics.median))
-    yield Row(f"{day.SEARCH}: longest", "ms", summarize(day.SEARCH, max))
+    yield Row(f"{SEARCH}: median", "ms", summarize(SEARCH, statistics.median), within(1.5) if has_log_server else None)
+    yield Row(f"{SEARCH}: longest", "ms", summarize(SEARCH, max), within(4) if has_log_server else None)
     yield Row("loading the past: a log line", "CPU µs", collect("past_line_cpu_us"))
-    yield Row("the server" if has_log_server else "the server (peers without logs)", "cores", collect("cores"))
+    if has_log_server:
+        yield Row("the server", "cores", collect("cores"), within(1.75))
+    else:
+        yield Row("the server (peers without logs)", "cores", collect("cores"))
     yield Row("the benchmark's client", "cores", collect("client_cores"))
     yield Row("resident memory at the end", "MiB", collect("resident_mib"))
     yield Row("refused requests", "", collect("refused_requests"))
@@ -207,6 +217,30 @@ def list_day_rows(outcomes: Mapping[str, Outcome], *, has_log_server: bool) -> I
     yield Row("heads written in all", "", collect("heads_in_all"))
     yield Row("heads written while measured", "", collect("heads_while_measured"), Aim(bound=1, is_upper_bound=False))
     yield Row("a restart after a crash at the end of the past", "s", collect("restart_s"), Aim(bound=_RESTART_AIM_S))
+
+
+def _lines(options: Options) -> Iterator[Row]:
+    """Measure the logs of the day without its metrics, so that the cost of a line stands alone."""
+    servers: dict[str, Cratepy | VictoriaLogs] = {}
+    for name, version in _list_versions(options).items():
+        directory = _make_empty_directory(version, OURS, "lines")
+        servers[name] = version.create_cratepy(directory, nodes=options.nodes, memory_limit=MEMORY_LIMIT)
+    if _has_log_server(options):
+        servers[VictoriaLogs.name] = VictoriaLogs(_make_empty_directory(options, VictoriaLogs.name, "lines"))
+    shippers, phase_s = max(1, round(20 * options.size)), max(5, options.seconds // 2)
+    print(f"  {shippers} log shippers, for {phase_s} seconds alone and then as long with searches", flush=True)
+    measure = partial(fresh_lines.measure, shippers=shippers, phase_s=phase_s, pace=options.pace)
+    outcomes = {name: measure(server) for name, server in servers.items()}
+
+    def compare(title: str, unit: str, read: Callable[[fresh_lines.Outcome], float], bound: float | None = None) -> Row:
+        aim = None if bound is None else Aim(bound=bound, peer=VictoriaLogs.name)
+        return Row(f"logs alone: {title}", unit, {name: read(found) for name, found in outcomes.items()}, aim)
+
+    yield compare("a line, 50 in a request", "CPU µs", lambda found: found.line_cpu_us, 1.5)
+    yield compare(f"{SEARCH}: median", "ms", lambda found: statistics.median(found.times_ms[SEARCH]), 1.5)
+    yield compare(f"{SEARCH}: longest", "ms", lambda found: max(found.times_ms[SEARCH]), 4)
+    yield compare(f"{LINES}: median", "ms", lambda found: statistics.median(found.times_ms[LINES]))
+    yield compare("the server with searches", "cores", lambda found: found.cores)
 
 
 def _pods(options: Options) -> Iterator[Row]:
@@ -250,4 +284,9 @@ def _million(options: Options) -> Iterator[Row]:
     yield Row("any metric of a pod: later runs", "ms", collect(lambda found: found.panel.later_ms))
 
 
-PARTS: Final[dict[str, Callable[[Options], Iterator[Row]]]] = {"day": _day, "pods": _pods, "million": _million}
+PARTS: Final[dict[str, Callable[[Options], Iterator[Row]]]] = {
+    "day": _day,
+    "lines": _lines,
+    "pods": _pods,
+    "million": _million,
+}

@@ -49,10 +49,10 @@ QUESTIONS: Final = (
         lambda index: index % records.USERS,
         2,
     ),
-    _find_newest("a rare word", "MATCH(body, '<value>')", "<value>", records.name_order, 2),
+    _find_newest("a rare word", "search(body, '<value>')", "<value>", records.name_order, 2),
     _find_newest(
         "a service's newest 100 with a common word",
-        "MATCH(body, 'cache') AND service = 'svc-<value>'",
+        "search(body, 'cache') AND service = 'svc-<value>'",
         'cache {service.name="svc-<value>"}',
         lambda index: index % records.SERVICES,
         1,
@@ -66,6 +66,24 @@ QUESTIONS: Final = (
         choose=lambda index: 400 + index % 100,
         aim=1,
     ),
+)
+#: LogsQL searches one field at a time, so a search of the whole record names them all.
+_FIELDS: Final = (
+    *("_msg", "trace_id", "span_id", "thread.name", "user.id", "http.response.status_code", "service.name"),
+    *("k8s.pod.name", "k8s.namespace.name", "k8s.node.name", "deployment.environment"),
+)
+
+
+def _search_record(name: str, choose: Callable[[int], object]) -> Question:
+    logsql = " OR ".join(f'{field}:"<value>"' for field in _FIELDS)
+    return _find_newest(f"any field: {name}", "search_record(body, '<value>')", logsql, choose, 2)
+
+
+RECORD_SEARCHES: Final = (
+    _search_record("a trace id", lambda index: records.make_trace_id(index).hex()),
+    _search_record("a user", lambda index: f"u{index % records.USERS}"),
+    _search_record("a rare word", records.name_order),
+    _search_record("a common word", lambda index: ("cache", "timeout", "published")[index % 3]),
 )
 
 

@@ -8,9 +8,9 @@ from typing import Final
 
 from benchmarks.common import Claim
 from benchmarks.logs import functions
-from benchmarks.logs.questions import ONE_TRACE, QUESTIONS, time_question, warm_up
+from benchmarks.logs.questions import ONE_TRACE, QUESTIONS, RECORD_SEARCHES, time_question, warm_up
 from benchmarks.logs.records import OTHER_PROTOCOLS, REQUEST_RECORDS
-from benchmarks.logs.stores import Store, VictoriaLogs
+from benchmarks.logs.stores import UNINDEXED, Store, VictoriaLogs
 from benchmarks.series import programs
 from benchmarks.series.report import OURS
 from benchmarks.size.asking import Timing, start_sessions
@@ -36,7 +36,9 @@ def _count_records(options: Options) -> int:
 
 def _list_stores(options: Options) -> dict[str, Store]:
     count = _count_records(options)
-    return {name: Store(name, count, options) for name in (OURS, *PEERS) if name not in options.without}
+    # An earlier commit may lack the setting.
+    ours = (OURS,) if options.commit else (OURS, UNINDEXED)
+    return {name: Store(name, count, options) for name in (*ours, *PEERS) if name not in options.without}
 
 
 def _writes(options: Options) -> Iterator[Claim]:
@@ -44,9 +46,11 @@ def _writes(options: Options) -> Iterator[Claim]:
     print_row(f"{_count_records(options):,} records of 200 pods, over OTLP", costs)
     print_row("  CPU µs a record", (f"{cost.cpu_us:.1f}" for cost in costs.values()))
     print_row("  bytes a record, with all files", (f"{cost.bytes:.1f}" for cost in costs.values()))
-    if (theirs := costs.get(_VICTORIA)) is not None:
-        yield Claim("writing a record", costs[OURS].cpu_us, theirs.cpu_us, "CPU µs", _VICTORIA, 1.5, True)
-        yield Claim("storing a record", costs[OURS].bytes, theirs.bytes, "bytes", _VICTORIA, 1.2, True)
+    theirs = costs.get(_VICTORIA)
+    for name, suffix, cpu_aim, bytes_aim in ((OURS, "", 1.4, 1.5), (UNINDEXED, f" {UNINDEXED}", 1, 1)):
+        if theirs is not None and (ours := costs.get(name)) is not None:
+            yield Claim(f"writing a record{suffix}", ours.cpu_us, theirs.cpu_us, "CPU µs", _VICTORIA, cpu_aim, True)
+            yield Claim(f"storing a record{suffix}", ours.bytes, theirs.bytes, "bytes", _VICTORIA, bytes_aim, True)
 
 
 def _protocols(options: Options) -> Iterator[Claim]:
@@ -67,7 +71,7 @@ def _questions(options: Options) -> Iterator[Claim]:
     print(_LEGEND)
     with start_sessions({name: store.create_server() for name, store in stores.items()}) as sessions:
         warm_up(sessions)
-        for question in QUESTIONS:
+        for question in QUESTIONS if options.commit else (*QUESTIONS, *RECORD_SEARCHES):
             timings = time_question(question, count, sessions)
             print_row(f"  {question.name}", map(_format_timing, timings.values()))
             if _VICTORIA in timings:

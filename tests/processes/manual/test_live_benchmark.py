@@ -8,8 +8,9 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from benchmarks.live import day, queries, report, senders  # noqa: TID251 - it is the subject
+from benchmarks.live import day, fresh_lines, queries, report, senders  # noqa: TID251 - it is the subject
 from benchmarks.live.heads import WrittenHeads  # noqa: TID251
+from benchmarks.live.log_traffic import LINES, SEARCH  # noqa: TID251
 from benchmarks.live.options import Options  # noqa: TID251
 from benchmarks.live.plan import make_plan  # noqa: TID251
 from benchmarks.series.servers import Cratepy  # noqa: TID251
@@ -25,7 +26,7 @@ def test_a_short_day_is_measured_and_read_back(tmp_path: Path) -> None:
     plan = make_plan(Options(size=0.01, heads=0, seconds=15, pace=100), now_s=_NOON_S)
     outcome = day.measure(Cratepy("cratepy", Cluster(tmp_path, size=1, name="live")), None, plan, quiet_s=0.05)
     counts = {name: len(times_ms) for name, times_ms in outcome.times_ms.items()}
-    wanted = {day.DASHBOARD: 3, day.RULES: 1, day.SEARCH: 3, day.LINES: 15, day.OTLP: 1, day.TELEGRAF: 1}
+    wanted = {day.DASHBOARD: 3, day.RULES: 1, SEARCH: 3, LINES: 15, day.OTLP: 1, day.TELEGRAF: 1}
     assert {name: counts[name] for name in wanted} == wanted
     assert len(outcome.answers) == 30
     assert all(outcome.answers.values())
@@ -44,6 +45,12 @@ def test_a_short_day_is_measured_and_read_back(tmp_path: Path) -> None:
         wrong = replace(outcome, answers=outcome.answers | {panel: changed})
         (difference,) = report.find_differences(outcomes | {name: wrong})
         assert difference.startswith(panel)
+
+
+def test_fresh_lines_are_measured_and_read_back(tmp_path: Path) -> None:
+    server = Cratepy("cratepy", Cluster(tmp_path, size=1, name="live"))
+    outcome = fresh_lines.measure(server, shippers=1, phase_s=10, pace=100, quiet_s=0.05)
+    assert {name: len(times_ms) for name, times_ms in outcome.times_ms.items()} == {LINES: 10, SEARCH: 2}
 
 
 def test_remote_write_omits_a_value_of_zero_and_keeps_a_stale_marker() -> None:
