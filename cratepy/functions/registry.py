@@ -19,7 +19,7 @@ from cratepy import limits
 from cratepy.errors import FunctionUnknown
 from cratepy.functions import table_functions
 from cratepy.functions.aggregate import aggregates, windows
-from cratepy.functions.analysis import field_texts, search_terms, snippets, term_tests
+from cratepy.functions.analysis import field_comparisons, field_texts, search_terms, snippets, term_tests
 from cratepy.functions.catalog import function_descriptions, pg_functions, privileges, system_info
 from cratepy.functions.promql import durations
 from cratepy.functions.scalar import (
@@ -174,6 +174,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *summary_accessors.DECLARATIONS,
     *sketches.DECLARATIONS,
     # Full-text search
+    *field_comparisons.DECLARATIONS,
     *field_texts.DECLARATIONS,
     *search_terms.DECLARATIONS,
     *snippets.DECLARATIONS,

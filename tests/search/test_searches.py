@@ -278,7 +278,9 @@ def test_values_and_keys_that_have_no_sub_column(tmp_path: Path) -> None:
         assert [await find(node, "t", text) for text in ('status:"200"', '-status:"200"')] == [[0, 2], [1]]
         session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
         compiled = await session.compile("SELECT id FROM t WHERE search(body, 'level:warn')")
-        assert compiled.notices == ("There is no field level, so level:warn is searched as text",)
+        assert compiled.notices == (
+            "There is no field level in the schema, so it is searched among the keys without a sub-column and as text",
+        )
 
     run_local_script(script, tmp_path)
 

@@ -1,4 +1,4 @@
-"""Parses the text of ``search(column, text)``, the syntax of a search box for logs.
+"""Parses the basic syntax of a search box for logs, which :mod:`cratepy.sql.parse.search_dialects` extends.
 
 ::
 
@@ -13,7 +13,7 @@ Within ``field:(…)``, a value may follow a comparison, as in ``status:(>=500 <
 
 People paste pieces of log lines, which are full of colons, brackets and quotes. A character is therefore an operator
 only at the start of a word or after the name of a field, and the parser has to know these names. Decision 0114 has the
-reasons.
+reasons. Views store the text of their ``search``, so what this parser makes of a text must never change.
 """
 
 from __future__ import annotations
@@ -21,28 +21,31 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import InvalidSearch
+from cratepy.functions.analysis.field_comparisons import NUMBER
 from cratepy.records import dataclass
 
 _BLANKS: Final = re.compile(r"\s*")
 _KEYWORD: Final = re.compile(r"""(?:AND|OR|NOT)(?![^\s()"])""")
 #: A minus sign that negates. In ``-``, ``--force`` and ``->`` it is text.
 _MINUS: Final = re.compile(r"-[^\s)>-]")
-_QUOTED: Final = re.compile(r'"((?>[^"\\]|\\.)*+)"', re.DOTALL)
+QUOTED: Final = re.compile(r'"((?>[^"\\]|\\.)*+)"', re.DOTALL)
 _ESCAPE: Final = re.compile(r'\\(["\\])')
-_NAME: Final = re.compile(r"(?:[^\W\d]|@)[\w.@/-]*+(?>\['(?>[^']|'')*+'\])*+")
-_OPERATOR: Final = re.compile(r"<>|:?[<>]=?|!=|:(?![:=]|//)|==?(?![=>])")
-_SPACED_OPERATOR: Final = re.compile(r"\s+(<>|[<>]=?|!=|==?)(?![<>=])\s*")
+NAME: Final = re.compile(r"(?:[^\W\d]|@)[\w.@/-]*+(?>\['(?>[^']|'')*+'\])*+")
+OPERATOR: Final = re.compile(r"<>|:?[<>]=?|!=|:(?![:=]|//)|==?(?![=>])")
+SPACED_OPERATOR: Final = re.compile(r"\s+(<>|[<>]=?|!=|==?)(?![<>=])\s*")
 _ORDERING: Final = re.compile(r"[<>]=?")
 _REGEX_OPERATOR: Final = re.compile(r"\s*[=!]~")
 #: Other search boxes write AND and OR so.
 _FOREIGN_KEYWORD: Final = re.compile(r"(?:&&|\|\|)(?!\S)")
 _RANGE: Final = re.compile(r"[\[{]\S+ TO ")
-NUMBER: Final = re.compile(r"[-+]?(?:[0-9]+(?:\.[0-9]+)?|\.[0-9]+)(?:[eE][-+]?[0-9]{1,3})?")
 ORDERINGS: Final = frozenset({"<", "<=", ">", ">="})
+#: The operators of a term that is a whole value in its own case, and of one that is a regular expression.
+EXACT: Final = "="
+REGEX: Final = "~"
 #: A shorter name is one typing error away from too many words.
 _MISSPELLED_CHARS_MIN: Final = 5
 
@@ -52,7 +55,7 @@ class Term:
     """A test of one field, or of the searched column if ``field`` is None."""
 
     field: str | None
-    #: ``:``, or one of ``ORDERINGS``.
+    #: ``:``, ``EXACT``, ``REGEX``, or one of ``ORDERINGS``.
     operator: str
     value: str
     is_quoted: bool
@@ -62,6 +65,8 @@ class Term:
     position: int
     #: True if the search may mean a piece of a line instead, so that a value of another type is no mistake.
     is_tentative: bool = False
+    #: True after ``=`` or ``!=``, which compare a whole value even where a colon finds words in any field.
+    is_whole: bool = False
     #: For a piece of text that looks like ``name:value``, the name, which no field has.
     unknown_field: str | None = None
 
@@ -91,15 +96,30 @@ def parse_search(text: str, fields: Collection[str], *, is_stored: bool = False)
 
     In a search that ``is_stored``, an unknown field is never text. Otherwise a renamed column would change it.
     """
-    if len(text) > limits.SEARCH_CHARS_MAX:
-        raise InvalidSearch.for_length(limits.SEARCH_CHARS_MAX)
-    return _Parser(text, fields, is_stored=is_stored).parse()
+    return BasicParser(text, fields, is_stored=is_stored).parse()
 
 
-class _Parser:
+def mark_terms(condition: Condition, **changes: Any) -> Condition:
+    """Return a condition with some attributes of its terms changed. Comparisons keep their operators."""
+    if isinstance(condition, Term):
+        changed = replace(condition, **changes)
+        return changed if condition.operator == ":" else replace(changed, operator=condition.operator)
+    if isinstance(condition, Not):
+        return Not(mark_terms(condition.operand, **changes))
+    return type(condition)(tuple(mark_terms(operand, **changes) for operand in condition.operands))
+
+
+def unescape(quoted: str) -> str:
+    """Return the text that the characters between double quotes stand for."""
+    return _ESCAPE.sub(r"\1", quoted)
+
+
+class BasicParser:
     """A recursive descent parser. Its methods take the ``field`` of an enclosing ``field:(…)``, or None."""
 
     def __init__(self, text: str, fields: Collection[str], *, is_stored: bool) -> None:
+        if len(text) > limits.SEARCH_CHARS_MAX:
+            raise InvalidSearch.for_length(limits.SEARCH_CHARS_MAX)
         self._text, self._fields, self._is_stored = text, fields, is_stored
         self._at = self._depth = self._terms = 0
 
@@ -143,14 +163,14 @@ class _Parser:
             operand = self._parse_group(field)
         elif field is None:
             # "status:500", or a word or a phrase.
-            operand = self._parse_field_test() or self._parse_term(None, ":")
+            operand = self._parse_field_test() or self._parse_value(None, ":")
         elif ordering := _ORDERING.match(self._text, self._at):
             # The ">=500" of "status:(>=500 <600)".
             self._at = ordering.end()
             operand = self._parse_operand(field, ordering[0])
         else:
             # The "error" of "level:(error OR fatal)".
-            operand = self._parse_term(field, ":")
+            operand = self._parse_value(field, ":")
         return Not(operand) if is_negated else operand
 
     def _parse_group(self, field: str | None) -> Condition:
@@ -167,20 +187,21 @@ class _Parser:
     def _parse_field_test(self) -> Condition | None:
         """Parse ``field operator value``. Return None, and consume nothing, if the word does not look like that."""
         text, start = self._text, self._at
-        written = _QUOTED.match(text, start) or _NAME.match(text, start)
+        written = QUOTED.match(text, start) or NAME.match(text, start)
         if written is None:
             return None
         is_quoted = text[start] == '"'
-        name = _ESCAPE.sub(r"\1", written[1]) if is_quoted else written[0]
+        name = unescape(written[1]) if is_quoted else written[0]
         if name in self._fields and _REGEX_OPERATOR.match(text, written.end()):
-            raise self._error(f"regular expressions are not supported. Use wildcards, as in {name}:a*", written.end())
-        found = _OPERATOR.match(text, written.end()) or _SPACED_OPERATOR.match(text, written.end())
+            advice = "search_record in a view" if self._is_stored else "double quotes"
+            raise self._error(f'regular expressions need {advice}, as in {name}=~"a.*"', written.end())
+        found = OPERATOR.match(text, written.end()) or SPACED_OPERATOR.match(text, written.end())
         if found is None:
             return None
         if name not in self._fields:
             if self._is_stored:
                 raise self._error(f"there is no field {name}. In a view, text that looks like a field needs quotes")
-            if found.re is not _OPERATOR or is_quoted:
+            if found.re is not OPERATOR or is_quoted:
                 # In "retries > 3", an unknown name is an ordinary word.
                 return None
             # "peer:10.0.0.1" is searched for as it is, unless it looks like a mistaken test of a field.
@@ -197,7 +218,7 @@ class _Parser:
                 # What follows the operator is not one whole value, as in "status=", so the piece is only text.
                 self._at = end
                 return pasted
-            return AnyOf((replace(self._parse_term(name, ":"), is_tentative=True), pasted))
+            return AnyOf((replace(self._parse_term(name, ":"), is_tentative=True, is_whole=True), pasted))
         # "status:500", "status>=500" or "status != 500"
         self._at = found.end()
         return self._parse_operand(name, operator)
@@ -216,7 +237,9 @@ class _Parser:
         if text[self._at] == "(":
             test = self._parse_group(name)
         else:
-            test = self._parse_term(name, operator if operator in ORDERINGS else ":")
+            test = self._parse_value(name, operator if operator in ORDERINGS else ":")
+        if operator != ":":
+            test = mark_terms(test, is_whole=True)
         return Not(test) if operator in ("!=", "<>") else test
 
     def _refuse_unknown_field(self, name: str, operator: re.Match[str]) -> None:
@@ -224,7 +247,7 @@ class _Parser:
         symbol, value = operator[0], self._text[operator.end() : self._find_word_end(operator.end())]
         if not value or symbol in ("=", "=="):
             return
-        similar = _find_misspelled(name, self._fields)
+        similar = find_misspelled(name, self._fields)
         if symbol == ":":
             is_key = "." in name and any(known.startswith(f"{name.partition('.')[0]}['") for known in self._fields)
             is_field = similar is not None or is_key or "['" in name or value == "*" or value[0] in '"('
@@ -234,14 +257,21 @@ class _Parser:
             advice = "To search for this text, put it in quotes" if similar is None else f"Did you mean {similar}?"
             raise self._error(f"there is no field {name}. {advice}")
 
-    def _parse_term(self, field: str | None, operator: str) -> Term:
-        """Parse a word or a phrase. A word that only starts with a quoted part, as JSON does, keeps its quotes."""
+    def _count_term(self) -> None:
         self._terms += 1
         if self._terms > limits.SEARCH_TERMS_MAX:
             raise self._error(f"a search has at most {limits.SEARCH_TERMS_MAX} terms")
+
+    def _parse_value(self, field: str | None, operator: str) -> Condition:
+        """Parse a term that stands alone, and return the condition for its readings."""
+        return self._parse_term(field, operator)
+
+    def _parse_term(self, field: str | None, operator: str) -> Term:
+        """Parse a word or a phrase. A word that only starts with a quoted part, as JSON does, keeps its quotes."""
+        self._count_term()
         start, end = self._at, self._find_value_end()
-        quoted = _QUOTED.fullmatch(self._text, start, end)
-        value = _ESCAPE.sub(r"\1", quoted[1]) if quoted else self._text[start:end]
+        quoted = QUOTED.fullmatch(self._text, start, end)
+        value = unescape(quoted[1]) if quoted else self._text[start:end]
         if field is None and not value.strip():
             raise self._error("the phrase is empty")
         self._at = end
@@ -258,7 +288,7 @@ class _Parser:
         return self._text[self._at : self._at + 1].strip() not in ("", ")")
 
     def _find_value_end(self) -> int:
-        if self._text[self._at] == '"' and not _QUOTED.match(self._text, self._at):
+        if self._text[self._at] == '"' and not QUOTED.match(self._text, self._at):
             raise self._error("this quotation mark is not closed")
         return self._find_word_end(self._at)
 
@@ -269,7 +299,7 @@ class _Parser:
         """
         text, start, opened = self._text, at, 0
         while at < len(text) and not text[at].isspace() and (opened or text[at] != ")"):
-            if (at == start or text[at - 1] in "=:") and (quoted := _QUOTED.match(text, at)):
+            if (at == start or text[at - 1] in "=:") and (quoted := QUOTED.match(text, at)):
                 at = quoted.end()
             else:
                 opened += (text[at] == "(") - (text[at] == ")")
@@ -293,7 +323,7 @@ class _Parser:
         return InvalidSearch.at(1 + (self._at if offset is None else offset), problem)
 
 
-def _find_misspelled(name: str, fields: Collection[str]) -> str | None:
+def find_misspelled(name: str, fields: Collection[str]) -> str | None:
     """Return a field whose name differs from ``name`` by its case, or by one typing error."""
     wanted = name.lower()
     similar = (field for field in fields if abs(len(field) - len(name)) <= 1 and _is_typo(wanted, field.lower()))

@@ -77,23 +77,7 @@ def _find_missing_values(definition: TableDefinition) -> dict[str, pa.Array]:
             value = found[f"c{column.oid}"] = fill_missing(stored_field(column), 1)
             leaves = list(subcolumns_of(column))
             found.update(zip((leaf.source for leaf in leaves), shred(value, leaves), strict=True))
-    return _MissingValues(found) if found else found
-
-
-class _MissingValues(dict[str, pa.Array]):
-    """Missing values by source. A lookup also finds those of the undeclared keys of an object that has one."""
-
-    def __missing__(self, source: str) -> pa.Array:
-        leaf = SubcolumnsBySource()[source]
-        return shred(self[leaf.base], [leaf])[0]
-
-    def __contains__(self, source: Any) -> bool:
-        leaf = SubcolumnsBySource().get(source)
-        return super().__contains__(source if leaf is None else leaf.base)
-
-    def get(self, source: str, default: Any = None, /) -> Any:
-        """Return the missing value of a source, or ``default``."""
-        return self[source] if source in self else default  # noqa: SIM401 - this is that method
+    return found
 
 
 class _ColumnLayout:

@@ -25,7 +25,7 @@ from cratepy.storage.chunks.statistics import BlockStatistics, value_bounds
 from cratepy.storage.segment.json_members import format_json
 from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX, rebuild_objects
 from cratepy.storage.segment.shredding import shred
-from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TEXT, DataType, innermost
@@ -52,8 +52,6 @@ class ObjectBlock(Protocol):
 
     @property
     def row_count(self) -> int: ...
-    @property
-    def schema(self) -> pa.Schema: ...
     def has(self, source: str) -> bool: ...
     def chunk_metadata(self, source: str) -> ColumnChunk | None: ...
     def values(self, source: str, positions: np.ndarray | None) -> pa.Array: ...
@@ -193,6 +191,7 @@ def _list_field_chunks(block: ObjectBlock, field: Subcolumn) -> list[str]:
     """Return the sources of the chunks whose values were cut out of the shapes at or below a field's name."""
     if not block.has(field.base + SHAPES_SUFFIX):
         return []
+    assert isinstance(block, StoredBlock), "only segments have shapes"
     sources = (source for source in block.schema.names if source.startswith(f"{field.base}["))
     return [source for source in sources if field.path[0] in accumulate(split_path(source)[1], "{}.{}".format)]
 

@@ -1,7 +1,8 @@
 """Recognizes the conditions that search columns for terms, for :mod:`word_filters` and :mod:`term_tests`.
 
 Such a condition combines calls of ``_has_term`` with AND, OR and IS DISTINCT FROM TRUE, which is how a search says NOT.
-Each of these depends only on whether its operands are true, so NULL can be treated like false.
+Each of these depends only on whether its operands are true, so NULL can be treated like false. The comparisons of
+:mod:`value_finders` may stand in place of terms.
 """
 
 from __future__ import annotations
@@ -11,7 +12,9 @@ from collections.abc import Mapping
 import msgspec
 
 from cratepy.execution.scan.indexes.interface import ScanRequest
+from cratepy.execution.scan.indexes.value_finders import ValueFinder, make_value_finder
 from cratepy.execution.scan.programs import ScanProgram
+from cratepy.functions.analysis.field_comparisons import COMPARE_FIELD
 from cratepy.functions.analysis.search_terms import HAS_TERM
 from cratepy.functions.analysis.term_tests import can_match_values, get_term
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
@@ -21,10 +24,10 @@ from cratepy.work_budget import leave_event_loop
 
 
 class TermTest(msgspec.Struct, frozen=True):
-    """Says that the column with this source has a term."""
+    """Says that the column with this source has a term, or passes a comparison."""
 
     source: str
-    finder: TermFinder
+    finder: TermFinder | ValueFinder
 
 
 class Combination(msgspec.Struct, frozen=True):
@@ -52,7 +55,7 @@ def _find_conditions(program: ScanProgram) -> dict[int, Expression]:
     return {
         1 << index: condition
         for index, condition in enumerate(program.conditions)
-        if any(type(part) is Call and part.function == HAS_TERM for part in subexpressions(condition))
+        if any(type(part) is Call and part.function in (HAS_TERM, COMPARE_FIELD) for part in subexpressions(condition))
     }
 
 
@@ -77,6 +80,9 @@ def _translate_conditions(request: ScanRequest) -> dict[int, TermCondition]:
                 if (text, has_wildcards) not in finders:
                     finders[text, has_wildcards] = TermFinder(get_term(text, has_wildcards))
                 return TermTest(sources[column.id], finders[text, has_wildcards])
+            case Call(_, (Column() as column, *_)) if column.id in sources:
+                finder = make_value_finder(expression)
+                return None if finder is None else TermTest(sources[column.id], finder)
         return None
 
     return {bit: translate(condition) for bit, condition in request.program.analyze(_find_conditions).items()}

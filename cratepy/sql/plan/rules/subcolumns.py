@@ -13,6 +13,7 @@ import msgspec
 
 from cratepy.functions.analysis.field_texts import FIELD_TEXT
 from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.subcolumns import Subcolumn, subcolumn_at, undeclared_text_at
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.relations import (
@@ -210,7 +211,10 @@ class _SubcolumnRewriter:
         for column in scan.columns:
             if column.source == subcolumn.source:
                 return column
-        return ScanColumn(next(self._ids), subcolumn_path(base.name, *subcolumn.path), subcolumn.type, subcolumn.source)
+        name = subcolumn_path(base.name, *subcolumn.path)
+        if subcolumn.is_field:
+            name = f"{FIELD_TEXT}({base.name}, {quote_literal(subcolumn.path[0])})"
+        return ScanColumn(next(self._ids), name, subcolumn.type, subcolumn.source)
 
     # --- available objects -------------------------------------------------------------------------------------------
 

@@ -1,0 +1,392 @@
+"""Builds the expression that tests a row for a parsed search, without the help of a full-text index."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import Final, assert_never
+
+from cratepy.errors import CrateError, InvalidSearch
+from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS, LOGS_ANALYZER
+from cratepy.functions.analysis.field_comparisons import COMPARE_FIELD, INTEGER, NUMBER
+from cratepy.functions.analysis.field_texts import FIELD_TEXT, SEPARATOR
+from cratepy.functions.analysis.search_terms import HAS_TERM, analyze_term
+from cratepy.functions.analysis.tokenizers import COLORS, ESCAPE
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
+from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Cast, Expression, Literal
+from cratepy.model.plan.plans import NO_STATEMENT
+from cratepy.protocols.ingest.log_reader.usual_fields import name_level, number_severity
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.compound import build_balanced_tree
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.matching import find_index_analyzer, identify_column
+from cratepy.sql.analyze.expression.search_fields import BODY, SEVERITY_NUMBER, SEVERITY_TEXT, Field, Fields
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.search_dialects import anchor_regex, escape_regex
+from cratepy.sql.parse.search_syntax import EXACT, ORDERINGS, REGEX, AllOf, AnyOf, Condition, Not, Term
+from cratepy.types.data_types import (
+    BIGINT,
+    BOOLEAN,
+    DATETIME_KINDS,
+    DOUBLE,
+    JSON_TEXT_KINDS,
+    TEXT,
+    UNDEFINED,
+    DataType,
+    TypeKind,
+    innermost,
+)
+from cratepy.work_budget import leave_event_loop, spend_steps
+
+_TRUE: Final = Literal(True, BOOLEAN)
+#: The analyzers whose indexes can find exactly the words of a search.
+PLAIN_ANALYZERS: Final = tuple(BUILTIN_ANALYZERS[name] for name in (LOGS_ANALYZER, "standard", "default"))
+#: Comparing this with a network shows whether the network is valid.
+_ANY_ADDRESS: Final = tree.CastNode(tree.StringLiteral("127.0.0.1"), tree.TypeName("ip"))
+_LIKE_SYMBOLS: Final = str.maketrans({"*": "%", "%": r"\%", "_": r"\_", "\\": r"\\"})
+#: The types of keys whose text says all that their sub-columns do.
+_JSON_TYPES: Final = (TEXT, BIGINT, DOUBLE, BOOLEAN, UNDEFINED)
+#: The kinds in which ``search_record`` finds the words of ``field:value``, and those in which it finds bare words.
+_PROSE_KINDS: Final = JSON_TEXT_KINDS | {TypeKind.TEXT, TypeKind.OBJECT}
+_WORD_KINDS: Final = _PROSE_KINDS | {TypeKind.CHARACTER, TypeKind.UUID, TypeKind.IP}
+#: The kinds whose texts have another order than their values.
+_OTHER_ORDERS: Final = DATETIME_KINDS | {TypeKind.IP}
+#: The numbers of a table of logs that are no part of what a program has logged.
+_BOOKKEEPING: Final = frozenset({SEVERITY_NUMBER, "flags", "dropped_attributes", "resource_dropped_attributes"})
+#: OpenTelemetry has this many numbers for each level, such as ERROR to ERROR4.
+_NUMBERS_PER_LEVEL: Final = 4
+#: A number that is too small to be meant as a time.
+_DURATION: Final = re.compile(r"[0-9]{1,9}(?:\.[0-9]+)?")
+#: What programs tend to log in a field: ids, addresses, codes and the classes of exceptions.
+_FIELD_VALUE: Final = re.compile(r"[0-9@]|\w[-_]\w|[a-z](?:Exception|Error)\b|^[a-f]{8}")
+#: The names of the fields that tend to have many words.
+_PROSE_FIELD: Final = re.compile(r"stack|exc(?:eption|_)|traceback|message|agent|^err(?:or)?$", re.IGNORECASE)
+
+
+def record_for_highlight(a: ExpressionAnalyzer, column: tree.Node, regex: str | None) -> None:
+    """Note that the column is searched, and what ``highlight`` is to mark in it."""
+    if (identity := identify_column(a, column)) is not None:
+        a.context.searched_terms.setdefault(identity, []).extend(() if regex is None else (regex,))
+
+
+class RowTests:
+    """Builds the tests for the conditions of one search, and collects the notices about them."""
+
+    def __init__(self, a: ExpressionAnalyzer, column: tree.Node, fields: Fields) -> None:
+        self._a, self._column, self._fields = a, column, fields
+        self._is_upgraded = a.context.all_nodes_have(Capability.TERM_TESTS)
+        self.notices: list[str] = []
+
+    def build(self, condition: Condition, *, is_wanted: bool) -> Expression:
+        """Return the test of a row for a condition. ``is_wanted`` is False below an odd number of NOTs."""
+        match condition:
+            case AllOf(operands) | AnyOf(operands):
+                parts = [self.build(operand, is_wanted=is_wanted) for operand in operands]
+                return _any_of(parts) if isinstance(condition, AnyOf) else _all_of(parts)
+            case Not(operand):
+                # Unlike SQL's NOT, this keeps the rows in which a field is NULL.
+                return self._call("op_is_distinct_from", self.build(operand, is_wanted=not is_wanted), _TRUE)
+            case Term(field=None):
+                return self._test_bare_term(condition, is_wanted=is_wanted)
+            case Term():
+                return self._test_fields(condition, is_wanted=is_wanted)
+            case _:
+                assert_never(condition)
+
+    def _call(self, name: str, *arguments: Expression | str) -> Expression:
+        spend_steps(len(arguments))
+        values = [Literal(argument, TEXT) if isinstance(argument, str) else argument for argument in arguments]
+        return self._a.call(name, values, self._column)
+
+    # --- words ---
+
+    def _test_bare_term(self, term: Term, *, is_wanted: bool) -> Expression:
+        a, fields = self._a, self._fields
+        if term.operator == REGEX:
+            return self._match_regex(cast_to(a.context, a.analyze(self._column), TEXT), term)
+        if term.unknown_field is not None:
+            self.notices.append(f"There is no field {term.unknown_field}, so {term.value} is searched as text")
+        tests = [self._find_words(self._column, term, is_wanted=is_wanted)]
+        if not fields.is_record or is_blank(term):
+            is_value = _FIELD_VALUE.search(term.value) and not re.search(r"[\s:=<>]", term.value)
+            if fields.is_of_logs and is_wanted and is_value:
+                self.notices.append(
+                    "search looks for words only in its column. To find ids and the values of other fields too, use "
+                    "search_record, or write field:value"
+                )
+            return tests[0]
+        for field in fields.top_level:
+            kind = innermost(field.type)
+            if kind.kind in _WORD_KINDS and not self._is_searched(field):
+                tests.append(self._has_term(a.analyze(field.node), term))
+            elif kind.is_integer and INTEGER.fullmatch(term.value) and field.column[-1] not in _BOOKKEEPING:
+                tests += filter(None, [self._test_typed(field, term, is_wanted=is_wanted)])
+        return _any_of(tests)
+
+    def _is_searched(self, field: Field) -> bool:
+        if field.keys and isinstance(self._column, tree.Name):
+            return False
+        return self._a.analyze(field.node) == self._a.analyze(self._column)
+
+    def _find_words(self, column: tree.Node, term: Term, *, is_wanted: bool) -> Expression:
+        """Return the test that a text has a word or a phrase."""
+        a = self._a
+        if is_blank(term):
+            return _TRUE if term.has_wildcards else a.analyze(tree.Binary("=", column, tree.StringLiteral(term.value)))
+        wanted = analyze_term(term.value, has_wildcards=term.has_wildcards)
+        if is_wanted:
+            record_for_highlight(a, column, wanted.repeatable_regex)
+        analyzer = None if term.has_wildcards else find_index_analyzer(a, column)
+        if analyzer is not None and analyzer not in PLAIN_ANALYZERS and _has_tokens(analyzer, term.value):
+            # This analyzer was chosen to decide which words are alike, for example by their stems.
+            return a.analyze(tree.MatchNode(((column, None),), tree.StringLiteral(term.value), "phrase"))
+        text = cast_to(a.context, a.analyze(column), TEXT)
+        if self._is_upgraded:
+            return self._has_term(text, term)
+        return self._call("_postgres_match", self._call("regexp_replace", text, COLORS, ESCAPE, "g"), wanted.regex)
+
+    def _has_term(self, value: Expression, term: Term) -> Expression:
+        return self._call(HAS_TERM, value, term.value, Literal(term.has_wildcards, BOOLEAN))
+
+    def _wants_words(self, term: Term) -> bool:
+        """Return True if a term finds words within any field, and not only within the texts that have an index."""
+        return self._fields.is_record and term.operator == ":" and not term.is_whole and not is_blank(term)
+
+    def _match_regex(self, text: Expression, term: Term, flags: str = "") -> Expression:
+        leave_event_loop()
+        try:
+            evaluate_expression(self._call("_postgres_match", "", flags + term.value), NO_COLUMNS, NO_STATEMENT)
+        except CrateError as error:
+            raise InvalidSearch.at(term.position, error.message) from error
+        return self._call("_postgres_match", text, flags + term.value)
+
+    # --- fields ---
+
+    def _test_fields(self, term: Term, *, is_wanted: bool) -> Expression:
+        """Return the test that any of the fields with the term's name has its value."""
+        name = term.field
+        assert name is not None
+        first, *others = fields = self._fields.find(name)
+        tests = self._test_field(first, term, is_wanted=is_wanted, is_alone=not others)
+        is_time = first.type.kind in DATETIME_KINDS
+        if is_time and not first.keys and any(other.keys for other in others):
+            # A key that shares its name with the column of times is usually a duration.
+            if _DURATION.fullmatch(term.value):
+                tests = []
+            elif tests and term.operator in ORDERINGS and name in self._fields.columns:
+                others = []
+        problem = f'the field {name} has the type {first.type.name}, so it cannot be compared with "{term.value}"'
+        if is_time and not tests and not (others and _DURATION.fullmatch(term.value)):
+            problem += f". Write a date or a time, as in {name}>=2026-03-01T10:00:00Z"
+            self.notices.append(f"In this search, {problem}")
+        tests += [test for field in others for test in self._test_field(field, term, is_wanted=is_wanted)]
+        if not tests and not term.is_tentative:
+            raise InvalidSearch.at(term.position, problem)
+        if all(field.type == UNDEFINED for field in fields) and not self._fields.is_full and name in self._fields:
+            if self._fields.is_of_logs and not name.startswith("scope"):
+                self.notices.append(f"There is no field {name} in the schema, so few records can have it")
+        elif first.keys and _PROSE_FIELD.search(name) and self._fields.is_of_logs and not self._fields.is_record:
+            if term.operator == ":" and not (term.has_wildcards or term.is_whole or term.is_tentative):
+                advice = f"For a part of it, write {name}:*part*, or use search_record"
+                self.notices.append(f"search compares the whole value of {name}. {advice}")
+        return _any_of(tests)
+
+    def _test_field(self, field: Field, term: Term, *, is_wanted: bool, is_alone: bool = False) -> list[Expression]:
+        """Return tests of which one holds if a field has the value. There are none if it cannot have such a value."""
+        fields = self._fields
+        if not field.keys and fields.is_doubtful(term.field or ""):
+            if term.has_wildcards or term.operator not in (":", EXACT):
+                return []
+            term = replace(term, operator=EXACT)
+        if fields.is_of_logs and field == fields.columns[SEVERITY_TEXT] and not _is_any_value(term):
+            if field.type == TEXT and not self._has_words(field):
+                return self._test_severity(field, term)
+        if not fields.has_any_type(field):
+            if fields.is_of_logs and not is_alone and field.type == TEXT and not self._has_words(field):
+                # Within an OR, indexes can answer this test, but no plain comparison.
+                return list(
+                    filter(None, [self._test_text(self._a.analyze(field.node), term, is_level=fields.is_level(field))])
+                )
+            return list(filter(None, [self._test_typed(field, term, is_wanted=is_wanted)]))
+        if fields.is_level(field) and term.operator in ORDERINGS and number_severity(term.value) and fields.is_of_logs:
+            return []  # Only the column knows the order of the levels.
+        typed = self._test_typed(field, term, is_wanted=is_wanted) if self._needs_type(field, term) else None
+        if typed is not None and term.operator in ORDERINGS and innermost(field.type).kind in _OTHER_ORDERS:
+            return [typed]
+        texts = [self._test_text(text, term, is_level=fields.is_level(field)) for text in self._read_texts(field)]
+        return list(filter(None, [typed, *texts]))
+
+    def _needs_type(self, field: Field, term: Term) -> bool:
+        """Return True if a key's sub-column may have the term's value in a row whose text for that key does not."""
+        kind = innermost(field.type)
+        if kind == UNDEFINED or kind.kind == TypeKind.OBJECT or term.operator == REGEX:
+            return False
+        if kind not in _JSON_TYPES or self._has_words(field) or not self._is_upgraded:
+            return True
+        if term.operator in ORDERINGS or term.has_wildcards or kind == TEXT:
+            return False
+        # 1e3 is also 1000, and TRUE is true.
+        usual = "true|false" if kind == BOOLEAN else r"0|-?[1-9][0-9]{0,14}"
+        return re.fullmatch(usual, term.value) is None
+
+    def _read_texts(self, field: Field) -> list[Expression]:
+        """Return a key's value as text. Older nodes have to decode each object for that, and leave arrays as JSON."""
+        name = ".".join(field.keys)
+        if self._is_upgraded:
+            return [self._call(FIELD_TEXT, self._a.analyze(tree.Name(field.column)), name)]
+        document = tree.CastNode(tree.Name(field.column), tree.TypeName("jsonb"))
+        paths = (tuple(map(tree.StringLiteral, path)) for path in dict.fromkeys([field.keys, tuple(name.split("."))]))
+        return [self._a.analyze(tree.Binary("#>>", document, tree.ArrayNode(path))) for path in paths]
+
+    def _test_text(self, text: Expression, term: Term, *, is_level: bool) -> Expression | None:
+        """Return the test of a text that may stand for values of any type, as a result of ``field_text`` does."""
+        ignores_case = is_level and term.operator != EXACT
+        if term.operator == REGEX:
+            return self._match_regex(text, term, "(?i)" * (ignores_case and not term.value.startswith("(?i")))
+        if term.operator in ORDERINGS:
+            return None if term.has_wildcards else self._compare_text(text, term.operator, term.value)
+        symbol = "like" if term.has_wildcards else "="
+        if ignores_case and (term.has_wildcards or "*" not in term.value):
+            symbol = "ilike"
+        is_equal = self._compare_text(text, symbol, term.value)
+        if is_level or not self._wants_words(term):
+            # The test of words decides nothing here, but the filters of blocks can answer it.
+            has_words = self._is_upgraded and symbol == "=" and term.value.isprintable() and not is_blank(term)
+            return _all_of([is_equal, self._has_term(text, term)]) if has_words else is_equal
+        if NUMBER.fullmatch(term.value.rstrip("*")):
+            # A number has no words: 5 finds "try 5", but neither 0.5 nor -5.
+            return _all_of([_any_of([is_equal, self._compare_text(text, "words", "")]), self._has_term(text, term)])
+        # Within a whole value, a wildcard may also stand for blanks.
+        has_inner_wildcard = term.has_wildcards and "*" in term.value.strip("*")
+        return _any_of([is_equal, self._has_term(text, term)]) if has_inner_wildcard else self._has_term(text, term)
+
+    def _compare_text(self, text: Expression, symbol: str, operand: str) -> Expression:
+        """Return a call of ``_compare_field``, or the same test of a single value for older nodes."""
+        if self._is_upgraded:
+            return self._call(COMPARE_FIELD, text, symbol, operand)
+        if symbol in ("like", "ilike"):
+            regex = ".*".join(map(escape_regex, operand.split("*")))
+            return self._call("_postgres_match", text, anchor_regex(("(?s)" if symbol == "like" else "(?is)") + regex))
+        if symbol in ORDERINGS and NUMBER.fullmatch(operand):
+            return self._call(f"op_{symbol}", Cast(text, DOUBLE, is_try=True), Literal(float(operand), DOUBLE))
+        return self._call(f"op_{symbol}", text, operand)
+
+    def _test_severity(self, field: Field, term: Term) -> list[Expression]:
+        """Return the tests for a level. Unless the column is named, ``warn`` is also ``WARNING`` and Pino's 40."""
+        text, numbers = self._a.analyze(field.node), self._fields.columns.get(SEVERITY_NUMBER)
+        is_sent_name, is_ordering = term.field != SEVERITY_TEXT, term.operator in ORDERINGS
+        # The levels of syslog count downwards.
+        name = (None if is_ordering and len(term.value) == 1 else name_level(term.value)) or term.value
+        tests = list(filter(None, [self._test_text(text, term, is_level=True)]))
+        if (least := number_severity(name)) is None or not is_sent_name or term.operator in (EXACT, REGEX):
+            return tests
+        if numbers is None or not numbers.type.is_integer:
+            return tests
+        most = least + (_NUMBERS_PER_LEVEL - 1) * (least % _NUMBERS_PER_LEVEL == 1)
+
+        def compare(symbol: str, number: int) -> Expression:
+            return self._call(f"op_{symbol}", self._a.analyze(numbers.node), Literal(number, numbers.type))
+
+        if is_ordering:
+            return [compare(term.operator, least if term.operator in (">=", "<") else most)]
+        is_unnamed = self._call("op_is_distinct_from", self._compare_text(text, "like", "*"), _TRUE)
+        return [*tests, compare("=", least), _all_of([compare(">", least), compare("<=", most), is_unnamed])]
+
+    def _has_words(self, field: Field) -> bool:
+        """Return True for a text in which ``search`` finds words. It compares other texts as a whole."""
+        if field.type.kind != TypeKind.TEXT:
+            return False
+        is_message = self._fields.is_of_logs and field == self._fields.columns[BODY]
+        return is_message or self._is_searched(field) or find_index_analyzer(self._a, field.node) is not None
+
+    def _test_typed(self, field: Field, term: Term, *, is_wanted: bool) -> Expression | None:
+        """Return the test of a column or sub-column, or None if the term's value makes no sense for its type."""
+        a, node, kind = self._a, field.node, innermost(field.type).kind
+        if _is_any_value(term):
+            return a.analyze(tree.IsNull(node, is_negated=True))
+        if term.operator == ":" and self._has_words(field):
+            return self._find_words(node, term, is_wanted=is_wanted)
+        if field.type == UNDEFINED:
+            node = tree.CastNode(node, tree.TypeName("text"), is_try=True)
+        value = a.analyze(node)
+        if value.type.kind == TypeKind.TEXT and self._fields.is_level(field) and term.operator in (":", REGEX):
+            return self._test_text(value, term, is_level=True)
+        if self._wants_words(term) and kind in _PROSE_KINDS:
+            is_text = value.type.kind == TypeKind.TEXT
+            return self._test_text(value, term, is_level=False) if is_text else self._has_term(value, term)
+        if term.operator == REGEX:
+            if value.type.element is not None:
+                return self._match_regex(self._call("array_to_string", value, SEPARATOR), term)
+            return self._match_regex(a.analyze(tree.CastNode(node, tree.TypeName("text"))), term)
+        try:
+            return self._compare(node, value.type, term)
+        except CrateError:
+            return None
+
+    def _compare(self, node: tree.Node, kind: DataType, term: Term) -> Expression | None:
+        """Return the comparison of a field, or of any element of an array. Raises CrateError for a wrong value."""
+        a, element, depth = self._a, innermost(kind), int(kind.kind == TypeKind.ARRAY)
+        is_number, operator = NUMBER.fullmatch(term.value) is not None, "=" if term.operator == ":" else term.operator
+        constant: tree.Node = tree.StringLiteral(term.value)
+        if element.kind == TypeKind.OBJECT or (term.has_wildcards and operator in ORDERINGS):
+            return None
+        if depth and kind.element != element:
+            node = tree.Function(("array_unnest",), (node,))
+        if term.has_wildcards:
+            if element.kind != TypeKind.TEXT:
+                node = tree.CastNode(node, tree.TypeName("text", depth=depth))
+            if depth:
+                # LIKE ANY would also read the elements as patterns, so they are joined with a control character.
+                joined = a.call("array_to_string", [a.analyze(node), Literal("\x1f", TEXT)], node)
+                regex = r"[^\x1f]*".join(map(re.escape, term.value.split("*")))
+                return a.call("_postgres_match", [joined, Literal(rf"(?:\A|\x1f){regex}(?:\Z|\x1f)", TEXT)], node)
+            pattern = tree.StringLiteral(term.value.translate(_LIKE_SYMBOLS))
+            return a.analyze(tree.Like(node, pattern, None, is_negated=False, is_insensitive=False))
+        if element.kind == TypeKind.IP and "/" in term.value and operator == "=" and not depth:
+            evaluate_expression(a.analyze(tree.Binary("<<", _ANY_ADDRESS, constant)), NO_COLUMNS, NO_STATEMENT)
+            return a.analyze(tree.Binary("<<", node, constant))
+        if element.kind == TypeKind.TEXT and is_number and operator in ORDERINGS:
+            # Many programs log numbers as strings, and "90" is not more than "500".
+            node, constant = tree.CastNode(node, tree.TypeName("double", depth=depth), is_try=True), _read_number(term)
+        elif element.is_numeric:
+            if not is_number:
+                return None
+            constant = _read_number(term)
+        elif element.kind != TypeKind.TEXT:
+            a.context.fold([cast_to(a.context, a.analyze(constant), element)])
+        if depth:
+            return a.analyze(tree.Quantified(MIRRORED_COMPARISONS[f"op_{operator}"][3:], constant, "any", node))
+        return a.analyze(tree.Binary(operator, node, constant))
+
+
+def _any_of(tests: Sequence[Expression]) -> Expression:
+    return build_balanced_tree("op_or", list(tests) or [Literal(False, BOOLEAN)])
+
+
+def _all_of(tests: Sequence[Expression]) -> Expression:
+    return build_balanced_tree("op_and", list(tests))
+
+
+def _is_any_value(term: Term) -> bool:
+    return term.operator not in ORDERINGS and term.has_wildcards and not term.value.strip("*")
+
+
+def is_blank(term: Term) -> bool:
+    """Return True for a term that has only blanks and wildcards."""
+    return not (term.value.replace("*", "") if term.has_wildcards else term.value).strip()
+
+
+def _read_number(term: Term) -> tree.Node:
+    digits = tree.NumberLiteral(term.value.lstrip("+-"))
+    return tree.Unary("-", digits) if term.value.startswith("-") else digits
+
+
+def _has_tokens(analyzer: AnalyzerDefinition, text: str) -> bool:
+    """Return False if the analyzer drops the whole text, as it does a stop word."""
+    leave_event_loop()
+    from cratepy.functions.analysis.index_analyzers import get_analyzer  # imports tantivy
+
+    return bool(get_analyzer(analyzer).tokens(text))
