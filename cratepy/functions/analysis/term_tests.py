@@ -7,6 +7,7 @@ steps. NumPy finds the term's *anchor* in the bytes of all texts, which settles 
 from __future__ import annotations
 
 import functools
+import json
 import re
 from collections.abc import Callable, Iterator
 from typing import Any, Final
@@ -35,6 +36,8 @@ _NEIGHBORS: Final = np.array([_GOES_ON if mark.isalnum() else _ENDS for mark in 
 #: The cases of each I. RE2 knows none for the Turkish dotted and dotless ones.
 _CASES_OF_I: Final = {"i": "[i\u0130]", "I": "[i\u0131]", "\u0130": "(?-i:[i\u0130])", "\u0131": "(?-i:[I\u0131])"}
 _PLAIN_KINDS: Final = frozenset({TypeKind.TEXT, TypeKind.IP, TypeKind.UUID, TypeKind.BOOLEAN, TypeKind.DOUBLE})
+#: The SQL values of these kinds are texts of JSON.
+_JSON_TEXT_KINDS: Final = frozenset({TypeKind.JSON, TypeKind.JSONB})
 #: This many values show whether the others are likely to repeat.
 _SAMPLE_ROWS: Final = 512
 
@@ -54,6 +57,19 @@ def has_term(value: Any, text: str, has_wildcards: bool) -> bool:
     if has_wildcards and "*" in text.strip("*"):  # Only RE2 needs no backtracking for this.
         return bool(match_values(pa.array(_list_scalars(value), pa.string()), term, is_json=False).any())
     return any(_search(term.regex, re.sub(COLORS, ESCAPE, scalar)) for scalar in _list_scalars(value))
+
+
+def _make_row_function(types: tuple[DataType, ...], _result: DataType) -> Callable[..., bool]:
+    if innermost(types[0]).kind not in _JSON_TEXT_KINDS:
+        return has_term
+    return lambda value, *term: has_term(list(map(_decode_if_valid, _list_scalars(value))), *term)
+
+
+def _decode_if_valid(text: str) -> Any:
+    try:
+        return json.loads(text)
+    except (ValueError, RecursionError):
+        return text
 
 
 def _search(regex: str, text: str) -> bool:
@@ -84,7 +100,7 @@ def can_match_values(data_type: DataType) -> bool:
 
 def holds_json(data_type: DataType) -> bool:
     """Return True if the strings in the arrays of a type are JSON."""
-    return innermost(data_type).kind in JSON_KINDS
+    return innermost(data_type).kind in JSON_KINDS | _JSON_TEXT_KINDS
 
 
 def match_values(values: pa.Array, term: SearchTerm, *, is_json: bool) -> np.ndarray:
@@ -200,14 +216,15 @@ def _make_kernel(types: tuple[DataType, ...], _result: DataType) -> Callable[...
         found = match_values(values, get_term(text, has_wildcards), is_json=holds_json(types[0]))
         return pa.array(found, mask=null_mask(values))
 
-    return kernel if can_match_values(types[0]) else None
+    # A value of the type json is validated only when it is stored.
+    return kernel if can_match_values(types[0]) and innermost(types[0]).kind != TypeKind.JSON else None
 
 
 DECLARATIONS: Final = (
     Declaration(
         name=HAS_TERM,
         signatures=signatures("V,text,boolean -> boolean", protocol_level=18),
-        row=has_term,
+        row_of=_make_row_function,
         arrow=_make_kernel,
         is_costly=True,
     ),

@@ -5,7 +5,7 @@ The table has a merged segment, a flushed one and buffered rows, each with delet
 
 from __future__ import annotations
 
-import json
+import itertools
 import random
 import re
 from pathlib import Path
@@ -49,7 +49,8 @@ def small_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
 async def load(run: Run, chance: random.Random) -> None:
     def draw_row(n: int) -> str:
         body, level, tag = (quote_literal(f"{draw_text(chance)} row{n}") for _ in range(3))
-        objects = [quote_literal(json.dumps(json.loads(draw_json(chance)))) + "::object" for _ in range(3)]
+        # A key whose type is inferred from an integer beyond a bigint refuses fractions.
+        objects = [quote_literal(draw_json(chance).replace("0" * 19, "0")) + "::object" for _ in range(3)]
         values = (body, level, objects[0], objects[1], f"[{tag}, NULL]", f"[{objects[2]}]")
         return f"({n}, {', '.join(value if chance.random() < 0.8 or n == 100 else 'NULL' for value in values)})"
 
@@ -106,5 +107,20 @@ def test_no_index_changes_the_result_of_a_search(tmp_path: Path, seed: int) -> N
         left = await count_left("SELECT n FROM logs WHERE _has_term(body, 'row100', false) AND n < 360")
         assert int(left["word_filters"]) <= limits.WORD_FILTER_SLICE_ROWS
         assert left["term_tests"] == "1"
+
+    run_local_script(script, tmp_path)
+
+
+def test_json_is_searched_by_its_scalars(tmp_path: Path) -> None:
+    async def script(node: LocalNode) -> None:
+        run, text = connect(node), r"""'{"key" : ["at\nMain", 1.50, 1e400]}'"""
+        await run("CREATE TABLE t (line text INDEX USING FULLTEXT WITH (analyzer = 'logs'), a json, b jsonb)")
+        await run(f"INSERT INTO t (a, b) VALUES ({text}, {text})")
+        await run("OPTIMIZE TABLE t WITH (max_num_segments = 1)")
+        for closed, column in itertools.product(("", "word_filters, term_tests"), "ab"):
+            await run(f"SET closed_access_paths = '{closed}'")
+            for term, count in {"main": 1, "1.5": 1, "key": 0, "nmain": 0}.items():
+                assert await run(f"SELECT count(*) FROM t WHERE _has_term({column}, '{term}', false)") == [(count,)]
+        assert await run("""SELECT _has_term('{"cut off'::json, 'off', false)""") == [(True,)]
 
     run_local_script(script, tmp_path)

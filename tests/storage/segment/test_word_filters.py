@@ -118,6 +118,12 @@ def test_a_search_of_chunks_finds_what_the_values_have(
                 assert (found == wanted & among).all(), (source, term)
 
 
+def test_a_widened_key_has_words_that_its_object_lacks(tmp_path: Path) -> None:
+    shard = write(tmp_path, LOGS, make_records(600))
+    shard.update_definition(table((*LOGS[:2], ("attributes", object_of((Field("count", DOUBLE),))), LOGS[3])))
+    assert 5 in list_candidates(shard, "7005.0", ["c3['count']"])
+
+
 def test_a_phrase_may_span_the_chunks_that_a_field_is_made_of(tmp_path: Path) -> None:
     objects = [json.dumps({"in": {"free": f"f{row}", "user": f"u{row}"}}) for row in range(600)]
     shard = write(tmp_path, LOGS, [(None, None, text, None) for text in objects])
