@@ -93,7 +93,10 @@ async def _load(session: Session, request: Request, parts: tuple[str, ...], warn
         services.uploads[uri] = request.body
         stack.callback(services.uploads.pop, uri)
         table = None if catalog.find(parts) is None else catalog.table(parts, "INSERT")
-        if await _holds_log_records(request.body, options, table or catalog.new_name(parts), has_types=bool(types)):
+        holds = partial(
+            _holds_log_records, request.body, options, table or catalog.new_name(parts), has_types=bool(types)
+        )
+        if await trio.to_thread.run_sync(holds):
             options["log_records"] = "true"
             if table is None and not is_preview:
                 await session.compile(_build_read_query(uri, options, types))  # A bad file creates no table.
@@ -122,7 +125,7 @@ async def _load(session: Session, request: Request, parts: tuple[str, ...], warn
     return Result(rowcount=result.rowcount, warnings=(*warnings, *result.notices, *result.warnings))
 
 
-async def _holds_log_records(
+def _holds_log_records(
     body: bytes, options: dict[str, str], target: TableDefinition | RelationName, *, has_types: bool
 ) -> bool:
     """Return what the options say, or else True if the target is a table of logs and the file is no export of it."""
@@ -137,8 +140,7 @@ async def _holds_log_records(
         is_for_logs, columns = is_log_table(target), [column.name for column in target.columns]
     else:
         is_for_logs, columns = target == _LOGS_NAME, list(LOGS.columns)
-    holds = partial(holds_log_records, make_uploaded_file(body), replace(given, auto_detect=True), columns)
-    return is_for_logs and await trio.to_thread.run_sync(holds)
+    return is_for_logs and holds_log_records(make_uploaded_file(body), replace(given, auto_detect=True), columns)
 
 
 def _resolve_table_name(given: str, catalog: CatalogView) -> tuple[tuple[str, ...], tuple[str, ...]]:

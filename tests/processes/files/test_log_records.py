@@ -12,7 +12,15 @@ from cratepy import limits
 from harness.processes import Cluster
 from tests.processes.files.test_log_files import copy, has_warning, stored, to_json, upload
 from tests.processes.web import request
-from tests.protocols.ingest.log_reader.logger_lines import COMPLETE, ISO, LOCAL, MIXED_FILES, SECOND_US, make_line
+from tests.protocols.ingest.log_reader.logger_lines import (
+    COMPLETE,
+    ISO,
+    LINES,
+    LOCAL,
+    MIXED_FILES,
+    SECOND_US,
+    make_line,
+)
 
 SECOND_MS = SECOND_US // 1000
 PANIC = "panic: index out of range\n\ngoroutine 1 [running]:\nmain.main()\n\t/shop/main.go:9 +0x1d\n"
@@ -80,6 +88,14 @@ def test_a_panic_in_a_json_log_is_kept_at_its_time(node, load):
     rows = stored(node, load(text), columns, "attributes['log.file.line'] NULLS FIRST")
     assert rows == [[time_ms, 9, "paying"], *([time_ms, 21, line] for line in PANIC.splitlines())]
     assert stored(node, load(text, multiline="true"), columns, "2") == [rows[0], [time_ms, 21, PANIC.rstrip()]]
+
+
+def test_multiline_begins_a_record_at_the_line_of_every_logger(node, tmp_path):
+    lines = [*map(make_line, LINES), "Mar 23, 2026 9:00:01 AM Shop main"]
+    records = [f"{line}\nand more\n\tat a.B.c(B.java:1)" for line in lines if line[0] != "{"]
+    (tmp_path / "a").write_text("\n".join([*records, '{"msg": "alone"}', "unrelated output"]))
+    rows = node.sql(f"SELECT body FROM read_file('{tmp_path}/a', log_records => true, multiline => true)")["rows"]
+    assert [body for (body,) in rows] == [*records, "alone", "unrelated output"]
 
 
 def test_ignore_errors_skips_a_panic_in_an_ordinary_table(node):

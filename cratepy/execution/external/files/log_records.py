@@ -86,7 +86,7 @@ def parse_log_records(chunk: Chunk, options: CopyOptions) -> ParsedBlock:
     if None in read.times_ns[1:]:
         line = parsed.line_of(read.times_ns.index(None, 1) - 1)
         parsed.warnings[".time"] = (
-            f"some records have no time that can be read, such as line {line}, and get the present"
+            f"some records have no readable time, such as line {line}, and get the time of loading"
         )
     services, resources = _take_resources(read, options.service)
     times = pa.array([time_ns // 1000 if time_ns else context.now_us for time_ns in read.times_ns], MICROS.arrow)
@@ -120,7 +120,7 @@ def _list_texts(chunk: Chunk, options: CopyOptions) -> tuple[ParsedBlock, list[s
         columns = list(map(_list_values, parsed.columns))
         for index, name in enumerate(parsed.targets):
             if name != options.message_field and name.strip().lower() not in usual.MESSAGE_FIELDS:
-                columns[index] = [read_scalar(cell) if cell else None for cell in columns[index]]
+                columns[index] = [read_scalar(cell.strip()) if cell else None for cell in columns[index]]
         return parsed, _spell_rows(parsed.targets, columns, options)
     texts = split_lines(chunk.data).to_pylist()
     parsed = ParsedBlock(len(texts), (), [], chunk.line_of)

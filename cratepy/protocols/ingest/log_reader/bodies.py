@@ -5,6 +5,7 @@ A body that is malformed, too long or too deeply nested has no fields. Nothing i
 
 from __future__ import annotations
 
+import json
 import re
 from typing import Any, Final
 
@@ -15,7 +16,7 @@ from cratepy.protocols.ingest.log_reader.fields import Fields, flatten, has_long
 from cratepy.protocols.ingest.log_reader.line_heads import LineHead, read_head
 
 _KEY: Final = r"[A-Za-z_@][\w./@-]*+"
-_VALUE: Final = r'"(?:[^"\\]++|\\.)*+"|[^\s"]*+'
+_VALUE: Final = r'"(?>[^"\\]++|\\.)*+"|[^\s"]*+'
 _PAIR: Final = re.compile(rf"({_KEY})=({_VALUE})")
 #: A single pair is as likely the beginning of a sentence.
 _PAIRS: Final = re.compile(rf"(?>{_KEY}=(?:{_VALUE})(?:[ \t]++|(?=[\r\n])|\Z)){{2,}}+")
@@ -54,12 +55,23 @@ def decode_object(text: str) -> Fields | None:
     if not text.lstrip().startswith("{"):
         return None
     try:
-        document: Fields = _decode(text)
+        document: Fields = _decode_leniently(text)
     except (ValueError, RecursionError):
         return None
     if text.count("{") + text.count("[") > limits.LOG_BODY_DEPTH_MAX and is_deeper(document, limits.LOG_BODY_DEPTH_MAX):
         return None
     return spell_long_integers(document) if has_long_number(text.encode()) else document
+
+
+def _decode_leniently(text: str) -> Any:
+    """Decode JSON, with strings for NaN and the infinities, which Python's loggers write."""
+    try:
+        return _decode(text)
+    except ValueError:
+        if "NaN" not in text and "Infinity" not in text:
+            raise
+    # The second decoder refuses half of a surrogate pair, which no column can hold.
+    return _decode(json.dumps(json.loads(text, parse_constant=str)))
 
 
 def _read_value(text: str) -> Any:

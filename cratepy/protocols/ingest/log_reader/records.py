@@ -104,7 +104,7 @@ def read_records(
     present = set[str]().union(*attributes) if present is None else present
     texts = _take_severities(attributes, present)
     if severities is not None and None in texts:
-        texts = [own or shared for own, shared in zip(texts, severities, strict=True)]
+        texts = [text or shared for text, shared in zip(texts, severities, strict=True)]
     read = ReadRecords(
         bodies=bodies,
         is_body_json=[False] * len(bodies),
@@ -132,10 +132,8 @@ def _take_severities(records: list[Fields], present: set[str], found: list[str |
     if None in texts:
         take_field(records, present, usual.DOUBTFUL_SEVERITY_FIELDS, _read_known_severities, found=texts)
         take_field(records, present, usual.SEVERITY_FIELDS, _name_levels, found=texts, is_kept=True)
-        if present >= usual.MONGODB_FIELDS:
-            for index, record in enumerate(records):
-                if texts[index] is None and record.keys() >= usual.MONGODB_FIELDS:
-                    texts[index] = usual.read_known_severity(str(record["s"])[:1])
+        if not present.isdisjoint(usual.IMPLYING_FIELDS):
+            texts[:] = [text or usual.imply_severity(record) for text, record in zip(texts, records, strict=True)]
     return texts
 
 

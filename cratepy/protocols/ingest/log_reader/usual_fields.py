@@ -26,8 +26,8 @@ SEVERITY_FIELDS: Final = (
     *("detected_level", "syslogseverity-text", "PRIORITY", "level_name", "LogLevel", "logLevel", "Level", "@level"),
     *("error_severity", "record.level.name"),
 )
-#: In a record with all of these, ``s`` is the severity.
-MONGODB_FIELDS: Final = frozenset({"s", "c", "ctx"})
+#: Only a record with one of these fields gets a severity from :func:`imply_severity`.
+IMPLYING_FIELDS: Final = ("ctx", "@mt", "@i")
 #: These fields often mean something else, so they count only if they name a severity.
 DOUBTFUL_SEVERITY_FIELDS: Final = ("priority",)
 TRACE_FIELDS: Final = ("trace_id", "trace.id", "traceId", "traceID", "traceid", "TraceId", "otelTraceID", "@tr")
@@ -114,6 +114,13 @@ def read_severity(value: Any) -> str | None:
 def read_known_severity(value: Any) -> str | None:
     """Return a value if it is the name of a severity."""
     return value if type(value) is str and value.lower() in _SEVERITY_NUMBERS else None
+
+
+def imply_severity(record: Mapping[str, Any]) -> str | None:
+    """Return the severity of MongoDB, which calls it ``s``, or the one that Serilog's compact format leaves out."""
+    if record.keys() >= {"s", "c", "ctx"}:
+        return read_known_severity(str(record["s"]).rstrip("12345"))
+    return "Information" if "@mt" in record or "@i" in record else None
 
 
 def name_level(value: Any) -> str | None:

@@ -30,7 +30,7 @@ from cratepy.protocols.ingest.fixed_tables import (
 )
 from cratepy.protocols.ingest.log_reader import usual_fields as usual
 from cratepy.protocols.ingest.log_reader.context import ReadContext
-from cratepy.protocols.ingest.log_reader.fields import Fields, spell_long_integers
+from cratepy.protocols.ingest.log_reader.fields import Fields, has_long_number, spell_long_integers
 from cratepy.protocols.ingest.log_reader.records import ReadRecords
 from cratepy.protocols.ingest.otlp.tables import LOGS
 from cratepy.protocols.ingest.shippers.object_examples import ObjectExamples
@@ -42,8 +42,6 @@ ID_ATTRIBUTE: Final = "log.record.uid"
 #: The memory of a record apart from its texts, in Python and in Arrow together.
 _RECORD_BYTES: Final = 600
 _RESOURCE_BYTES: Final = 300
-_DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
-_LONG_NUMBER: Final = b"0" * len(str(2**63))
 _COLUMNS: Final = ("severity_number", "severity_text", "body", "is_body_json", "attributes", "trace_id", "span_id")
 
 
@@ -209,9 +207,9 @@ class LogRecords:
 def _encode_objects(objects: list[Fields]) -> list[bytes]:
     """Return the JSON texts of objects. An integer beyond 64 bits becomes a string, also in the list."""
     texts = list(map(encode_json, objects))
-    if _LONG_NUMBER in b"".join(texts).translate(_DIGITS_TO_ZERO):
+    if has_long_number(b"".join(texts)):
         for index, text in enumerate(texts):
-            if _LONG_NUMBER in text.translate(_DIGITS_TO_ZERO):
+            if has_long_number(text):
                 objects[index] = spell_long_integers(objects[index])
                 texts[index] = encode_json(objects[index])
     return texts

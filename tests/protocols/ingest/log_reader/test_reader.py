@@ -135,3 +135,9 @@ def test_only_the_time_of_a_logger_or_a_shipper_can_prove_a_retry(document, name
     (batch,), _ = decode_json_lines(json.dumps(document).encode(), make_target(), FieldNames(time=named))
     assert batch.rows["time"].cast("int64").to_pylist() == [SECOND_US + 120_000]
     assert batch.sent.times_ns.any() == is_proof
+
+
+def test_a_body_may_have_nan_and_may_leave_out_serilogs_usual_level():
+    row = decode_one({"message": '{"@mt": "took {Ratio}", "Ratio": NaN}'})
+    assert (row["severity_number"], row["attributes"]["Ratio"]) == (9, "NaN")
+    assert decode_one({"message": '{"a": NaN, "b": "\\ud800"}'})["attributes"] == {}

@@ -1,7 +1,8 @@
 """Splits the text of a log into lines, and finds the lines that begin a record.
 
 A record is one line, unless the option ``multiline`` joins the following lines to it, as for a stack trace. Whether a
-line begins a record depends only on that line and on the file's `LineFormat`, so the borders of chunks have no effect.
+line begins a record depends only on that line, the one before it and the file's `LineFormat`, so the borders of
+chunks have no effect.
 """
 
 from __future__ import annotations
@@ -27,12 +28,6 @@ TRACE_LINE: Final = (
     r"^(?:\s|$|Caused by: |Traceback \(|During handling of |The above exception |goroutine \d|created by "
     r"|[\w.$]*(?:Error|Exception)(?::|$)|[\w./()*]+\(.*\)$)"
 )
-#: Log records also begin with an object, with the time of a slow query of MySQL, with a container of Docker Compose
-#: unless the rest is indented, and with a level in lower case, as in .NET and in a panic of Go.
-_RECORD_START: Final = (
-    rf'{LOG_LINE}|^(?:\{{\s?"|# Time: |[\w.-]+ +\| \S'
-    "|(?:trce|dbug|debug|info|warn|fail|error|crit|panic|fatal error): )"
-)
 #: With more lines than these for each line that looks like a record's first, the resemblance is taken for chance.
 _OTHER_LINES_PER_RECORD_MAX: Final = 10
 _MONTH_AND_DAY: Final = re.compile(rf"\b({'|'.join(MONTHS)}) +\d")
@@ -47,6 +42,8 @@ class LineFormat:
     #: A line begins a record if it matches one of ``starts``, or there are none, and does not match ``continuation``.
     starts: tuple[str, ...] = ()
     continuation: str | None = None
+    #: True if the reader of log records finds further lines that begin a record.
+    reads_heads: bool = False
     #: The month of the file's first time that has no year.
     first_month: int = 1
 
@@ -65,15 +62,19 @@ def detect_line_format(beginning: bytes, options: CopyOptions) -> LineFormat:
     elif options.multiline and options.pattern:
         starts = expand_pattern(options.pattern)
     elif options.multiline:
-        lines, start = sample_lines(beginning), _RECORD_START if options.reads_log_records else LOG_LINE
+        lines = sample_lines(beginning)
         lines = lines.filter(pc.invert(pc.match_substring_regex(lines, TRACE_LINE)))
-        is_log = pc.match_substring_regex(lines, start).true_count * _OTHER_LINES_PER_RECORD_MAX > len(lines)
-        starts, continuation = (start,) if is_log else (), TRACE_LINE
+        is_logged = pc.match_substring_regex(lines, LOG_LINE).to_numpy(zero_copy_only=False)
+        if options.reads_log_records:
+            is_logged |= _mark_heads(lines)
+        is_log = is_logged.sum() * _OTHER_LINES_PER_RECORD_MAX > len(lines)
+        starts, continuation = (LOG_LINE,) if is_log else (), TRACE_LINE
     month = _MONTH_AND_DAY.search(beginning.decode("latin-1"))
     return LineFormat(
         ends_in_returns=_ends_in_returns(beginning),
         starts=starts,
         continuation=continuation,
+        reads_heads=bool(options.reads_log_records and continuation),
         first_month=1 if month is None else MONTHS.index(month[1]) + 1,
     )
 
@@ -108,11 +109,27 @@ def find_record_starts(lines: pa.Array, line_format: LineFormat) -> np.ndarray:
     is_start = np.full(len(lines), not line_format.starts)
     for pattern in line_format.starts:
         is_start |= pc.match_substring_regex(lines, pattern).to_numpy(zero_copy_only=False)
+    if line_format.reads_heads:
+        is_start[~is_start] = _mark_heads(lines.filter(~is_start))
     if line_format.continuation is not None:
         is_start &= ~pc.match_substring_regex(lines, line_format.continuation).to_numpy(zero_copy_only=False)
+    if line_format.reads_heads:  # A JSON object is a whole record.
+        is_start[1:] |= pc.match_substring_regex(lines, r'^\{\s?".*\}$').to_numpy(zero_copy_only=False)[:-1]
     indexes = np.arange(len(lines))
     lines_above = indexes - np.maximum.accumulate(np.where(is_start, indexes, 0))
     return np.flatnonzero(lines_above % limits.LOG_RECORD_LINES_MAX == 0)
+
+
+def _mark_heads(lines: pa.Array) -> np.ndarray:
+    """Return which lines have a time or a level, are an object, or come from a container and are not indented."""
+    marks = (
+        head.time
+        or head.level
+        or head.payload.startswith(('{"', '{ "'))
+        or (head.container and head.payload[:1].strip())
+        for head in map(read_head, lines.to_pylist())
+    )
+    return np.fromiter(map(bool, marks), bool, len(lines))
 
 
 def find_records_end(data: bytes, line_format: LineFormat, *, is_last: bool) -> int:
