@@ -51,7 +51,8 @@ class UnreadRows:
                 row["time"] = time_ns // 1000
             if row["trace_id"] is None and row["span_id"] is None:
                 row["trace_id"], row["span_id"] = read.trace_ids[index], read.span_ids[index]
-            if fields := read.body_fields.get(index):
+            # The sender of a map has chosen which of its values are attributes.
+            if not row["is_body_json"] and (fields := read.body_fields.get(index)):
                 row["attributes"] = encode_json(fields | _split_object(row["attributes"]))
                 self._context.allowance.take(JSON_FACTOR * len(row["attributes"]))
         self._rows, self._times_ns = [], []
