@@ -13,6 +13,7 @@ from __future__ import annotations
 import itertools
 import json
 import mmap
+import shutil
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
@@ -56,7 +57,10 @@ def join_indexes(scratch: Path, sources: Sequence[Segment], meta: TextMeta, *, n
     for segment in listed[len(sources) :]:
         for kind in _TERM_FILES:
             (work / f"{segment.stem}.{kind}").write_bytes(formats.encode_file_without_fields())
-        (work / f"{segment.stem}.{_LENGTHS_FILE}").symlink_to(f"{listed[0].stem}.{_LENGTHS_FILE}")
+        # This file must have all fields, though none of its lengths is read.
+        shutil.copyfile(
+            work / f"{listed[len(sources) - 1].stem}.{_LENGTHS_FILE}", work / f"{segment.stem}.{_LENGTHS_FILE}"
+        )
     _check_order(_merge(work), starts)
 
     (merged,) = json.loads((work / "meta.json").read_bytes())["segments"]
