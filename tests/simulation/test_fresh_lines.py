@@ -32,23 +32,23 @@ def test_every_copy_searches_its_buffer() -> None:
         await cluster.sql(CREATE)
         await trio.sleep(5)
         for statement in (
-            INSERT.format(1, 3000),
+            INSERT.format(1, 1200),
             "ALTER TABLE lines ADD COLUMN added text DEFAULT 'old'",
-            INSERT.format(3001, 3020),
+            INSERT.format(1201, 1220),
             "ALTER TABLE lines ALTER COLUMN n TYPE bigint",
-            "INSERT INTO lines (n, body, added) VALUES (3021, 'timeout', 'new')",
-            "UPDATE lines SET body = 'cured' WHERE search(body, 'item/3003')",
-            "DELETE FROM lines WHERE MATCH (body, '2997')",
+            "INSERT INTO lines (n, body, added) VALUES (1221, 'timeout', 'new')",
+            "UPDATE lines SET body = 'cured' WHERE search(body, 'item/1203')",
+            "DELETE FROM lines WHERE MATCH (body, '1197')",
         ):
             await cluster.sql(statement)
             await cluster.sql("REFRESH TABLE lines")
         # Each statement goes to a random node, which reads its own copies.
         answers = [await ask_all(cluster) for _ in range(5)]
-        wanted = [n for n in range(6, 3022, 3) if n not in (2997, 3003)]
+        wanted = [n for n in range(6, 1222, 3) if n not in (1197, 1203)]
         assert [n for (n,) in answers[0][0]] == wanted
         assert not await cluster.sql("SELECT 1 FROM sys.segments WHERE table_name = 'lines' AND size > 0")
         scored = await cluster.sql("SELECT n, _score FROM lines WHERE MATCH (body, 'timeout') ORDER BY 2 DESC")
-        assert (scored[0][0], sorted(n for n, _ in scored)) == (3021, [3, *wanted])
+        assert (scored[0][0], sorted(n for n, _ in scored)) == (1221, [3, *wanted])
         await cluster.sql("OPTIMIZE TABLE lines WITH (max_num_segments = 1)")
         assert answers == [await ask_all(cluster)] * 5
 

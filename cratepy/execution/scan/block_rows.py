@@ -266,7 +266,7 @@ def _read_whole_rows(blocks: Sequence[BlockRows]) -> pa.RecordBatch:
     all buffered rows encoded, and again by each refresh.
     """
     first, count, taken = blocks[0], row_count(blocks), {}
-    numbers = [
+    numbers: list[np.ndarray] = [
         rows.block.stored_positions(rows.positions).astype(np.int64) + stored.first
         for rows in blocks
         if isinstance(stored := rows.block.stored, BufferedBlock) and rows.positions is not None
