@@ -470,13 +470,22 @@ class Session:
         word = ledgers.WORDS[len(state) % len(ledgers.WORDS)]
         queries = tuple(MatchQuery(sources=(IndexedSource(source),), text=text) for text in ("Common", word))
         request = SearchRequest(queries=queries, required=1, sources=("_id", "_match_1"))
-        found = [row for batch in self.shard.search(request) for row in _tuples(batch)]
+        if self.setup.has_object:
+            found = [row for batch in self.shard.search(request) for row in _tuples(batch)]
+        else:  # These searches read the write buffer, so that refreshes write no segments.
+            with_word = set(self._list_matches(queries))
+            found = [(row_id, row_id in with_word) for row_id in self._list_matches(queries[:1])]
         rows = sorted(state.values(), key=lambda row: row.seq_no)
         words = [(row.id, ledgers.words_of(row.number)) for row in rows]
         expected = [(row_id, word in text.split()) for row_id, text in words if text is not None]
         if self.setup.is_sorted:
             found, expected = sorted(found), sorted(expected)
         assert found == expected, difference(f"search of {word}", found, expected)
+
+    def _list_matches(self, queries: tuple[MatchQuery, ...]) -> list[str]:
+        matches = self.shard.matches(SearchRequest(queries=queries, required=len(queries), sources=("_id",)))
+        columns = (block.column("_id", matches.positions(block)) for block in self.shard.blocks_of(matches))
+        return [row_id for column in columns for row_id in column.to_pylist()]
 
     def _leaves(self, number: int) -> tuple[Any, ...]:
         if not self.setup.has_object:
