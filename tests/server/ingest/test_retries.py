@@ -13,9 +13,11 @@ import pytest
 
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.routing import routing_hashes, routing_shards_of
+from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import OnDuplicate, SentRecords, TableBatch, digest_request, json_column
+from cratepy.protocols.ingest.fixed_tables import RecordCollector
 from cratepy.protocols.ingest.otlp.tables import LOGS
-from cratepy.server.ingest.retries import IdScope, cannot_recur, make_record_ids
+from cratepy.server.ingest.retries import IdScope, cannot_recur, list_record_ids, make_record_ids
 from tests import effort
 
 SECOND_NS = 1_800_000_000 * 10**9
@@ -142,3 +144,18 @@ def test_a_record_with_its_own_id_is_recognized_in_any_request_but_only_with_equ
         *identify(["x", "y", "y", None, ""], 4, flags=[1, None, None, 1, 1], labels=labels)[3:],
     ]
     assert len({*first, *others}) == len(first) + len(others)
+
+
+def test_tuples_get_the_ids_of_a_batch_with_the_same_records() -> None:
+    chance, identified = random.Random(effort.seed(1)), 0
+    for _ in range(300):
+        count, shards, step_ns = chance.randint(1, 64), chance.choice([1, 3, 40]), chance.choice([10**3, 10**6, 10**9])
+        positions = sorted(chance.sample(range(1, chance.choice([65, 250_000])), count))
+        times = [np.array([chance.randrange(2**32) * step_ns for _ in positions], np.uint64) for _ in range(2)]
+        sent = SentRecords(digest=chance.randbytes(16), times_ns=times[0], observed_ns=chance.choice([None, times[1]]))
+        tuples = RecordCollector("otel", LOGS, Allowance()).make_tuples(LOGS, {"body": ["a"] * count}, positions)
+        scope = IdScope(user="crate", layout=(shards, routing_shards_of(shards)), unique="")
+        wanted = make_record_ids(replace(tuples.to_batch(range(count)), sent=sent), scope)
+        assert list_record_ids(replace(tuples, sent=sent), scope) == (wanted and wanted.ids.to_pylist())
+        identified += wanted is not None
+    assert 100 < identified < 300

@@ -4,14 +4,18 @@ itself.
 
 from __future__ import annotations
 
+import random
+import shutil
 from pathlib import Path
 
 import pytest
 
 from cratepy.storage.operations import WriteBatch
+from cratepy.storage.rows.tuple_rows import TupleRows
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT
-from tests.storage.shards import delete, open_shard, rows, table
+from tests import effort
+from tests.storage.shards import delete, open_shard, rows, scanned, table
 
 COUNT = 100
 
@@ -70,3 +74,29 @@ def test_integer_ids_are_found_in_every_segment_whose_range_may_contain_them(tmp
     assert write([*range(200, 250), known, *range(20_000, 20_050)]) == [(50, "duplicate")]
     assert write([9_999, *range(100_000, 100_050)]) == [(0, "duplicate")]
     assert write([*range(300, 350), *range(200_000, 200_050)]) == []
+
+
+@pytest.mark.parametrize("seed", effort.seeds(short=3, long=100))
+def test_a_few_tuple_rows_are_refused_numbered_and_replayed_like_a_batch(tmp_path: Path, seed: int) -> None:
+    chance, schema, sources = random.Random(seed), rows([(0, "")]).schema, ("_id", "c1", "_seq_no", "_version")
+    shards = by_tuples, by_batch = open_shard(tmp_path / "tuples"), open_shard(tmp_path / "batch")
+    for step in range(60):
+        ids = chance.choices(_ids(chance.randrange(6_000)), k=chance.choice([1, 2, 5, 60]))
+        given = TupleRows(schema, ids, [(number, "") for number in range(len(ids))])
+        are_new = by_tuples.write_rows(given, primary_term=1, is_awaited=bool(step % 2))
+        assert [(row, "duplicate") for row, is_new in enumerate(are_new) if not is_new] == _write(by_batch, ids)
+        assert by_tuples.get(ids, sources) == by_batch.get(ids, sources)
+        for shard in shards:
+            if step % 3 == 0:
+                shard.write(delete(ids[0]))
+            if step % 25 == 10:
+                shard.build_segment()
+                _write(shard, _ids(100 * step, 1_000))
+    by_tuples.sync()
+    shutil.copytree(tmp_path / "tuples", tmp_path / "crashed")
+    replayed = open_shard(tmp_path / "crashed", create=False)
+    for shard in (*shards, replayed):
+        shard.build_segment()
+    assert (
+        sorted(scanned(by_tuples, sources)) == sorted(scanned(replayed, sources)) == sorted(scanned(by_batch, sources))
+    )

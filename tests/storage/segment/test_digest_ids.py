@@ -13,6 +13,7 @@ from cratepy import limits
 from cratepy.model.cluster.digest_ids import DIGEST_BYTES, make_digest_ids
 from cratepy.model.cluster.routing import IdGenerator
 from cratepy.storage.chunks.encoding import Encoding
+from cratepy.storage.rows.tuple_rows import TupleRows
 from cratepy.storage.segment import key_search
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.shard import Shard
@@ -40,6 +41,13 @@ def insert(shard: Shard, ids: list[str]) -> list[str]:
     return [ids[at] for at, _ in shard.write(batch_of(rows, TABLE, ids=ids)).failures]
 
 
+def insert_tuples(shard: Shard, ids: list[str]) -> list[str]:
+    """Do the same as :func:`insert` with tuple rows."""
+    rows = TupleRows(batch_of([(0,)], TABLE, ids=["a"]).rows.schema, ids, [(number,) for number in range(len(ids))])
+    are_new = shard.write_rows(rows, primary_term=1, is_awaited=False)
+    return [one for one, is_new in zip(ids, are_new, strict=True) if not is_new]
+
+
 @pytest.mark.parametrize("seed", effort.seeds(short=6, long=200))
 def test_exactly_the_stored_ids_are_refused(seed: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     chance, stored, sent = random.Random(seed), set[str](), list[list[str]]()
@@ -52,7 +60,7 @@ def test_exactly_the_stored_ids_are_refused(seed: int, tmp_path: Path, monkeypat
         new = (request_ids(chance, rows, time_s), record_ids(chance, rows, time_s), generator.take(rows))
         sent.append(chance.choice(sent if sent and chance.random() < 0.4 else new))
         ids = [one for one in sent[-1] if step % 3 or chance.random() < 0.5] or sent[-1]
-        assert insert(shard, ids) == [one for one in ids if one in stored]
+        assert (insert_tuples if (seed + step) % 2 else insert)(shard, ids) == [one for one in ids if one in stored]
         stored.update(ids)
         if step % 7 == 0:
             shard.write(delete(*(deleted := chance.sample(sorted(stored), min(len(stored), 20)))))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 import string
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -18,6 +19,7 @@ from cratepy.execution.writes.rows.layout import make_layout
 from cratepy.execution.writes.rows.objects import fit_objects
 from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.execution.writes.rows.steps import add_generated
+from cratepy.execution.writes.rows.value_lists import convert_integers, convert_texts, convert_values
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.limits import WRITE_ARRAY_IDS_ROWS
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
@@ -241,3 +243,23 @@ def test_a_very_large_integer_in_an_object_stays_an_integer() -> None:
     values, grown = fit_objects([{"n": 2**63}], name="o", data_type=object_of((), "dynamic"), errors=errors)
     assert fit_objects([{"n": str(2**63)}], name="o", data_type=grown, errors=errors) == (values, grown)
     assert not errors
+
+
+@pytest.mark.parametrize(
+    ("data_type", "usual", "convert"),
+    [
+        (TEXT, "a line", convert_texts),
+        (INTEGER, 7, partial(convert_integers, bound=2**31 - 1)),
+        (DOUBLE, 0.5, partial(convert_values, unchanged=float)),
+    ],
+)
+def test_the_values_of_a_few_rows_are_converted_as_each_alone(data_type: DataType, usual: Any, convert: Any) -> None:
+    fit = value_converter(data_type)
+    for value in EDGES:
+        try:
+            wanted = [usual, None, fit(value), usual]
+        except (CrateError, ValueError) as error:
+            with pytest.raises(type(error)):
+                convert([usual, None, value, usual], fit)
+        else:
+            assert repr(convert([usual, None, value, usual], fit)) == repr(wanted)
