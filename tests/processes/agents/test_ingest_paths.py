@@ -362,3 +362,22 @@ def test_an_upsert_that_fails_midway_does_not_deny_the_rows_it_has_written(node:
         assert "changed its type" in reply["error"]["message"]
         assert "0 of 2" not in reply["error"]["message"]
         assert twins.ask("SELECT n FROM t WHERE id = 1")["rows"] == [[1.5]]
+
+
+@pytest.mark.parametrize("shards", [1, 2])
+def test_a_few_rows_around_midnight_reach_their_partitions_and_meet_their_constraints(node: Node, shards: int) -> None:
+    chance = random.Random(effort.seed(shards))
+    with contextlib.ExitStack() as stack:
+        twins = _Twins(node, stack, f"midnight{shards}")
+        columns = "n INTEGER CHECK (n % 97 > 0), ts TIMESTAMPTZ, s TEXT NOT NULL, d AS date_trunc('day', ts)"
+        assert "error" not in twins.ask(f"CREATE TABLE t ({columns}) CLUSTERED INTO {shards} SHARDS PARTITIONED BY (d)")
+        for first in range(0, 300, 10):
+            start_ms = 86_400_000 - chance.randrange(-5, 15)
+            rows = [[first + at, start_ms + at, "é" if (first + at) % 71 else None] for at in range(10)]
+            twins.ask("INSERT INTO t (n, ts, s) VALUES (?, ?, ?)", bulk_args=rows)
+        twins.ask("REFRESH TABLE t")
+        days = [
+            twins.ask("SELECT * FROM t WHERE d = ? ORDER BY n", args=[day_ms])["rows"] for day_ms in (0, 86_400_000)
+        ]
+        assert sum(map(len, days)) == 292
+        twins.ask("DROP TABLE t")
