@@ -42,6 +42,7 @@ _LEVEL: Final = (
     rf"[\[<(]?(?:[\w-]++\.(?=[A-Z]++:))?({_UPPER})\d?(?=[\s:|\[\]/,!)>]|$)"  # Monolog puts its channel first.
     rf"|[\[<] *+(?:\w*+:)?({_ANY_CASE}|Note|System)\d? *+[\]>]"  # Apache puts its module first.
     rf"|({_ANY_CASE})(?=:(?:\s|$)|\t| *+\|)"
+    rf"|(?:level|lvl|severity)=({_ANY_CASE})\b"
     r"|(?:PHP )?((?:[Ff]atal|Parse|Recoverable fatal) error|Warning|Notice|Deprecated):"
 )
 #: A name is an item if it has a digit or a sign, or if more than a space follows it. In syslog, the program follows.
@@ -49,7 +50,7 @@ _NAME: Final = r"[A-Za-z]*+[\d._/@#${<-][^\s|:\[\]\"=]*+|[A-Za-z]++(?= - | ?\||[
 _FIRST_LEVEL: Final = re.compile(rf" ?(?:(?:{_BRACKETS}|\d++(?= \[)|npm(?= )){_GAP}){{0,4}}?(?:{_LEVEL})", re.ASCII)
 _LEVEL_AFTER_TIME: Final = re.compile(
     rf"{_GAP}(?:(?:(?:{_BRACKETS}|{_NAME}){_GAP}){{0,6}}?(?:{_LEVEL}|(LOG|CONFIG|SUCCESS)(?=:| ++[\[|]))"
-    r"|(debug|info|warn|warning|error) "
+    r"|((?i:debug|info|warn|warning|error)) "
     r"|(?<=\d{3} )\w++ (DEBUG|INFO|WARN|WARNING|ERROR|CRITICAL|FATAL) "
     rf"|\S++(?: \S++)?\r?\n({_UPPER}|CONFIG): )",  # java.util.logging
     re.ASCII,

@@ -29,6 +29,8 @@ COMPLETE: Final = {
     "dotnet json": f'{{"Timestamp":"{ISO}","EventId":0,"LogLevel":"Warning","Message":"@!"}}',
     "slog": "2026/03/23 09:00:01 WARN @! n=1",
     "slog text": f'time={ISO} level=WARN msg="@!"',
+    "one pair": f"{LOCAL} level=warn @!",
+    "capitalized": f"{LOCAL},120 - Warning - @!",
     "grafana": f'logger=db t={ISO} level=warn msg="@!"',
     "zap": "2026-03-23T02:00:01.120-0700\tWARN\tshop/main.go:9\t@!",
     "zap seconds": "1.77425640112e+09\twarn\tshop/main.go:9\t@!",
