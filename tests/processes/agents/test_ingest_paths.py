@@ -293,7 +293,9 @@ def test_unnested_arrays_are_cast_as_by_the_engine(node: Node, count: int) -> No
 
 
 def test_concurrent_requests_with_repeated_objects_each_get_their_own_results(node: Node) -> None:
-    node.sql("CREATE TABLE together (n INTEGER CHECK (n % 97 <> 0), o OBJECT AS (s TEXT)) CLUSTERED INTO 2 SHARDS")
+    node.sql(
+        "CREATE TABLE together (n INTEGER CONSTRAINT c CHECK (n % 97 <> 0), o OBJECT AS (s TEXT)) CLUSTERED INTO 2 SHARDS"
+    )
     insert = "INSERT INTO together (n, o) VALUES (?, ?)"
     rows = [[n, {"s": "s" * 200, f"k{n // 1_000}": n % 5} if n % 11 else None] for n in range(3_000)]
 
@@ -369,7 +371,9 @@ def test_a_few_rows_around_midnight_reach_their_partitions_and_meet_their_constr
     chance = random.Random(effort.seed(shards))
     with contextlib.ExitStack() as stack:
         twins = _Twins(node, stack, f"midnight{shards}")
-        columns = "n INTEGER CHECK (n % 97 > 0), ts TIMESTAMPTZ, s TEXT NOT NULL, d AS date_trunc('day', ts)"
+        columns = (
+            "n INTEGER CONSTRAINT c CHECK (n % 97 > 0), ts TIMESTAMPTZ, s TEXT NOT NULL, d AS date_trunc('day', ts)"
+        )
         assert "error" not in twins.ask(f"CREATE TABLE t ({columns}) CLUSTERED INTO {shards} SHARDS PARTITIONED BY (d)")
         for first in range(0, 300, 10):
             start_ms = 86_400_000 - chance.randrange(-5, 15)
