@@ -67,22 +67,26 @@ def _translate_conditions(request: ScanRequest) -> dict[int, TermCondition]:
         if not column.source.startswith("_") and can_match_values(column.type)
     }
     finders: dict[tuple[str, bool], TermFinder] = {}
+    conditions = request.program.analyze(_find_conditions)
+    return {bit: _translate(condition, sources, finders) for bit, condition in conditions.items()}
 
-    def translate(expression: Expression) -> TermCondition:
-        match expression:
-            case Call("op_and" | "op_or" as name, operands):
-                return Combination("and" if name == "op_and" else "or", tuple(map(translate, operands)))
-            case Call("op_is_distinct_from", (operand, Literal(value=True))):
-                return Combination("not", (translate(operand),))
-            case Call(name, (Column() as column, Literal(value=str(text)), Literal(value=bool(has_wildcards)))) if (
-                name == HAS_TERM and column.id in sources
-            ):
-                if (text, has_wildcards) not in finders:
-                    finders[text, has_wildcards] = TermFinder(get_term(text, has_wildcards))
-                return TermTest(sources[column.id], finders[text, has_wildcards])
-            case Call(_, (Column() as column, *_)) if column.id in sources:
-                finder = make_value_finder(expression)
-                return None if finder is None else TermTest(sources[column.id], finder)
-        return None
 
-    return {bit: translate(condition) for bit, condition in request.program.analyze(_find_conditions).items()}
+def _translate(
+    expression: Expression, sources: Mapping[int, str], finders: dict[tuple[str, bool], TermFinder]
+) -> TermCondition:
+    """Translate one condition. Equal terms share a finder, so that they ask each filter once."""
+    match expression:
+        case Call("op_and" | "op_or" as name, operands):
+            return Combination(name.removeprefix("op_"), tuple(_translate(part, sources, finders) for part in operands))
+        case Call("op_is_distinct_from", (operand, Literal(value=True))):
+            return Combination("not", (_translate(operand, sources, finders),))
+        case Call(name, (Column() as column, Literal(value=str(text)), Literal(value=bool(has_wildcards)))) if (
+            name == HAS_TERM and column.id in sources
+        ):
+            if (text, has_wildcards) not in finders:
+                finders[text, has_wildcards] = TermFinder(get_term(text, has_wildcards))
+            return TermTest(sources[column.id], finders[text, has_wildcards])
+        case Call(_, (Column() as column, *_)) if column.id in sources:
+            finder = make_value_finder(expression)
+            return None if finder is None else TermTest(sources[column.id], finder)
+    return None
