@@ -567,6 +567,9 @@ def test_live_logs_show_a_new_record(page, node):
     sees(page, "No records in this range")
     node.sql("INSERT INTO arriving VALUES (now(), 'just now')")
     sees(page, "just now")
+    for pressed, released in itertools.permutations(("Oldest first", "Live")):
+        press(page, pressed)
+        expect(page.get_by_role("button", name=released)).to_have_attribute("aria-pressed", "false")
     node.sql("DROP TABLE arriving")
 
 
@@ -640,6 +643,202 @@ def test_a_search_mixes_phrases_and_words_and_shows_a_late_match(page, node, cre
         expect(page.locator(".record summary > span")).to_have_text([found])
     explore(page, node, schema="doc", table="events", search="needle")
     expect(page.locator("mark", has_text="needle")).to_be_in_viewport()
+
+
+def locate_lines(page):
+    return page.locator(".record summary > span")
+
+
+def locate_suggestions(page):
+    return page.get_by_role("listbox").get_by_role("option")
+
+
+def turn_page(page, button):
+    """Press a button that leads to another page, and return that page's lines."""
+    with page.expect_response(lambda response: " LIMIT 101" in (response.request.post_data or "")):
+        press(page, button)
+    expect(page.locator("[aria-busy=true]")).to_have_count(0)
+    return locate_lines(page).all_text_contents()
+
+
+@pytest.mark.sampled(2)
+@pytest.mark.parametrize(
+    ("table", "order"), [("paged", ""), ("paged", "oldest"), ("paged_view", "oldest"), ("paged_view", "")]
+)
+def test_pages_list_each_record_once_while_others_arrive_with_the_same_times(page, node, table, order):
+    node.sql("CREATE TABLE paged (ts TIMESTAMPTZ(6), message TEXT) CLUSTERED INTO 3 SHARDS")
+    node.sql("CREATE VIEW paged_view AS SELECT * FROM paged")
+    times = [f"2026-01-01T00:01:00.00000{micros}Z" for micros in range(3)]
+    rows = [[times[n % 3], f"line {n % 3} {n}"] for n in range(1100 if effort.is_long else 180)]
+    rows += [[times[1], "line 1 twin"]] * 120
+    node.sql("INSERT INTO paged VALUES (?, ?)", bulk_args=[*rows, [times[1], "unwanted"]])
+    explore(page, node, schema="doc", table=table, order=order, search="line", after='["no", "such", "place"]')
+    expect(locate_lines(page)).to_have_count(100)
+    onward, back = ("newer", "older") if order else ("older", "newer")
+    pages = [locate_lines(page).all_text_contents()]
+    turn_page(page, f"Show {onward} records")
+    assert turn_page(page, f"Show {back} records") == pages[0]
+    while page.get_by_role("button", name=f"Show {onward} records").count():
+        late = [[time, f"line {n} late {len(pages)}"] for n, time in enumerate(times)]
+        node.sql("INSERT INTO paged VALUES (?, ?)", bulk_args=late)
+        pages.append(turn_page(page, f"Show {onward} records"))
+    listed = list(itertools.chain(*pages))
+    assert sorted(line for line in listed if "late" not in line) == sorted(line for _, line in rows)
+    assert listed == sorted(listed, key=lambda line: line.split()[1], reverse=not order)
+    page.reload()
+    expect(locate_lines(page)).to_have_text(pages[-1])
+    exported = [json.loads(line)["ts"] for line in read_export(page, "Export JSON lines").splitlines()]
+    assert exported[-1 if order else 0] == times[2]
+    # Another order begins on its first page.
+    assert turn_page(page, "Newest first" if order else "Oldest first")[0].startswith("line 2" if order else "line 0")
+    assert "after=" not in page.url
+    node.sql("DROP VIEW paged_view")
+    node.sql("DROP TABLE paged")
+
+
+def test_a_word_is_found_in_any_field_and_its_line_says_where(page, node, create_events):
+    create_events(
+        "message TEXT, o OBJECT",
+        ["img is missing", {"status": "ok", "again": "img"}],
+        ["failed", {"status": 502, "a": "imgs", "<u>k'": "<img src=x>"}],
+        ["fine", {"status": "502"}],
+    )
+    for search, found in {"IMG -fine": ["<u>k': <img src=x>"], "status:502": ["status: 502"] * 2}.items():
+        explore(page, node, schema="doc", table="events", search=search)
+        expect(page.locator(".record small")).to_have_text(found)
+        expect(page.locator(".record")).to_have_count(2)
+    explore(page, node, schema="doc", table="events", search="img", text="message")
+    expect(locate_lines(page)).to_have_text(["img is missing"])
+    explore(page, node, schema="doc", table="events", search="nowhere:img")
+    expect(page.locator(".box.YELLOW")).to_contain_text("nowhere")
+
+
+def test_fields_and_values_are_completed_and_stay_text(page, node, create_events):
+    key, value = """<img> k'"?""", MARKUP + " \\ 100% OR *"
+    create_events(
+        "message TEXT, service TEXT, o OBJECT(IGNORED)",
+        ["first", "api", {key: value}],
+        ["second", "api", {key: 1000}],
+        ["third", "api-gateway", {key: value}],
+    )
+    explore(page, node, schema="doc", table="events")
+    expect(locate_lines(page)).to_have_count(3)
+    box, options = page.get_by_role("searchbox", name="Search"), locate_suggestions(page)
+    box.press_sequentially("SERV")
+    expect(options).to_have_text(["service field"])
+    box.press("Tab")
+    expect(options).to_have_text(["api 2", "api-gateway 1"])
+    box.press("ArrowDown")
+    sees(page, "api-gateway", "explore-completion")
+    box.press("Enter")
+    box.press_sequentially("img")
+    expect(options).to_have_text([f"o.{key} field"])
+    options.click()
+    expect(options).to_have_text([f"{value} 2", "1000 1"])
+    box.press_sequentially("100%")
+    expect(options).to_have_count(1)
+    options.click()
+    box.press("Enter")
+    expect(locate_lines(page)).to_have_text(["first"])
+    expect(page.locator("main img")).to_have_count(0)
+
+    box.fill("(-service:gate) second")
+    box.evaluate("box => box.setSelectionRange(12, 12)")
+    box.press("Control+Space")
+    expect(options).to_have_text(["api-gateway 1"])
+    box.press("Tab")
+    expect(box).to_have_value("(-service:=api-gateway) second")
+    box.fill("serv")
+    box.press("Enter")  # Nothing was chosen, so the word stays as it was typed.
+    expect(page).to_have_url(re.compile("search=serv&"))
+
+
+def test_each_user_has_a_history_and_needs_to_read_only_the_table(page, node, create_events):
+    create_events("message TEXT, o OBJECT", ["one <img>", {"k": 1}], ["two", {"k": "x"}])
+    node.sql("CREATE USER searcher WITH (password = 'searching')")
+    node.sql("GRANT DQL ON TABLE events TO searcher")
+    explore(page, node, schema="doc", table="events", split='["o","k"]')
+    box, options = page.get_by_role("searchbox", name="Search"), locate_suggestions(page)
+    for search in ("x", "<img>", "x"):
+        box.fill(search)
+        box.press("Enter")
+    press(page, "Log out crate")
+    page.get_by_label("User").fill("searcher")
+    page.get_by_label("Password").fill("searching")
+    press(page, "Log in")
+    expect(locate_lines(page)).to_have_text(["two"])
+    expect(page.locator(".legend > div")).to_have_text(["x (1)−"])
+    press(page, "History")
+    expect(options).to_have_text(["No searches yet"])
+    page.reload()
+    box.press("ArrowUp")
+    expect(options).to_have_text(["x", "<img>", "Clear the history"])
+    options.nth(1).click()
+    expect(locate_lines(page)).to_have_text(["one <img>"])
+    page.go_back()
+    expect(box).to_have_value("x")
+    press(page, "History")
+    options.last.click()
+    press(page, "History")
+    expect(options).to_have_text(["No searches yet"])
+    node.sql("DROP USER searcher")
+
+
+def test_the_histogram_is_split_by_values_of_any_type_and_its_legend_filters(page, node, create_events):
+    values = ["ok", 502, 502, 502, "502", MARKUP, MARKUP, MARKUP, None, None, ["a", "b"], 1.0, True, "y", "z"]
+    create_events("message TEXT, o OBJECT", *([str(value), {"<u>k'": value}] for value in values))
+    explore(page, node, schema="doc", table="events")
+    page.get_by_label("Split by").select_option(label="o.<u>k'")
+    entries = page.locator(".legend button:first-child")
+    counts = {"502": 4, MARKUP: 3, "(no value)": 2, "1.0": 1, "a, b": 1, "ok": 1, "true": 1, "(other)": 2}
+    legend = [f"{value} ({count})" for value, count in counts.items()]
+    expect(entries).to_have_text(legend)
+    sees(page, "15 records", "explore-split")
+    for button, lines in {legend[1]: [MARKUP] * 3, "502 (4)": ["502"] * 4, legend[-1]: ["z", "y"]}.items():
+        press(page, button)
+        expect(locate_lines(page)).to_have_text(lines)
+        expect(entries).to_have_count(len(set(lines)))
+        page.go_back()
+    press(page, "Exclude 502")
+    sees(page, "11 records")
+    page.locator(".record summary").filter(has=page.get_by_text("1.0", exact=True)).click()
+    press(page, "Only o.<u>k' = 1")
+    expect(locate_lines(page)).to_have_text(["1.0"])
+
+
+@pytest.mark.long
+def test_a_rare_key_without_a_sub_column_is_found_in_the_list_of_fields(page, node, create_events):
+    create_events("message TEXT, o OBJECT(IGNORED)")
+    keys = "CASE n WHEN 2500 THEN '{\"it''s rare\": 7}' WHEN 1 THEN '{\"early\": 1}' ELSE '{}' END::object"
+    node.sql(f"INSERT INTO events SELECT {SHOP_START_MS} + n, 'line ' || n, {keys} FROM generate_series(0, 5000) g(n)")
+    explore(page, node, schema="doc", table="events")
+    expect(page.locator(".side details")).to_contain_text("o.early")
+    page.get_by_label("Find a field").fill("'s RA")
+    press(page, "o.it's rare")
+    press(page, "Only o.it's rare = 7")
+    expect(locate_lines(page)).to_have_text(["line 2500"])
+
+
+def test_explore_does_without_the_functions_that_older_nodes_lack(page, node, create_events):
+    def refuse_new_functions(route):
+        if re.search("field_text|search_record", route.request.post_data):
+            route.fulfill(status=400, json={"error": {"message": "Not all nodes have been upgraded", "code": 4004}})
+        else:
+            route.continue_()
+
+    create_events("message TEXT, o OBJECT(IGNORED)", ["hit", {"k": 1}], ["a hit", {"k": "1"}], ["miss", {"k": "hit"}])
+    with page.context.browser.new_context() as context:
+        older = context.new_page()
+        older.route(re.compile("/_sql"), refuse_new_functions)
+        linked = json.dumps({"path": ["o", "k"], "value": "x", "isText": True, "isExcluded": True})
+        explore(older, node, schema="doc", table="events", search="hit", split='["o","k"]', filter=linked)
+        sees(older, "until all nodes have been upgraded")
+        expect(locate_lines(older)).to_have_text(["a hit", "hit"])
+        press(older, '"1" (1)')
+        expect(locate_lines(older)).to_have_text(["a hit"])
+        # That address has a filter of the earlier kind, which keeps its meaning.
+        page.goto(older.url)
+    expect(locate_lines(page)).to_have_text(["a hit"])
 
 
 def test_a_record_without_a_message_shows_its_values(page, node, create_events):
@@ -734,8 +933,7 @@ def test_top_values_filter_by_missing_and_untyped_values(page, node, create_even
         "Only host = (no value)": 1,
         "Exclude host = (no value)": 3,
         "Exclude host = a": 2,
-        "Only loose.k = 1": 2,
-        'Only loose.k = "1"': 1,
+        "Only loose.k = 1": 3,
         "Exclude loose.k = (no value)": 3,
     }.items():
         expect(page.get_by_text("Counted in 4 records")).to_have_count(2)

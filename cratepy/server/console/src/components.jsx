@@ -207,7 +207,7 @@ export function LineChart(props) {
       observer.disconnect();
       plot.current.destroy();
     };
-  }, [JSON.stringify([names, colors, zone])]);
+  }, [JSON.stringify([names, colors, barColors, zone])]);
   useEffect(() => plot.current.setData(data), [data]);
   return (
     <figure>

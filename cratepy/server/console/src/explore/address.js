@@ -14,11 +14,14 @@ export const TIME_MAX_MS = 253_402_300_799_999;
 /** The changes that close the dialogs. */
 export const NO_TRACE = { trace: null, span: null };
 export const NO_CONTEXT = { context: null, record: null, same: null, around: null };
+export const FIRST_PAGE = { after: null, before: null };
 /** The changes that remove what belongs to one table. */
 export const NO_TABLE = {
   ...NO_TRACE,
   ...NO_CONTEXT,
-  ...Object.fromEntries(["time", "text", "filter", "field", "column", "limit", "sql"].map((name) => [name, null])),
+  ...Object.fromEntries(
+    ["time", "text", "filter", "field", "column", "split", "limit", "sql"].map((name) => [name, null]),
+  ),
 };
 
 /** Reads a time in ISO 8601. One without an offset is in UTC, so that a link means the same everywhere. */
@@ -38,7 +41,7 @@ export function readRange(query) {
 /** Returns the changes that choose a fixed range. */
 export function writeRange(from, to) {
   const [first, last] = [from, to].map((ms) => new Date(clampTime(ms)).toISOString());
-  return { from: first, to: last, range: null, live: null, limit: null };
+  return { from: first, to: last, range: null, live: null };
 }
 
 /** Returns a parameter as a whole number within bounds. */
@@ -57,12 +60,12 @@ function readJson(query, name) {
   });
 }
 
-/** Returns the filters in a parameter, each as {path, value, isExcluded, isJson, text}. Null stands for no value. */
+/** Returns the filters in a parameter, each as {path, value, isExcluded, isJson, isText, text}. Null is no value. */
 export const readFilters = (query, name) =>
   readJson(query, name).flatMap(({ text, parsed }) => {
-    const { path, value, isExcluded, isJson } = parsed ?? {};
+    const { path, value, isExcluded, isJson, isText } = parsed ?? {};
     const isValid = isPath(path) && (value === null || /string|number|boolean/.test(typeof value));
-    return isValid ? [{ path, value, isExcluded: Boolean(isExcluded), isJson, text }] : [];
+    return isValid ? [{ path, value, isExcluded: Boolean(isExcluded), isJson, isText, text }] : [];
   });
 
 /** Returns the paths of fields in a parameter. A path is a column's name, followed by keys. */
@@ -70,6 +73,10 @@ export const readPaths = (query, name) =>
   readJson(query, name)
     .map(({ parsed }) => parsed)
     .filter(isPath);
+
+/** Returns the place of a record in a parameter, which is its time and two keys, or undefined. */
+export const readPlaceIn = (query, name) =>
+  readPaths(query, name).find((texts) => texts.length == 3 && parseTime(texts[0]) >= TIME_MIN_MS);
 
 /** Returns a list without an item if it has it, and else with it. */
 export const toggle = (items, item) => (items.includes(item) ? items.filter((one) => one != item) : [...items, item]);

@@ -9,6 +9,7 @@ const PROBES_MAX = 60;
 const PROBES_AT_ONCE = 4;
 const PROBING_MS = 5000;
 const DAY_MS = 86_400_000;
+const UNSUPPORTED_FEATURE = 4004;
 const MESSAGES = ["body", "message", "msg", "line", "log"];
 
 const isTimestamp = ({ type }) => /^timestamp with(out)? time zone$/.test(type);
@@ -120,7 +121,8 @@ export function useTable(tables, query, mode, range) {
 
 /**
  * Returns what the list of tables does not say, or undefined until it is known: the columns with a full-text index, the
- * sub-columns by their quoted paths, and whether the table stores its rows, unlike a view.
+ * sub-columns by their quoted paths, whether the table stores its rows, unlike a view, and whether all nodes are new
+ * enough for `search_record` and `field_text`. A column `hasTexts` if `field_text` can read its keys.
  */
 export function useDefinition({ schema, name, columns }) {
   const [definition, setDefinition] = useState();
@@ -136,11 +138,20 @@ export function useDefinition({ schema, name, columns }) {
         WHERE table_schema = ? AND table_name = ?`,
         [schema, name],
       ).catch(() => []), // Filters then compare JSON, which is only slower.
-    ]).then(([lines, rows]) => {
-      const keys = rows.map(({ key, type }) => ({ path: [key.name, ...key.path], type }));
+      select("SELECT field_text({}, '')").then(
+        () => true,
+        (error) => error.code != UNSUPPORTED_FEATURE,
+      ),
+    ]).then(([lines, rows, isUpgraded]) => {
+      const keys = rows.map(({ key, type }) => ({
+        path: [key.name, ...key.path],
+        type,
+        hasTexts: isUpgraded && type == "object",
+      }));
       setDefinition({
         indexed: columns.filter((column) => hasIndex(lines, column)).map((column) => column.name),
         keys: new Map(keys.map((key) => [quotePath(key.path), key])),
+        isUpgraded,
         isStored: lines[0].startsWith("CREATE TABLE"),
       });
     });

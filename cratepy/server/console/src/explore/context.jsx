@@ -38,7 +38,7 @@ export function Context({ source, definition, paths, query, change, ...actions }
   const time = query.get("context");
   const filters = readFilters(query, "same");
   const around = readCount(query, "around", PAGE_RECORDS, AROUND_MAX);
-  const statements = contextQueries({ ...source, filters }, time, around, TIES_MAX, definition.isStored);
+  const statements = contextQueries({ ...source, filters }, time, around, TIES_MAX);
   const answers = statements.map((statement) => useResult(statement));
   const isReady = answers.every(({ result, isLoading }) => result && !isLoading);
   const shown = useRef({ records: [] });

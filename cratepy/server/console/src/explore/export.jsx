@@ -4,7 +4,7 @@ import { run } from "../api.js";
 import { download, ErrorMessage } from "../components.jsx";
 import { formatTimes, plural, toCsv } from "../format.js";
 import { readField, readRecords } from "./fields.js";
-import { recordsQuery } from "./queries.js";
+import { exportQuery } from "./page-queries.js";
 
 const RECORDS_MAX = 10_000;
 
@@ -26,7 +26,7 @@ function writeJsonLine({ columns, row, types }) {
 export function Export({ source, paths }) {
   const [state, setState] = useState({});
   const asking = useRef();
-  const { stmt, args } = recordsQuery(source, RECORDS_MAX + 1);
+  const { stmt, args } = exportQuery(source, RECORDS_MAX + 1);
   useEffect(() => setState((last) => (last.isRunning ? last : {})), [stmt, ...args]);
   useEffect(() => () => asking.current?.abort(), []);
   async function save(extension) {
@@ -47,7 +47,7 @@ export function Export({ source, paths }) {
       <span role="status" class={state.isTruncated ? "YELLOW" : "quiet"}>
         {state.isRunning && "Exporting…"}
         {state.isTruncated
-          ? `Only the newest ${plural(state.count, "record")} were exported. Use COPY TO for all.`
+          ? `Only the ${source.isOldestFirst ? "oldest" : "newest"} ${plural(state.count, "record")} were exported. Use COPY TO for all.`
           : state.count >= 0 && `Exported ${plural(state.count, "record")}.`}
       </span>
       <button disabled={state.isRunning} onClick={() => save("csv")}>

@@ -1,8 +1,12 @@
 // Reads the fields of records, and turns their values into filters. A field is a column or a key of an object.
-import { ExactNumber } from "../api.js";
+import { ExactNumber, parseJson } from "../api.js";
 import { formatValue, isTime, TIMESTAMPTZ, typeName } from "../format.js";
 import { quotePath } from "./queries.js";
 import { LINE_CHARS_MAX, showText } from "./text.js";
+
+/** What `field_text` puts between the values of an array. */
+export const VALUE_SEPARATOR = "\f";
+const showValues = (text) => showText(text.replaceAll(VALUE_SEPARATOR, ", "));
 
 export const isObject = (value) =>
   value != null && typeof value == "object" && !Array.isArray(value) && !(value instanceof ExactNumber);
@@ -61,21 +65,62 @@ function fitsKey(value, type) {
   return kind == (isNumeric ? "number" : type == "boolean" ? type : "string");
 }
 
-/** Returns a field's text, and the filter that finds its value if there is one. `keys` are the table's sub-columns. */
-export function describeValue({ path, value, type: columnType }, keys) {
-  if (value == null) return { text: "", filter: { path, value: null } };
+/**
+ * Returns how a field is read in all records. A key is read as text, so that values of any type count, unless it was
+ * declared with a type that has several spellings of a value. `keys` are the table's columns and sub-columns.
+ */
+export function describeField(path, keys) {
+  const type = keys?.get(quotePath(path))?.type;
+  const hasTexts = path.length > 1 && keys?.get(quotePath([path[0]]))?.hasTexts;
+  if (hasTexts && !/^(timestamp|date|real|numeric|geo|float_vector)/.test(type))
+    return { path, isText: true, isCounted: true };
+  const isJson = path.length > 1 && (!type || /object/.test(type));
+  return { path, ...(isJson && { isJson }), isCounted: !/array|geo|vector|json|timestamp/i.test(type) };
+}
+
+/** Returns a field's text, and the `test` that finds its value if there is one. That is a `filter` if it fits a URL. */
+export function describeValue(field, keys) {
+  const { path, value } = field;
+  const { isText, isJson } = describeField(path, keys);
+  const { text, test } =
+    value == null
+      ? { text: "", test: { path, value: null, isText, isJson } }
+      : isText
+        ? describeAsText(field)
+        : describeByType(field, keys);
+  return { text, test, filter: text.length <= LINE_CHARS_MAX ? test : null };
+}
+
+function describeAsText({ path, value }) {
+  const isJoined = Array.isArray(value) && value.every((one) => typeof one == "string");
+  const scalar = isJoined ? value.join(VALUE_SEPARATOR) : value instanceof ExactNumber ? value.text : value;
+  return { text: formatValue(value), test: typeof scalar == "object" ? null : { path, value: scalar, isText: true } };
+}
+
+function describeByType({ path, value, type: columnType }, keys) {
   const keyType = keys?.get(quotePath(path))?.type;
   const isJson = path.length > 1 && !fitsKey(value, keyType);
   const type = columnType ?? (!isJson && /^(timestamp|date)/.test(keyType) ? TIMESTAMPTZ : null);
   const text = formatValue(value, type);
   // A quoted number gets the type of its column, whereas 0.1 is a double that no real equals.
   const isQuoted = value instanceof ExactNumber || typeName(type) == "real" || keyType == "real";
-  const canFilter = (isQuoted || typeof value != "object") && !isTime(type) && text.length <= LINE_CHARS_MAX;
+  const canFilter = (isQuoted || typeof value != "object") && !isTime(type);
   const filter = isJson ? { path, value: JSON.stringify(value), isJson } : { path, value: isQuoted ? text : value };
-  return { text, filter: canFilter ? filter : null };
+  return { text, test: canFilter ? filter : null };
 }
+
+/** Returns the rows of `topValuesQuery` as {text, count, isMissing, test, filter}. */
+export const readTopValues = ({ rows, col_types: types }, { path, isJson }, keys) =>
+  rows.map(([given, count]) => {
+    const value = isJson && given != null ? parseJson(given) : given;
+    const described = describeValue({ path, value, type: isJson ? null : types[0] }, keys);
+    // JSON tells 1 from "1".
+    const isQuoted = isJson && typeof value == "string" && /^(-?[\d.]+|true|false)$/.test(value);
+    const text = value == null ? "(no value)" : showValues(isQuoted ? given : described.text) || "''";
+    return { ...described, text, count, isMissing: value == null };
+  });
 
 export function nameFilter({ path, value, isExcluded }) {
   if (value === null) return `${nameField(path)} ${isExcluded ? "exists" : "is missing"}`;
-  return `${nameField(path)} ${isExcluded ? "≠" : "="} ${showText(String(value))}`;
+  return `${nameField(path)} ${isExcluded ? "≠" : "="} ${showValues(String(value))}`;
 }

@@ -8,7 +8,8 @@ import { useResult } from "./results.jsx";
 import { classify } from "./severity.js";
 
 const BARS_MAX = 120;
-const COLORS = { error: "#e04b4b", warning: "#c98a00", other: "#2b7de9" };
+export const LEVEL_COLORS = { error: "#e04b4b", warning: "#c98a00", other: "#2b7de9" };
+const LEVELS = Object.keys(LEVEL_COLORS);
 const UNITS = { d: 86_400_000, h: 3_600_000, min: 60_000, s: 1000 };
 
 /** Counts the records of a source in bars, which begin at the round times of the chosen zone. */
@@ -16,7 +17,7 @@ export function useCounts(source, round) {
   const zone = useContext(Zone);
   const step = source && chooseStep(source.range, BARS_MAX);
   const origin = source && -findOffset(source.range.to, zone) % step;
-  const statement = source && countsQuery(source, step, origin);
+  const statement = source && countsQuery({ ...source, step, origin });
   return { statement, ...useResult(statement, round, { ...source, step, origin }) };
 }
 
@@ -35,39 +36,51 @@ function formatStep(step) {
   return `${step / ms} ${unit}`;
 }
 
-/** Draws the counts as stacked bars: each series is the sum of its level and those below it. */
-export function Histogram({ result, details: { range, step, origin, level: column }, noun, onZoom }) {
+/** Returns the counts as bars whose groups are the levels. A row is a bar's start, a count and a group's index. */
+function groupByLevel(result, source) {
+  const groups = LEVELS.map((text) => ({ text, color: LEVEL_COLORS[text], count: 0 }));
+  const rows = result.rows.map(([start, count, ...levels]) => {
+    const index = LEVELS.indexOf(classify(source.level, ...(source.level ? levels : [null, ...levels])));
+    groups[index].count += count;
+    return [start, count, index];
+  });
+  return { ...source, groups, rows };
+}
+
+/** Returns the starts of the bars, and from the top down the sums of each group and those below it. */
+function stack({ range, step, origin, groups, rows }) {
   const first = Math.floor((range.from - origin) / step) * step + origin;
-  const data = useMemo(() => {
-    const starts = Array.from({ length: Math.ceil((range.to - first) / step) }, (_, index) => first + index * step);
-    const [all, warnings, errors] = [0, 1, 2].map(() => starts.map(() => 0));
-    const stacks = { error: [all, warnings, errors], warning: [all, warnings], other: [all] };
-    for (const [start, count, ...levels] of result.rows) {
-      const [level, number] = column ? levels : [null, ...levels];
-      for (const stack of stacks[classify(column, level, number)]) stack[(start - first) / step] += count;
-    }
-    return [starts, all, warnings, errors];
-  }, [result]);
-  const [all, severe, errors] = data.slice(1).map((counts) => counts.reduce((sum, count) => sum + count, 0));
-  const Key = ({ level, count }) =>
-    count > 0 && (
-      <small>
-        <i class="swatch" style={{ background: COLORS[level] }} /> {plural(count, level)}{" "}
-      </small>
-    );
+  const starts = Array.from({ length: Math.ceil((range.to - first) / step) }, (_, index) => first + index * step);
+  const sums = groups.map(() => starts.map(() => 0));
+  for (const [start, count, index] of rows) for (const sum of sums.slice(index)) sum[(start - first) / step] += count;
+  return [starts, ...sums.reverse()];
+}
+
+/** Draws the counts as stacked bars, by level unless the bars of a `split` are given. */
+export function Histogram({ result, details, split, noun, onZoom }) {
+  const levels = useMemo(() => groupByLevel(result, details), [result]);
+  const bars = split ?? levels;
+  const data = useMemo(() => stack(bars), [bars]);
+  const total = levels.groups.reduce((sum, { count }) => sum + count, 0);
+  const severe = levels.groups.filter(({ text, count }) => text != "other" && count > 0);
+  const drawn = bars.groups.toReversed();
   return (
     <LineChart
       label={
         <>
-          {plural(all, noun)} <Key level="error" count={errors} />
-          <Key level="warning" count={severe - errors} />
-          <small>Each bar is {formatStep(step)}. Drag to zoom.</small>
+          {plural(total, noun)}{" "}
+          {severe.map(({ text, color, count }) => (
+            <small>
+              {!split && <i class="swatch" style={{ background: color }} />} {plural(count, text)}{" "}
+            </small>
+          ))}
+          <small>Each bar is {formatStep(bars.step)}. Drag to zoom.</small>
         </>
       }
-      names={["All", "Warnings and errors", "Errors"]}
-      barColors={[COLORS.other, COLORS.warning, COLORS.error]}
+      names={drawn.map(({ text }) => text)}
+      barColors={drawn.map(({ color }) => color)}
       data={data}
-      xRange={[first, data[0].at(-1) + step]}
+      xRange={[data[0][0], data[0].at(-1) + bars.step]}
       height={120}
       onZoom={onZoom}
     />

@@ -1,22 +1,23 @@
 // Shows the records of a table: a search box, the fields, a histogram, and one line for each record.
-import { useMemo, useRef } from "preact/hooks";
-import { Warnings } from "../components.jsx";
-import { NO_CONTEXT, parseTime, readCount, readFilters, readPaths, TIME_MAX_MS, TIME_MIN_MS } from "./address.js";
+import { useRef } from "preact/hooks";
+import { ErrorMessage, Warnings } from "../components.jsx";
+import { NO_CONTEXT, parseTime, readFilters, readPaths, TIME_MAX_MS, TIME_MIN_MS } from "./address.js";
 import { describeLog, findSpans, hasColumns, isSpans, listTexts, useDefinition } from "./catalog.js";
 import { Context, writeContext } from "./context.jsx";
 import { EmptyRange } from "./empty-range.jsx";
 import { Export } from "./export.jsx";
 import { FieldList } from "./field-list.jsx";
-import { nameFilter, readRecords } from "./fields.js";
+import { nameFilter } from "./fields.js";
 import { Histogram, useCounts } from "./histogram.jsx";
-import { recordsQuery } from "./queries.js";
+import { useFields } from "./known-fields.js";
+import { Pages, usePage } from "./pages.jsx";
 import { listUsualColumns, Records } from "./records.jsx";
-import { ShownSql, useResult } from "./results.jsx";
+import { ShownSql } from "./results.jsx";
+import { SearchBox } from "./search-box.jsx";
 import { SearchError, SearchHelp } from "./search.jsx";
+import { Legend, SplitChoice, useSplit } from "./split.jsx";
 import { Trace } from "./trace.jsx";
 
-const PAGE_RECORDS = 100;
-const RECORDS_MAX = 1000;
 const COLUMNS_MAX = 30;
 
 /** Returns the columns without a path if they have it, and else with it. The message stays last. */
@@ -31,58 +32,52 @@ export function Logs(props) {
   return definition ? <Log definition={definition} {...props} /> : <p class="quiet">Loading…</p>;
 }
 
-function Log({ table, definition, time, tables, query, range, round, change, onZoom, onLoading }) {
-  const { indexed, keys } = definition;
+function Log({ table, definition, time, tables, query, range, round, user, isLive, change, onZoom, onLoading }) {
+  const { indexed, keys, isStored, isUpgraded } = definition;
   const source = {
     ...describeLog(table, time, query.get("text"), ...indexed),
     range,
+    isStored,
+    isUpgraded,
+    isWhole: isUpgraded && !listTexts(table).includes(query.get("text")),
+    isOldestFirst: query.get("order") == "oldest",
     search: query.get("search") ?? "",
     filters: readFilters(query, "filter"),
   };
-  const limit = readCount(query, "limit", PAGE_RECORDS, RECORDS_MAX);
-  const statement = recordsQuery(source, limit, { isMarked: true });
-  const found = useResult(statement, round, source);
+  const found = usePage(source, query, round);
+  const { records } = found;
   const counts = useCounts(source, round);
-  onLoading(found.isLoading || counts.isLoading);
-  const records = useMemo(() => (found.result ? readRecords(found.result, found.details.columns) : []), [found.result]);
+  const [splitPath] = readPaths(query, "split");
+  const split = useSplit(counts, splitPath, keys);
+  const onSplit = (id) => id != (query.get("split") ?? "") && change({ split: id });
+  const fields = useFields(records, source, keys);
+  onLoading(found.isLoading || counts.isLoading || split.isLoading);
   const error = found.error ?? counts.error;
 
   const chosen = readPaths(query, "column").slice(0, COLUMNS_MAX);
   const paths = chosen.length ? chosen : listUsualColumns(source);
   const onColumn = (path) => change({ column: toggleColumn(paths, path, source.text) }, { isDetail: true });
   const spans = isSpans(table) ? table : findSpans(tables, table.schema);
-  const setFilters = (filters) => change({ filter: [...new Set(filters)], limit: null, ...NO_CONTEXT });
+  const setFilters = (filters) => change({ filter: [...new Set(filters)], ...NO_CONTEXT });
   const kept = source.filters.map((one) => one.text);
   const actions = {
-    onFilter: (filter) => setFilters([...kept, JSON.stringify(filter)]),
+    onFilter: (...filters) => setFilters([...kept, ...filters.map((filter) => JSON.stringify(filter))]),
     onContext: (record) => change(writeContext(record, source, keys)),
     onTrace: spans && ((trace, span) => change({ trace, span })),
   };
   const input = useRef();
   const contextMs = parseTime(query.get("context"));
-  function submit(event) {
-    event.preventDefault();
-    change({ search: event.target.search.value, limit: null });
-  }
   return (
     <>
-      <form class="bar" onSubmit={submit}>
-        <input
-          key={source.search}
-          ref={input}
-          name="search"
-          type="search"
-          class="wide"
-          aria-label="Search"
-          placeholder='timeout -retry "connection refused" service:api'
-          spellcheck={false}
-          defaultValue={source.search}
-          disabled={!source.text}
-        />
+      <SearchBox {...{ source, fields, keys, user, input }} onSearch={(search) => change({ search })}>
         {source.text && (
           <label>
             in{" "}
-            <select value={source.text} onChange={(event) => change({ text: event.target.value })}>
+            <select
+              value={source.isWhole ? "" : source.text}
+              onChange={(event) => change({ text: event.target.value })}
+            >
+              {isUpgraded && <option value="">all fields</option>}
               {listTexts(table).map((name) => (
                 <option>{name}</option>
               ))}
@@ -91,7 +86,7 @@ function Log({ table, definition, time, tables, query, range, round, change, onZ
         )}
         <button class="primary">Search</button>
         <SearchHelp />
-      </form>
+      </SearchBox>
       {source.filters.length > 0 && (
         <div class="bar">
           {source.filters.map((one) => (
@@ -106,33 +101,50 @@ function Log({ table, definition, time, tables, query, range, round, change, onZ
         </div>
       )}
       <SearchError error={error} search={(found.error ? found : counts).details?.search} input={input} />
-      <Warnings warnings={found.result?.warnings} />
+      <ErrorMessage error={split.error} />
+      <Warnings warnings={[...new Set(found.result?.warnings)]} />
+      {!isUpgraded && source.search && (
+        <p class="quiet">Words are searched for in one column only, until all nodes have been upgraded.</p>
+      )}
       <div class="beside">
-        <FieldList {...{ records, source, keys, paths, query, counts, change, onColumn }} onFilter={actions.onFilter} />
+        <FieldList
+          {...{ fields, source, keys, paths, query, counts, change, onColumn, onSplit }}
+          onFilter={actions.onFilter}
+        />
         <div aria-busy={Boolean(found.isLoading)}>
-          {counts.result && <Histogram {...counts} noun="record" onZoom={onZoom} />}
+          {counts.result && <Histogram {...counts} split={split.bars} noun="record" onZoom={onZoom} />}
+          {split.bars && <Legend {...split.bars} onFilter={actions.onFilter} />}
           <div class="bar tools">
-            <ShownSql statements={[statement, counts.statement]} />
+            <ShownSql statements={[found.statement, counts.statement, ...split.statements]} />
+            <SplitChoice path={splitPath} {...{ fields, keys, source, onSplit }} />
+            <div class="modes">
+              <button aria-pressed={!source.isOldestFirst} onClick={() => change({ order: null })}>
+                Newest first
+              </button>
+              <button aria-pressed={source.isOldestFirst} onClick={() => change({ order: "oldest", live: null })}>
+                Oldest first
+              </button>
+            </div>
             {records.length > 0 && <Export source={source} paths={chosen.length ? chosen : null} />}
           </div>
-          {records.length > 0 ? (
-            <Records {...{ records, paths, keys }} source={found.details} onRemove={onColumn} {...actions} />
-          ) : found.result ? (
-            <EmptyRange {...{ table, time, range, round, onZoom }}>
-              No records in this range{source.search.trim() || kept.length ? " match" : ""}.
-            </EmptyRange>
-          ) : (
-            !error && <p class="quiet">Loading…</p>
-          )}
-          {records.length >= limit && (
-            <div class="bar">
-              {limit < RECORDS_MAX ? (
-                <button onClick={() => change({ limit: limit + PAGE_RECORDS })}>Show older records</button>
-              ) : (
-                "Zoom in to see older records."
-              )}
-            </div>
-          )}
+          <Pages page={found} {...{ source, isLive, change }}>
+            {records.length > 0 ? (
+              <Records
+                {...{ records, paths, keys }}
+                source={found.details}
+                search={found.details.search}
+                onRemove={onColumn}
+                {...actions}
+              />
+            ) : found.result ? (
+              <EmptyRange {...{ table, time, range, round, onZoom }}>
+                No {found.isFirst ? "" : "further "}records in this range
+                {source.search.trim() || kept.length ? " match" : ""}.
+              </EmptyRange>
+            ) : (
+              !error && <p class="quiet">Loading…</p>
+            )}
+          </Pages>
         </div>
       </div>
       {contextMs >= TIME_MIN_MS && contextMs <= TIME_MAX_MS && (

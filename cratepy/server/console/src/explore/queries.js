@@ -2,10 +2,12 @@
 // here. A source is a table with a time column, a range, filters and perhaps a search.
 import { quoteName, replaceWords } from "../format.js";
 import { clampTime, parseTime } from "./address.js";
-import { LINE_CHARS_MAX } from "./text.js";
 
 const STEPS_S = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400];
 export const JSON_SAMPLE_ROWS = 10_000;
+const COMPLETION_SAMPLE_ROWS = 250_000;
+const KEY_SAMPLE_ROWS = 2000;
+const KEYS_MAX = 5000;
 const DAY_MS = 86_400_000;
 
 export const quoteText = (text) => `'${String(text).replaceAll("'", "''")}'`;
@@ -24,26 +26,52 @@ export function chooseStep({ from, to }, count) {
   return (STEPS_S.find((seconds) => seconds * 1000 >= least) ?? Math.ceil(least / DAY_MS) * 86_400) * 1000;
 }
 
-/** Returns a field's value. With `isJson` that is JSON text, which also reads the keys that no sub-column holds. */
-const fieldValue = ({ path, isJson }) => (isJson ? `nullif((${quoteJsonPath(path)})::text, 'null')` : quotePath(path));
+/** Returns a key's value as text. Older nodes lack `field_text`, and decode the whole object instead. */
+const keyText = (path, { isUpgraded }) =>
+  isUpgraded
+    ? `field_text(${quoteName(path[0])}, ${quoteText(path.slice(1).join("."))})`
+    : `(${quoteJsonPath(path.slice(0, -1))} ->> ${quoteText(path.at(-1))})`;
 
-function filterCondition({ path, value, isExcluded, isJson }) {
-  if (value === null) return `${fieldValue({ path, isJson })} IS ${isExcluded ? "NOT NULL" : "NULL"}`;
+/** Returns a field's value. With `isText` or `isJson` that is its text or JSON, whatever a sub-column holds of it. */
+function fieldValue({ path, isJson, isText }, source) {
+  if (isText && path.length > 1) return keyText(path, source);
+  return isJson ? `nullif((${quoteJsonPath(path)})::text, 'null')` : quotePath(path);
+}
+
+/** Returns the texts that a value may have on the server, which tells 1 from 1.0 and has its own use of exponents. */
+function listSpellings(value) {
+  if (typeof value != "number") return [value];
+  const hasExponent = value != 0 && (Math.abs(value) < 1e-4 || Math.abs(value) >= 1e16);
+  if (hasExponent) return [value, value.toExponential().replace("+", "")];
+  return Number.isInteger(value) ? [value, `${value}.0`] : [value];
+}
+
+const contains = (text, word) => `${text} ILIKE ${quoteText(`%${word.replace(/[\\%_]/g, "\\$&")}%`)}`;
+
+function filterCondition(filter, source) {
+  const { path, value, isExcluded, isJson, isText } = filter;
+  if (value === null) return `${fieldValue(filter, source)} IS ${isExcluded ? "NOT NULL" : "NULL"}`;
   const operator = isExcluded ? "IS DISTINCT FROM" : "=";
+  if (isText) {
+    const [text, spellings] = [fieldValue(filter, source), listSpellings(value).map(quoteText)];
+    return isExcluded || spellings.length == 1
+      ? spellings.map((one) => `${text} ${operator} ${one}`).join(" AND ")
+      : `${text} IN (${spellings.join(", ")})`;
+  }
   return isJson
     ? `${quoteJsonPath(path)} ${operator} ${quoteText(value)}::jsonb`
     : `${quotePath(path)} ${operator} ${quoteValue(value)}`;
 }
 
-const isSearched = ({ text, search }) => Boolean(text && search?.trim());
+export const isSearched = ({ text, search }) => Boolean(text && search?.trim());
 
 /** Returns the clauses that find a source's rows, between two other parts of a statement, as {stmt, args}. */
 export function withRows(source, before, after) {
   const { table, time, range, filters, conditions = [] } = source;
   const all = [
     `${quoteName(time)} >= ${quoteTime(range.from)} AND ${quoteName(time)} < ${quoteTime(range.to)}`,
-    ...(isSearched(source) ? [`search(${quoteName(source.text)}, ?)`] : []),
-    ...filters.map(filterCondition),
+    ...(isSearched(source) ? [`${source.isWhole ? "search_record" : "search"}(${quoteName(source.text)}, ?)`] : []),
+    ...filters.map((filter) => filterCondition(filter, source)),
     ...conditions,
   ];
   return {
@@ -52,22 +80,47 @@ export function withRows(source, before, after) {
   };
 }
 
-/** Returns the query of the newest records. With `isMarked` and a search, the marked message follows the columns. */
-export function recordsQuery(source, limit, { isMarked } = {}) {
-  const items = source.columns.map((name) => quoteName(name));
-  if (isMarked && isSearched(source)) items.push(`highlight(${quoteName(source.text)}, ${LINE_CHARS_MAX})`);
-  // A name could also mean the column that highlight returns.
-  const time = source.columns.indexOf(source.time) + 1;
-  return withRows(source, `SELECT ${items.join(", ")}`, `ORDER BY ${time} DESC LIMIT ${limit}`);
-}
+const barStart = ({ time, step, origin }) =>
+  `date_bin('${step / 1000} seconds'::interval, ${quoteName(time)}, ${origin})`;
 
 /** Returns the query of the number of records for each step, and for each level and its number if there are any. */
-export function countsQuery(source, step, origin) {
-  const bucket = `date_bin('${step / 1000} seconds'::interval, ${quoteName(source.time)}, ${origin})`;
+export function countsQuery(source) {
   const levels = [source.level, source.levelNumber].filter(Boolean).map((name) => quoteName(name));
   const keys = [1, ...levels.map((_, index) => index + 3)];
-  return withRows(source, `SELECT ${[bucket, "count(*)", ...levels].join(", ")}`, `GROUP BY ${keys.join(", ")}`);
+  return withRows(
+    source,
+    `SELECT ${[barStart(source), "count(*)", ...levels].join(", ")}`,
+    `GROUP BY ${keys.join(", ")}`,
+  );
 }
+
+/** Returns the query of the number of records for each step, and for the index of the first filter that they pass. */
+export function splitCountsQuery(source, filters) {
+  const cases = filters.map((filter, index) => `\n  WHEN ${filterCondition(filter, source)} THEN ${index}`);
+  return withRows(
+    source,
+    `SELECT ${barStart(source)}, count(*), CASE${cases.join("")} ELSE ${filters.length} END`,
+    "GROUP BY 1, 3",
+  );
+}
+
+/** Returns the query of a field's most frequent texts that contain a word, in a sample of a source without a search. */
+export function completionQuery(source, { path, isJson, isText }, word, limit) {
+  const text = isJson || isText ? keyText(path, source) : `${quotePath(path)}::text`;
+  return withRows(
+    { ...source, conditions: [word ? contains(text, word) : `${text} IS NOT NULL`] },
+    `SELECT value, count(*) FROM (SELECT ${text} AS value`,
+    `LIMIT ${isJson ? JSON_SAMPLE_ROWS : COMPLETION_SAMPLE_ROWS}) AS sample GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT ${limit}`,
+  ).stmt;
+}
+
+/** Returns the query of the paths of a column's keys, or of those with a word, in a sample of a source without a search. */
+export const keysQuery = (source, column, word) =>
+  withRows(
+    { ...source, conditions: word ? [contains(`${quoteName(column)}::text`, word)] : [] },
+    `SELECT DISTINCT ${quoteText(column)}, name FROM (SELECT unnest(object_keys(o)) AS name FROM (SELECT ${quoteName(column)} AS o`,
+    `LIMIT ${KEY_SAMPLE_ROWS}) AS sample) AS names ${word ? `WHERE ${contains("name", word)} ` : ""}LIMIT ${KEYS_MAX}`,
+  ).stmt;
 
 /**
  * Returns the query of a field's most frequent values and their counts, with the numbers of records and of values.
@@ -76,10 +129,10 @@ export function countsQuery(source, step, origin) {
 export function topValuesQuery(source, field, limit) {
   const counts = "count(*), sum(count(*)) OVER (), count(*) OVER ()";
   const grouping = `GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT ${limit}`;
-  if (!field.isJson) return withRows(source, `SELECT ${fieldValue(field)}, ${counts}`, grouping);
+  if (!field.isJson) return withRows(source, `SELECT ${fieldValue(field, source)}, ${counts}`, grouping);
   return withRows(
     source,
-    `SELECT ${fieldValue(field)}, ${counts}\nFROM (SELECT ${quoteName(field.path[0])}`,
+    `SELECT ${fieldValue(field, source)}, ${counts}\nFROM (SELECT ${quoteName(field.path[0])}`,
     `LIMIT ${JSON_SAMPLE_ROWS}) AS sample\n${grouping}`,
   );
 }
@@ -88,11 +141,12 @@ export function topValuesQuery(source, field, limit) {
  * Returns the queries of the records before a time, at it and after it, within a day. `moment` is ISO 8601, and may have
  * microseconds. In a table that `isStored`, records with equal times are in the order of their arrival at a shard.
  */
-export function contextQueries({ table, time, columns, filters }, moment, around, tiesMax, isStored) {
+export function contextQueries(source, moment, around, tiesMax) {
+  const { table, time, columns, filters, isStored } = source;
   const [column, at, ms] = [quoteName(time), quoteText(moment), parseTime(moment)];
   const build = (condition, order, limit) =>
     `SELECT ${columns.map((name) => quoteName(name)).join(", ")}\nFROM ${quoteTable(table)}\n` +
-    `WHERE ${[condition, ...filters.map(filterCondition)].join("\n  AND ")}\n` +
+    `WHERE ${[condition, ...filters.map((filter) => filterCondition(filter, source))].join("\n  AND ")}\n` +
     `ORDER BY ${column} ${order}${isStored ? `, _seq_no ${order}` : ""} LIMIT ${limit}`;
   return [
     build(`${column} >= ${quoteTime(ms - DAY_MS)} AND ${column} < ${at}`, "DESC", around),

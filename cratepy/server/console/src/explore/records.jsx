@@ -1,8 +1,9 @@
 // Shows records, one on each line. A line opens to the record's fields.
-import { useContext, useState } from "preact/hooks";
+import { useContext, useMemo, useState } from "preact/hooks";
 import { formatValue, plural } from "../format.js";
 import { formatClock, Zone } from "../time.js";
 import { describeValue, listFields, nameField, readField } from "./fields.js";
+import { compileTerms, findMatches } from "./matches.js";
 import { quotePath } from "./queries.js";
 import { classify, nameSeverity } from "./severity.js";
 import { fitLine, showText, splitHighlight } from "./text.js";
@@ -82,7 +83,9 @@ function splitMessage(record, source, hasMessage) {
   return [others.map(({ path, value, type }) => `${path.at(-1)}=${formatValue(value, type)}`).join(" ")];
 }
 
-function Record({ record, source, layout, isCurrent, keys, onFilter, onContext, onTrace }) {
+const mark = (parts) => parts.map((part, index) => (index % 2 ? <mark>{part}</mark> : part));
+
+function Record({ record, source, layout, matches, isCurrent, keys, onFilter, onContext, onTrace }) {
   const [isOpen, setOpen] = useState(false);
   const zone = useContext(Zone);
   const [time, level, number, trace, span] = [source.time, source.level, source.levelNumber, "trace_id", "span_id"].map(
@@ -99,11 +102,16 @@ function Record({ record, source, layout, isCurrent, keys, onFilter, onContext, 
         {layout.map((column) => {
           if (column.isWide) {
             const parts = fitLine(splitMessage(record, source, Boolean(column.path)));
-            return <span>{parts.map((part, index) => (index % 2 ? <mark>{part}</mark> : part))}</span>;
+            return <span>{mark(parts)}</span>;
           }
           const Cell = column.isLevel ? "b" : "i";
           return <Cell style={column.style}>{showText(readCell(record, column, source, keys))}</Cell>;
         })}
+        {matches.map(({ path, parts }) => (
+          <small title={`Found in ${nameField(path)}`}>
+            {nameField(path.length > 1 ? path.slice(1) : path)}: {mark(parts)}
+          </small>
+        ))}
       </summary>
       {isOpen && (
         <>
@@ -133,8 +141,15 @@ function layOut(records, source, paths, keys, hasHeadings) {
   return lacksMessage ? [...layout, { isWide: true }] : layout;
 }
 
-/** `paths` are the columns after the time. With `onRemove` they get a heading. `current` is a record to mark. */
-export function Records({ records, source, paths = listUsualColumns(source), current, onRemove, ...shared }) {
+/**
+ * `paths` are the columns after the time. With `onRemove` they get a heading. `current` is a record to mark.
+ * With a `search`, a line also shows the fields in which it was found.
+ */
+export function Records({ records, source, paths = listUsualColumns(source), current, search, onRemove, ...shared }) {
+  const matches = useMemo(() => {
+    const terms = compileTerms(search);
+    return records.map((record) => findMatches(record, terms, source, paths));
+  }, [records, search, JSON.stringify(paths)]);
   const layout = layOut(records, source, paths, shared.keys, Boolean(onRemove));
   return (
     <div class="records">
@@ -157,8 +172,14 @@ export function Records({ records, source, paths = listUsualColumns(source), cur
           ))}
         </div>
       )}
-      {records.map((record) => (
-        <Record key={record.key} {...{ record, source, layout }} isCurrent={record == current} {...shared} />
+      {records.map((record, index) => (
+        <Record
+          key={record.key}
+          {...{ record, source, layout }}
+          matches={matches[index]}
+          isCurrent={record == current}
+          {...shared}
+        />
       ))}
     </div>
   );

@@ -1,9 +1,10 @@
 // Runs the queries of the Explore view, and shows their text. A statement is a text, or {stmt, args}.
-import { useEffect, useState } from "preact/hooks";
+import { useEffect, useMemo, useState } from "preact/hooks";
 import { run } from "../api.js";
 import { fillArguments } from "./queries.js";
 
 const ROWS_MAX = 300_000;
+const TYPING_PAUSE_MS = 150;
 
 /**
  * Runs a statement whenever it or `round` changes, and cancels the one before. The last result stays until the next
@@ -23,6 +24,23 @@ export function useResult(statement, round, details) {
     return () => asking.abort();
   }, [asked]);
   return { ...state, isLoading: Boolean(stmt) && state.asked != asked };
+}
+
+/** Returns a statement's text once it has stayed the same for a moment, and until then the one before. */
+export function useSettled(text) {
+  const [settled, setSettled] = useState();
+  useEffect(() => {
+    if (!text) return setSettled(text);
+    const timer = setTimeout(() => setSettled(text), TYPING_PAUSE_MS);
+    return () => clearTimeout(timer);
+  }, [text]);
+  return text && settled;
+}
+
+/** Returns a range that follows the clock only once a minute, for the queries that Live need not repeat. */
+export function useSteadyRange({ name, from, to }) {
+  const end = Math.ceil(to / 60_000) * 60_000;
+  return useMemo(() => ({ from, to: name ? end : to }), name ? [name, end] : [from, to]);
 }
 
 export const ShownSql = ({ statements, title = "SQL" }) => (

@@ -4,12 +4,14 @@ import { ErrorMessage } from "../components.jsx";
 import { showControls } from "./text.js";
 
 const EXAMPLES = {
-  "timeout db-5": "both words, in any case",
+  "timeout db-5": "both words, in any field and in any case",
   '"connection refused"': "a phrase, or text with special characters",
   "timeout OR refused": "either word",
   "failed -renew": "without a word; NOT does the same",
   "conn*": "any characters but blanks in place of *",
-  "service:payments": "a field's value",
+  "service:payments": "a word in one field",
+  'service:="payments"': "a field's whole value",
+  'path:~"^/api/v[12]"': "a regular expression",
   "http.status>=500": "a comparison",
   "user.id:*": "a field that has a value",
   "(a OR b) c": "a group",
@@ -42,7 +44,7 @@ export function SearchError({ error, search = "", input }) {
   const chars = [...search];
   const before = chars.slice(0, position - 1).join("");
   useEffect(() => {
-    if (!position || input.current.value != search) return;
+    if (!position || input.current.value.trimEnd() != search.trimEnd()) return;
     input.current.focus();
     input.current.setSelectionRange(before.length, before.length);
   }, [position, search]);

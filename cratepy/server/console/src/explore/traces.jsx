@@ -1,5 +1,5 @@
 // Lists the traces that have a span of a service, an operation, a duration and a status.
-import { useContext, useMemo } from "preact/hooks";
+import { useContext } from "preact/hooks";
 import { Bar, ErrorMessage, numeric, Table } from "../components.jsx";
 import { formatNumber } from "../format.js";
 import { formatClock, formatDuration, Zone } from "../time.js";
@@ -7,7 +7,7 @@ import { describeLog, hasColumns } from "./catalog.js";
 import { EmptyRange } from "./empty-range.jsx";
 import { Histogram, useCounts } from "./histogram.jsx";
 import { topValuesQuery } from "./queries.js";
-import { ShownSql, useResult } from "./results.jsx";
+import { ShownSql, useResult, useSteadyRange } from "./results.jsx";
 import { showText } from "./text.js";
 import { durationConditions, traceIdsQuery, TRACES_MAX, traceSummariesQuery } from "./trace-queries.js";
 import { Trace } from "./trace.jsx";
@@ -94,8 +94,7 @@ export function Traces({ table, tables, query, range, round, change, linkTo, onZ
     .map(([column, parameter]) => ({ path: [column], value: query.get(parameter) }));
   const [least, most] = ["min", "max"].map((name) => readDuration(query, name));
   const all = { ...describeLog(table, "time"), range, filters: [] };
-  // The choices are not read again while a live range moves.
-  const named = { ...all, range: useMemo(() => range, [range.name ?? `${range.from} ${range.to}`]) };
+  const named = { ...all, range: useSteadyRange(range) };
   const source = { ...all, filters, conditions: durationConditions(table, least, most) };
   const isSlowest = query.get("order") == "slowest";
   const found = useTraceIds(source, isSlowest, round);

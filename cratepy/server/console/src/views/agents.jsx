@@ -63,6 +63,12 @@ export function Agents() {
         empty="No agent has sent data yet."
         columns={{ ...TARGET, ...COUNTS }}
       />
+      <Section
+        name="Repeated"
+        rows={having("repeated")}
+        empty="No log record was skipped as a retry."
+        columns={{ ...TARGET, ...COUNTS }}
+      />
     </>
   );
 }

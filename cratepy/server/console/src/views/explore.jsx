@@ -1,7 +1,16 @@
 // The Explore view: logs, traces and metrics over a time range. All of its state is in the URL.
 import { useContext, useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { ErrorMessage } from "../components.jsx";
-import { NO_CONTEXT, NO_TABLE, NO_TRACE, RANGES, readRange, writeRange } from "../explore/address.js";
+import {
+  FIRST_PAGE,
+  NO_CONTEXT,
+  NO_TABLE,
+  NO_TRACE,
+  RANGES,
+  readPlaceIn,
+  readRange,
+  writeRange,
+} from "../explore/address.js";
 import { isSpans, listTimes, useCatalog, useTable } from "../explore/catalog.js";
 import { Logs } from "../explore/logs.jsx";
 import { Promql, SqlMetrics } from "../explore/metrics.jsx";
@@ -11,7 +20,14 @@ import { BROWSER_ZONE, chooseZone, findInstant, findOffset, formatClock, Zone } 
 const LIVE_MS = 3000;
 const MODES = { logs: "Logs", traces: "Traces", sql: "Metrics in SQL", promql: "PromQL" };
 /** The parameters that change how the rows are shown. A range that ends now stays as it is when only they change. */
-const PRESENTATION = ["field", "column", "limit", "zone", ...Object.keys({ ...NO_TRACE, ...NO_CONTEXT })];
+const PRESENTATION = [
+  "field",
+  "column",
+  "split",
+  "limit",
+  "zone",
+  ...Object.keys({ ...FIRST_PAGE, ...NO_TRACE, ...NO_CONTEXT }),
+];
 
 /** Shows a time in the chosen zone, and lets the user type another. */
 function TimeInput({ label, ms, onChange }) {
@@ -74,7 +90,7 @@ function RangeControls({ range, isLive, change, onZoom }) {
   );
 }
 
-export function Explore({ query }) {
+export function Explore({ query, user }) {
   const { tables, error } = useCatalog(query);
   const [round, setRound] = useState(0);
   const isLoading = useRef(false);
@@ -83,7 +99,8 @@ export function Explore({ query }) {
   const asked = [...query].filter(([name]) => ![...PRESENTATION, "schema", "table"].includes(name));
   const range = useMemo(() => readRange(query), [JSON.stringify(asked.sort()), round]);
   const isLive = query.has("live") && Boolean(range.name);
-  const isPaused = query.has("trace") || query.has("context");
+  const isPaused =
+    query.has("trace") || query.has("context") || Object.keys(FIRST_PAGE).some((side) => readPlaceIn(query, side));
   useEffect(() => {
     // A slow query is left to finish.
     const timer = isLive && !isPaused && setInterval(() => document.hidden || isLoading.current || refresh(), LIVE_MS);
@@ -103,7 +120,10 @@ export function Explore({ query }) {
     const next = new URLSearchParams(location.hash.replace(/^[^?]*/, ""));
     // A link has to name its table, because other users may see other tables.
     const ofTable = table && !changes.mode ? { schema: table.schema, table: table.name } : {};
-    for (const [name, value] of Object.entries({ ...ofTable, ...changes })) {
+    const isOtherRows = Object.keys(changes).some((name) => !PRESENTATION.includes(name));
+    // New records would never reach a first page that has the oldest.
+    if (changes.live && next.get("order") == "oldest") next.delete("order");
+    for (const [name, value] of Object.entries({ ...ofTable, ...(isOtherRows && FIRST_PAGE), ...changes })) {
       next.delete(name);
       for (const one of [value].flat()) if (one != null && one !== "") next.append(name, one);
     }
@@ -130,7 +150,7 @@ export function Explore({ query }) {
     refresh();
   }
   const onLoading = (is) => (isLoading.current = is);
-  const shared = { table, time, tables, query, range, round, change, linkTo, onZoom, onLoading };
+  const shared = { user, isLive, table, time, tables, query, range, round, change, linkTo, onZoom, onLoading };
   return (
     <Zone.Provider value={chooseZone(query.get("zone"), BROWSER_ZONE)}>
       <div class="explored">
