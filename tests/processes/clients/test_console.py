@@ -713,6 +713,13 @@ def test_a_word_is_found_in_any_field_and_its_line_says_where(page, node, create
     expect(page.locator(".box.YELLOW")).to_contain_text("nowhere")
 
 
+@pytest.mark.long
+def test_a_table_of_objects_without_a_text_column_is_searched(page, node, create_events):
+    create_events("o OBJECT", [{"note": "disk full", "n": 1}], [{"note": "disk full", "n": 2}], [{"n": 2}])
+    explore(page, node, schema="doc", table="events", search="disk n:2")
+    expect(page.locator(".record small")).to_have_text(["note: disk full", "n: 2"])
+
+
 def test_fields_and_values_are_completed_and_stay_text(page, node, create_events):
     key, value = """<img> k'"?""", MARKUP + " \\ 100% OR *"
     create_events(

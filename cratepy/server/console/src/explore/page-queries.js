@@ -61,7 +61,8 @@ function viewPageQuery(source, items, { order, beyond, farthest }, place, limit)
 
 /** Returns the query of the records beyond a place, if one is given: their columns, marked message and two keys. */
 export function pageQuery(source, isAscending, place, limit) {
-  const marked = isSearched(source) ? `highlight(${quoteName(source.text)}, ${LINE_CHARS_MAX})` : "NULL::text";
+  const marked =
+    source.text && isSearched(source) ? `highlight(${quoteName(source.text)}, ${LINE_CHARS_MAX})` : "NULL::text";
   const items = [...source.columns.map((name) => quoteName(name)), marked];
   return (source.isStored ? tablePageQuery : viewPageQuery)(source, items, direct(isAscending), place, limit);
 }

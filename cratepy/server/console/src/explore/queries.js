@@ -63,14 +63,20 @@ function filterCondition(filter, source) {
     : `${quotePath(path)} ${operator} ${quoteValue(value)}`;
 }
 
-export const isSearched = ({ text, search }) => Boolean(text && search?.trim());
+/** Returns the text that a search names. A table without a column of text is searched through an object, if it has one. */
+export function searchedText({ text, table }) {
+  const object = table.columns.find(({ type }) => type == "object");
+  return text ? quoteName(text) : object && `${quoteName(object.name)}::text`;
+}
+
+export const isSearched = (source) => Boolean(source.search?.trim() && searchedText(source));
 
 /** Returns the clauses that find a source's rows, between two other parts of a statement, as {stmt, args}. */
 export function withRows(source, before, after) {
   const { table, time, range, filters, conditions = [] } = source;
   const all = [
     `${quoteName(time)} >= ${quoteTime(range.from)} AND ${quoteName(time)} < ${quoteTime(range.to)}`,
-    ...(isSearched(source) ? [`${source.isWhole ? "search_record" : "search"}(${quoteName(source.text)}, ?)`] : []),
+    ...(isSearched(source) ? [`${source.isWhole ? "search_record" : "search"}(${searchedText(source)}, ?)`] : []),
     ...filters.map((filter) => filterCondition(filter, source)),
     ...conditions,
   ];

@@ -1,5 +1,6 @@
 // Shows the box in which a search is typed, with a list of completions and of earlier searches.
 import { useLayoutEffect, useRef, useState } from "preact/hooks";
+import { searchedText } from "./queries.js";
 import { clearSearches, loadSearches, saveSearch } from "./search-history.js";
 import { useSuggestions } from "./suggestions.js";
 import { showText } from "./text.js";
@@ -97,7 +98,7 @@ export function SearchBox({ source, fields, keys, user, input, onSearch, childre
           autocomplete="off"
           autocapitalize="none"
           spellcheck={false}
-          disabled={!source.text}
+          disabled={!searchedText(source)}
           onInput={() => open()}
           onClick={({ target }) => (target.value ? close() : open(true))}
           onBlur={close}
@@ -120,7 +121,7 @@ export function SearchBox({ source, fields, keys, user, input, onSearch, childre
         )}
       </div>
       {children}
-      <button type="button" disabled={!source.text} onMouseDown={keepFocus} onClick={toggleHistory}>
+      <button type="button" disabled={!searchedText(source)} onMouseDown={keepFocus} onClick={toggleHistory}>
         History
       </button>
     </form>
