@@ -6,7 +6,7 @@ import { clampTime, parseTime } from "./address.js";
 const STEPS_S = [1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600, 7200, 10_800, 21_600, 43_200, 86_400];
 export const JSON_SAMPLE_ROWS = 10_000;
 const COMPLETION_SAMPLE_ROWS = 250_000;
-const KEY_SAMPLE_ROWS = 2000;
+const KEY_SAMPLE_ROWS = 1000;
 const KEYS_MAX = 5000;
 const DAY_MS = 86_400_000;
 

@@ -91,6 +91,7 @@ function Record({ record, source, layout, matches, isCurrent, keys, onFilter, on
   const [time, level, number, trace, span] = [source.time, source.level, source.levelNumber, "trace_id", "span_id"].map(
     (name) => readColumn(record, name),
   );
+  const clock = useMemo(() => formatClock(time, zone), [time, zone]);
   return (
     <details
       class={`record ${classify(source.level, level, number)}`}
@@ -98,7 +99,7 @@ function Record({ record, source, layout, matches, isCurrent, keys, onFilter, on
       onToggle={(event) => setOpen(event.target.open)}
     >
       <summary>
-        <time>{formatClock(time, zone)}</time>
+        <time>{clock}</time>
         {layout.map((column) => {
           if (column.isWide) {
             const parts = fitLine(splitMessage(record, source, Boolean(column.path)));
