@@ -70,6 +70,8 @@ export function Context({ source, definition, paths, query, change, ...actions }
   const offered = current
     ? [ORIGIN, /^trace_id$/].flatMap((names) => listFilters(current, definition.keys, names))
     : [];
+  // A link may spell a condition differently from the one that is offered.
+  const conditions = new Map([...offered, ...kept].map((text) => [nameFilter(JSON.parse(text)), text]));
   const more = (hasMore, side) =>
     records.length > 0 && (
       <div class="bar quiet">
@@ -92,13 +94,13 @@ export function Context({ source, definition, paths, query, change, ...actions }
     >
       <div class="bar">
         <span class="quiet">The oldest comes first. {offered.length + kept.length > 0 && "Only records with"}</span>
-        {[...new Set([...offered, ...kept])].map((text) => (
+        {[...conditions].map(([name, text]) => (
           <button
             class="chip"
             aria-pressed={kept.includes(text)}
             onClick={() => change({ same: toggle(kept, text) }, { isDetail: true })}
           >
-            {nameFilter(JSON.parse(text))}
+            {name}
           </button>
         ))}
       </div>

@@ -52,7 +52,7 @@ export const compileTerms = (search = "") =>
       asText: operator && compile(search.slice(start, end), false),
     }));
 
-/** Returns a field for each term that the message lacks, as {path, parts}. Tests of the columns in `shown` are left out. */
+/** Returns a field for each term that the message lacks, as {path, parts}. Tests of `shown` columns are left out. */
 export function findMatches(record, terms, source, shown) {
   if (!terms.length) return [];
   const fields = listFields(record);

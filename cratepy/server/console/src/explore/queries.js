@@ -63,7 +63,7 @@ function filterCondition(filter, source) {
     : `${quotePath(path)} ${operator} ${quoteValue(value)}`;
 }
 
-/** Returns the text that a search names. A table without a column of text is searched through an object, if it has one. */
+/** Returns the text that a search names. A table without a column of text is searched through an object. */
 export function searchedText({ text, table }) {
   const object = table.columns.find(({ type }) => type == "object");
   return text ? quoteName(text) : object && `${quoteName(object.name)}::text`;
@@ -116,15 +116,17 @@ export function completionQuery(source, { path, isJson, isText }, word, limit) {
   return withRows(
     { ...source, conditions: [word ? contains(text, word) : `${text} IS NOT NULL`] },
     `SELECT value, count(*) FROM (SELECT ${text} AS value`,
-    `LIMIT ${isJson ? JSON_SAMPLE_ROWS : COMPLETION_SAMPLE_ROWS}) AS sample GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT ${limit}`,
+    `LIMIT ${isJson ? JSON_SAMPLE_ROWS : COMPLETION_SAMPLE_ROWS}) AS sample ` +
+      `GROUP BY 1 ORDER BY 2 DESC, 1 LIMIT ${limit}`,
   ).stmt;
 }
 
-/** Returns the query of the paths of a column's keys, or of those with a word, in a sample of a source without a search. */
+/** Returns the query of a column's keys, or of those with a word, in a sample of a source without a search. */
 export const keysQuery = (source, column, word) =>
   withRows(
     { ...source, conditions: word ? [contains(`${quoteName(column)}::text`, word)] : [] },
-    `SELECT DISTINCT ${quoteText(column)}, name FROM (SELECT unnest(object_keys(o)) AS name FROM (SELECT ${quoteName(column)} AS o`,
+    `SELECT DISTINCT ${quoteText(column)}, name FROM (SELECT unnest(object_keys(o)) AS name ` +
+      `FROM (SELECT ${quoteName(column)} AS o`,
     `LIMIT ${KEY_SAMPLE_ROWS}) AS sample) AS names ${word ? `WHERE ${contains("name", word)} ` : ""}LIMIT ${KEYS_MAX}`,
   ).stmt;
 

@@ -4,7 +4,8 @@
 const QUOTED = String.raw`"(?:[^"\\]|\\.)*`;
 const NAME = String.raw`[\p{L}_@][\p{L}\p{N}_.@/-]*`;
 const TOKEN = new RegExp(
-  String.raw`\)|(?=\S)(?<minus>-(?![\s)>-]))?(?:(?<name>${QUOTED}"|${NAME})\s*(?<operator>:?[<>]=?|:[=~]?|[!=][=~]|=)\s*)?` +
+  String.raw`\)|(?=\S)(?<minus>-(?![\s)>-]))?` +
+    String.raw`(?:(?<name>${QUOTED}"|${NAME})\s*(?<operator>:?[<>]=?|:[=~]?|[!=][=~]|=)\s*)?` +
     String.raw`(?<value>\(|[\[{]\S{1,40} TO [^\s)]*|${QUOTED}"?|[^\s)]*)`,
   "gsu",
 );
