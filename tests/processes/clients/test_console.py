@@ -826,6 +826,7 @@ def test_a_rare_key_without_a_sub_column_is_found_in_the_list_of_fields(page, no
     expect(locate_lines(page)).to_have_text(["line 2500"])
 
 
+@pytest.mark.long
 def test_explore_does_without_the_functions_that_older_nodes_lack(page, node, create_events):
     def refuse_new_functions(route):
         if re.search("field_text|search_record", route.request.post_data):

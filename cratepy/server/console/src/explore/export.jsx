@@ -47,7 +47,8 @@ export function Export({ source, paths }) {
       <span role="status" class={state.isTruncated ? "YELLOW" : "quiet"}>
         {state.isRunning && "Exporting…"}
         {state.isTruncated
-          ? `Only the ${source.isOldestFirst ? "oldest" : "newest"} ${plural(state.count, "record")} were exported. Use COPY TO for all.`
+          ? `Only the ${source.isOldestFirst ? "oldest" : "newest"} ${plural(state.count, "record")} ` +
+            `were exported. Use COPY TO for all.`
           : state.count >= 0 && `Exported ${plural(state.count, "record")}.`}
       </span>
       <button disabled={state.isRunning} onClick={() => save("csv")}>
