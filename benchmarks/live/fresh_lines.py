@@ -16,8 +16,10 @@ from benchmarks.logs.stores import LOGS_TABLE, VictoriaLogs
 from benchmarks.series import ingest
 from benchmarks.series.servers import Cratepy
 
-#: The server's cost at rest is the median of this many seconds, because a late merge of the past can fall into one.
-_REST_S: Final = 7
+#: The cost at rest is the median of this many seconds of the empty server, which no late merge can raise.
+_REST_S: Final = 3
+#: Both servers begin to merge the past only after some seconds, so they have to be quiet this many times as long.
+_QUIET_FACTOR: Final = 3
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -49,10 +51,10 @@ def measure(
             time.sleep(1 / pace)
             return measure_cores(since)
 
+        resting_cores = statistics.median(rest_a_second() for _ in range(_REST_S))
         traffic.load_past()
         server.refresh(LOGS_TABLE)
-        ingest.wait_until_quiet(server, pids, quiet_s)
-        resting_cores = statistics.median(rest_a_second() for _ in range(_REST_S))
+        ingest.wait_until_quiet(server, pids, _QUIET_FACTOR * quiet_s)
 
         schedules = traffic.schedule_lines(start_s, phase_s)
         began = read_clocks()
