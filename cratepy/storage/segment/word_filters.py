@@ -69,7 +69,8 @@ class WordPlaces:
         self._words: list[dict[tuple[int, int], int]] = []
         for word_hash in hashes:
             first = (word_hash * word_filter.fingerprints >> WORD_HASH_BITS) * count
-            self._words.append(slices := {})
+            slices: dict[tuple[int, int], int] = {}
+            self._words.append(slices)
             for numbers, chunks in entries.read_between(first, first + count):
                 spend_work(_PROBE_NS + _ENTRY_NS * len(numbers))
                 for number, chunk in zip(numbers.tolist(), chunks.tolist(), strict=True):
