@@ -293,9 +293,7 @@ def test_unnested_arrays_are_cast_as_by_the_engine(node: Node, count: int) -> No
 
 
 def test_concurrent_requests_with_repeated_objects_each_get_their_own_results(node: Node) -> None:
-    node.sql(
-        "CREATE TABLE together (n INTEGER CONSTRAINT c CHECK (n % 97 <> 0), o OBJECT AS (s TEXT)) CLUSTERED INTO 2 SHARDS"
-    )
+    node.sql("CREATE TABLE together (n INTEGER CHECK (n % 97 <> 0), o OBJECT AS (s TEXT)) CLUSTERED INTO 2 SHARDS")
     insert = "INSERT INTO together (n, o) VALUES (?, ?)"
     rows = [[n, {"s": "s" * 200, f"k{n // 1_000}": n % 5} if n % 11 else None] for n in range(3_000)]
 
