@@ -27,14 +27,14 @@ _TOKEN: Final = re.compile(
     r"|(?P<group>\(\?P?<(?P<name>\w+)>|\((?!\?))",
     re.DOTALL | re.ASCII,
 )
-_REFERENCE: Final = re.compile(r"\$(\$|\w+|\{\w+\})")
+REFERENCE: Final = re.compile(r"\$(\$|\w+|\{\w+\})")
 _NUMBER: Final = re.compile(r"0|[1-9][0-9]{0,8}")
 
 
 def replace(vector: Vector, context: Context, *, target: str, replacement: str, source: str, pattern: str) -> Vector:
     """Set a label of the series whose source label matches. Raises PromqlEvaluationError."""
     announce_pattern(pattern, vector.labels.column(source))
-    named, names = _name_groups(pattern)
+    named, names = name_groups(pattern)
     # The added value makes Arrow compile the pattern even if there are no series.
     values = pa.concat_arrays([vector.labels.column(source), pa.repeat(EMPTY, 1)])
     try:
@@ -44,7 +44,7 @@ def replace(vector: Vector, context: Context, *, target: str, replacement: str, 
     if not target:
         raise PromqlEvaluationError("invalid destination label name in label_replace(): ")
     pieces: list[pa.Array | pa.Scalar] = [pa.repeat(EMPTY, len(groups))]
-    for position, text in enumerate(_REFERENCE.split(replacement)):
+    for position, text in enumerate(REFERENCE.split(replacement)):
         if position % 2 == 0 or text == "$":
             pieces.append(pa.scalar(text, pa.string()))
         else:
@@ -63,7 +63,7 @@ def join(vector: Vector, context: Context, *, target: str, separator: str, sourc
     return _set_label(vector, target, _concatenate(columns, separator, context))
 
 
-def _name_groups(pattern: str) -> tuple[str, list[str | None]]:
+def name_groups(pattern: str) -> tuple[str, list[str | None]]:
     """Return an anchored pattern in which group n is called ``gn``, and the names that the groups had."""
     names: list[str | None] = [None]
 
