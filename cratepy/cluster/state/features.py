@@ -27,6 +27,7 @@ from cratepy.model.settings.cluster_settings import (
     INGEST_MAX_LOCAL_SIZE,
     INGEST_MAX_SIZE,
     PROMOTED_ATTRIBUTES,
+    REPLICA_LABEL,
 )
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
@@ -176,6 +177,9 @@ FEATURES: Final = (
         "promoted attributes of resources",
         lambda state: bool(state.setting(PROMOTED_ATTRIBUTES)),
         marks_log=False,
+    ),
+    StateFeature(
+        Capability.REPLICA_LABELS, "a replica label", lambda state: bool(state.setting(REPLICA_LABEL)), marks_log=False
     ),
     StateFeature(
         Capability.AUDIT_LOG,

@@ -22,6 +22,7 @@ from cratepy.functions.promql.arrays import Mask
 from cratepy.functions.promql.histograms import forget_resets
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.ranges import over_range
+from cratepy.functions.promql.replicas import COUNTER_FUNCTIONS, join_replicas
 from cratepy.functions.promql.selection import select_instant, select_range
 from cratepy.functions.promql.series import Context, Samples, Scalar, Steps, Vector
 from cratepy.model.plan.promql import (
@@ -91,7 +92,8 @@ class Evaluator:
         chunks = self._supply.read_chunks(Part(node, node, node, is_local=False), steps)
         reach = self._times.find_reach(node)
         length_ms = reach.before_ms + node.range_ms + reach.after_ms
-        selected = [select_range(samples, end_ms=end_ms + reach.after_ms, range_ms=length_ms) for samples, _ in chunks]
+        joined = (join_replicas(samples, node.replica_labels, self._context) for samples, _ in chunks)
+        selected = [select_range(samples, end_ms=end_ms + reach.after_ms, range_ms=length_ms) for samples in joined]
         merged = series.merge_samples(selected or [series.to_samples(series.empty_vector(1), steps)])
         if node.modifier is None:
             # a[5m]
@@ -174,6 +176,9 @@ class Evaluator:
 
     def _read_samples(self, part: Part, samples: Samples, steps: Steps, evaluate: Callable[[Node], Value]) -> Vector:
         """Apply the selector of a part, or the function that takes its range, to a chunk."""
+        if part.selector.replica_labels:
+            is_counter = isinstance(part.reader, FunctionCall) and part.reader.name in COUNTER_FUNCTIONS
+            samples = join_replicas(samples, part.selector.replica_labels, self._context, is_counter=is_counter)
         if part.selector.range_ms is not None:
             # rate(a[5m])
             assert isinstance(part.reader, FunctionCall)

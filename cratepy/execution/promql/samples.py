@@ -31,6 +31,7 @@ from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import expand_runs, to_offsets
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.matchers import match_labels
+from cratepy.functions.promql.replicas import group_replicas
 from cratepy.functions.promql.series import STALE, Context, Samples, merge_samples, samples_from_rows
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.promql import NAME_LABEL, Selector
@@ -60,6 +61,7 @@ class SelectedSeries:
     ) -> None:
         """With ``needs_only_names``, a series may be left out if another has its name."""
         self._context = context
+        self._replica_labels = selector.replica_labels
         numbered: list[tuple[InputRows, NumberedRuns]] = []
         for rows in inputs:
             if rows.known_runs:
@@ -84,9 +86,10 @@ class SelectedSeries:
         if max(self._lengths.sum(), self.labels.count * step_count) <= limits.PROMQL_CHUNK_VALUES:
             yield self._read_chunk(self.labels, wanted, 0)
             return
+        last_copies = self._gather_replicas(wanted) if self._replica_labels else slice(None)
         series = self._series[wanted]
         sizes = np.maximum(np.bincount(series, self._lengths[wanted]), step_count).cumsum()
-        chunks = sizes // limits.PROMQL_CHUNK_VALUES
+        chunks = sizes[last_copies] // limits.PROMQL_CHUNK_VALUES
         bounds = [0, *((chunks[1:] != chunks[:-1]).nonzero()[0] + 1).tolist(), self.labels.count]
         order = np.argsort(series, kind="stable")
         ends = series[order].searchsorted(bounds).tolist()
@@ -94,6 +97,14 @@ class SelectedSeries:
             self._context.check()
             labels = label_sets.take(self.labels, np.arange(first, end))
             yield self._read_chunk(labels, np.sort(wanted[order[low:high]]), first)
+
+    def _gather_replicas(self, wanted: np.ndarray) -> np.ndarray:
+        """Renumber the series so that those which will be joined are neighbours. Return the last of them for each."""
+        rows, groups = group_replicas(self.labels, self._replica_labels)
+        renumbered = np.full(len(self._series), -1)
+        renumbered[wanted] = rows.argsort()[self._series[wanted]]
+        self._series, self.labels = renumbered, label_sets.take(self.labels, rows)
+        return groups.searchsorted(groups, "right") - 1
 
     def _read_chunk(self, labels: Labels, wanted: np.ndarray, first_series: int) -> Samples:
         """Read the runs with these ascending indexes, which are all those of some series."""

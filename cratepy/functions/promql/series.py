@@ -135,7 +135,7 @@ def samples_from_rows(
         # Runs of samples usually arrive in the order of time, and a stable sort is quick on runs.
         rows = np.argsort(series, kind="stable")
         if not _are_ordered(series[rows], times[rows]):
-            rows = _order_by_series_and_time(series, times)
+            rows = order_by_series_and_time(series, times)
             rows = rows[np.append(True, (np.diff(series[rows]) != 0) | (np.diff(times[rows]) != 0))]
         series, times, values = series[rows], times[rows], values[rows]
         cells = cells and HistogramCells(cells.slots[rows], cells.table)
@@ -143,7 +143,7 @@ def samples_from_rows(
     return Samples(labels, offsets, times, values, cells)
 
 
-def _order_by_series_and_time(series: Indexes, times: Indexes) -> Indexes:
+def order_by_series_and_time(series: Indexes, times: Indexes) -> Indexes:
     """Return the stable order of some samples, of which there is at least one."""
     first_time = int(times.min())
     span = int(times.max()) - first_time + 1

@@ -60,6 +60,8 @@ class Selector(msgspec.Struct, frozen=True, tag_field="$", tag="sel", kw_only=Tr
     #: the duration's own field has a placeholder.
     range_formula: str | None = None
     offset_formula: str | None = None
+    #: Series that differ only in these labels are copies of one (``functions.promql.replicas``).
+    replica_labels: tuple[str, ...] = ()
 
     @property
     def looks_back(self) -> bool:
@@ -214,8 +216,6 @@ def bind_execution(node: Node, values: Sequence[str], compute: Callable[[str, bo
     if isinstance(node, Subquery) and node.step_formula:
         node = replace(node, step_ms=compute(node.step_formula, True), step_formula=None)
     match node:
-        case Number():
-            return node
         case String():
             return node if node.parameter is None else String(values[node.parameter])
         case Selector():
@@ -226,6 +226,22 @@ def bind_execution(node: Node, values: Sequence[str], compute: Callable[[str, bo
                 for matcher in node.matchers
             ]
             return replace(node, matchers=tuple(matchers))
+        case _:
+            return _with_operands(node, operands)
+
+
+def with_replica_labels(node: Node, names: Sequence[str]) -> Node:
+    """Return the expression with replica labels in its selectors. A selector with a matcher on one keeps that label."""
+    if isinstance(node, Selector):
+        kept = {NAME_LABEL, *(matcher.name for matcher in node.matchers)}
+        return replace(node, replica_labels=tuple(name for name in names if name not in kept))
+    return _with_operands(node, tuple([with_replica_labels(operand, names) for operand in operands_of(node)]))
+
+
+def _with_operands(node: Node, operands: tuple[Node, ...]) -> Node:
+    match node:
+        case Number() | String() | Selector():
+            return node
         case Subquery() | Negation():
             return replace(node, operand=operands[0])
         case FunctionCall():

@@ -30,6 +30,7 @@ TIME_AHEAD: Final = "ingest.max_time_ahead"
 RECOGNIZE_RETRIES: Final = "ingest.recognize_retries"
 READ_LOG_BODIES: Final = "ingest.read_log_bodies"
 SCHEMA_ORDER: Final = "promql.schema_order"
+REPLICA_LABEL: Final = "promql.replica_label"
 PROMOTED_ATTRIBUTES: Final = "promql.promote_resource_attributes"
 AUDIT_ENABLED: Final = "audit.enabled"
 AUDIT_SLOW_THRESHOLD: Final = "audit.slow_statement_threshold"
@@ -289,6 +290,11 @@ _DECLARATIONS: Final = (
         PROMOTED_ATTRIBUTES, "text", None,
         "The attributes of an OTLP resource that are labels of all its series in PromQL, separated by commas, or * for "
         "all.",
+    ),
+    _declare(
+        REPLICA_LABEL, "text", None,
+        "The label in which the series of a pair of Prometheus servers differ, or several separated by commas. PromQL "
+        "joins such series into one, without the label.",
     ),
     _declare(
         SCHEMA_ORDER, "text", "prometheus,otel,telegraf",

@@ -83,6 +83,7 @@ class Capability(IntEnum):
     TRANSLOG_FORMAT_3 = 17  # Reads translog records of the kind ``series``.
     SERIES_ROWS = 17  # Takes the rows of time series in a ``ShardWrite``, with the columns of each series once.
     LOG_RECORDS = 18  # Reads files with the option ``log_records``.
+    REPLICA_LABELS = 18  # Joins the series of a selector that differ in ``promql.replica_label``.
     TERM_TESTS = 18  # Has the function ``_has_term``.
 
 

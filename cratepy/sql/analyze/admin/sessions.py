@@ -30,6 +30,7 @@ from cratepy.model.plan.plans import (
 from cratepy.model.settings.cluster_settings import (
     AUDIT_SETTINGS,
     PROMOTED_ATTRIBUTES,
+    REPLICA_LABEL,
     SCHEMA_ORDER,
     SHARDS_OF_SCHEMA,
     SHARDS_PER_SCHEMA,
@@ -169,6 +170,8 @@ def _set_global(context: Context, node: statement_tree.SetStatement) -> SetClust
             settings[key] = parse_cluster_value(key, part)
     if COMPATIBILITY in settings:
         context.require(Capability.POSTGRES_COMPATIBILITY, f"The cluster setting {COMPATIBILITY}")
+    if settings.get(REPLICA_LABEL) is not None:
+        context.require(Capability.REPLICA_LABELS, f"The cluster setting {REPLICA_LABEL}")
     if settings.get(PROMOTED_ATTRIBUTES) is not None:
         context.require(Capability.PROMOTED_ATTRIBUTES, f"The cluster setting {PROMOTED_ATTRIBUTES}")
     for name, value in settings.items():

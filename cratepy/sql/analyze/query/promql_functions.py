@@ -36,6 +36,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import conjunction
+from cratepy.model.settings.cluster_settings import REPLICA_LABEL
 from cratepy.plan_analysis.volatility import is_constant
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
@@ -129,6 +130,8 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
         shown, query = "range vector" if kind == promql.MATRIX else kind, "range query" if arguments.step else "rows"
         raise SQLParseError(f'invalid expression type "{shown}" for {query}, must be Scalar or instant Vector')
     is_listing = output == LABEL_SETS
+    if not is_listing and (replica_labels := context.catalog.state.setting(REPLICA_LABEL)):
+        expression = promql.with_replica_labels(expression, [name.strip() for name in str(replica_labels).split(",")])
     scans: list[tuple[Relation, SeriesInput]] = []
     precedences: list[SeriesPrecedence] = []
     with _as_generated_sql(context):

@@ -13,6 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy.model.plan.expressions import Cast, Column
+from cratepy.model.plan.promql import list_selectors
 from cratepy.model.plan.relations import (
     OutputColumn,
     PartitionColumn,
@@ -53,6 +54,12 @@ def distribute_series(evaluation: SeriesEvaluation, inputs: Sequence[Fragment], 
         SeriesSpread(given.selector, () if len(nodes) == 1 else _find_partitions(given, fragment, builder))
         for given, fragment in zip(evaluation.inputs, inputs, strict=True)
     )
+    if len(nodes) > 1:
+        # The copies of a series from two servers are stored as two series, so they can be on any nodes.
+        joining = {selector.number for selector, _ in list_selectors(evaluation.expression) if selector.replica_labels}
+        spreads = tuple(
+            replace(spread, partitions=None) if spread.selector in joining else spread for spread in spreads
+        )
     columns = tuple(OutputColumn(builder.new_id(), name, kind) for name, kind in _PARTIAL_COLUMNS)
     partial = replace(whole, spreads=spreads, columns=columns)
     gathered = builder.gather(Fragment(relation=partial, nodes=nodes, shards=shards))
