@@ -95,7 +95,7 @@ costs: $(COMPILED)  ## work and memory by the size of a statement, for each cons
 chaos: $(COMPILED)  ## five nodes killed, frozen, cut off, filled, wiped, moved; every answer is judged (ROUNDS=100 SEED=chance; root, as netns)
 	@$(BIN)/python -m tests.chaos --rounds $(or $(ROUNDS),100) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
-stress: $(COMPILED)  ## every way of writing at once, with frequent thread switches; then idle and slow clients on a small node (ARGS="--nodes 3 --seconds 1800")
+stress: $(COMPILED)  ## every way of writing at once, with frequent thread switches; then idle and slow clients on a small node; then overload (ARGS="--nodes 3 --seconds 1800")
 	@$(BIN)/python -m tests.stress $(ARGS)
 
 soak: $(COMPILED)  ## an hour of agents, dashboards, rollups, cold partitions and snapshots on three nodes that are killed in turn

@@ -205,6 +205,10 @@ class ColumnValidation(CrateError):
     code, sqlstate, label = 4003, "22000", "ColumnValidationException"
 
 
+class TooManySeries(ColumnValidation):
+    """A row would begin a series beyond its user's ``max_active_series``."""
+
+
 class ConversionError(SQLParseError):
     """A constant cannot be cast to the required type."""
 

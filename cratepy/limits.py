@@ -786,8 +786,29 @@ KEY_TEXT_BYTES_MAX: Final = 32_766
 # --- data from agents ------------------------------------------------------------------------------------------------
 #: The body of a request after decompression. InfluxDB allows 25 MB. An Arrow stream may be as large as any HTTP body.
 INGEST_BODY_BYTES_MAX: Final = 32 * MIB
-#: The requests that a node serves at once, while others wait.
+#: The places for the requests that a node serves at once, while others wait. A small request takes one.
 INGEST_REQUESTS_MAX: Final = 256
+#: The bytes of a body for which it takes a place, and the factor by which a compressed body is assumed to grow.
+INGEST_PLACE_BYTES: Final = 2 * KIB
+INGEST_PACKED_FACTOR: Final = 4
+#: This many requests fit at once, however large they are.
+INGEST_LARGE_MAX: Final = 4
+#: If no request has ended for this long and none is being decoded, those that run keep only one place each.
+INGEST_STALL_S: Final = 0.5
+#: The number of senders that must give up within some seconds for the node to act on their timeout.
+INGEST_DEPARTURES: Final = 8
+INGEST_PATIENCE_KEPT_S: Final = 30.0
+#: The part of that timeout for which a request may then wait, and the least such time.
+INGEST_PATIENCE_SHARE: Final = 0.4
+INGEST_PATIENCE_S_MIN: Final = 0.05
+#: The last starts of a user's requests from which the wait of the next is predicted.
+INGEST_PACE_SAMPLES: Final = 64
+#: The largest ``max_rows_per_second`` and ``max_active_series``.
+USER_QUOTA_MAX: Final = 1_000_000_000
+#: The seconds' worth of ``max_rows_per_second`` that a user may send at once.
+ROW_RATE_BURST_S: Final = 10.0
+#: How long after its last row a series counts for ``max_active_series``.
+SERIES_ACTIVE_S: Final = 1_200.0
 #: The requests that may wait for their turn, and the seconds that one may wait in all.
 INGEST_WAITING_MAX: Final = 10_000
 INGEST_WAIT_S: Final = 20.0
@@ -976,6 +997,24 @@ GAP_FILL_ROWS_MAX: Final = 2_000_000
 HISTOGRAM_BUCKETS_MAX: Final = 100_000
 #: How long a small scan waits for one that another thread is running, before it runs beside it.
 INTERPRETER_TURN_S: Final = 0.02
+#: How long work keeps a compute thread before it offers that to others, and how long it then waits at most.
+TURN_S: Final = 0.02
+TURN_PAUSE_S_MAX: Final = 1.0
+#: A longer turn counts as this long, so that its user is not last in line for as long again.
+TURN_CHARGED_S_MAX: Final = 1.0
+#: The interrupted computations of a node and of one user. Each keeps its memory and a sleeping thread.
+PAUSED_TURNS_MAX: Final = 128
+PAUSED_TURNS_PER_USER_MAX: Final = 32
+#: Beyond this share of the node's memory, a user's computations are not interrupted for more of that user's.
+OVERTAKING_MEMORY_SHARE: Final = 0.5
+#: The users who get a turn each in a lane of the scheduler whose places are all taken.
+SPARE_TURNS: Final = 3
+#: The users for whom a lane keeps counters. Beyond that, it forgets the idle ones.
+SCHEDULED_USERS_MAX: Final = 20_000
+#: The small fragments that run in the engine at once.
+ENGINE_CALLS_MAX: Final = 40
+#: The share of its time for which a thread may stand still while the event loop is working.
+GIVE_WAY_SHARE: Final = 0.33
 #: New containers that start a garbage collection. At Python's 700, the rows of each bulk request are traversed and
 #: promoted although they die with it.
 GC_YOUNG_OBJECTS: Final = 10_000

@@ -20,6 +20,7 @@ from cratepy.execution.job_metrics import PathOutcomes
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.plan.plans import PreparePlan
 from cratepy.records import dataclass
+from cratepy.scheduler import Usage
 from cratepy.shards.replication.replicas import RecoveryProgress
 from cratepy.storage.io.tracked_files import DeletedFiles
 
@@ -155,6 +156,7 @@ class LocalView:
     task_statuses: Callable[[], Mapping[Task, TaskStatus]]
     missing_nodes: Callable[[], Sequence[MissingNode]]
     ingest_counts: Callable[[], Sequence[IngestCount]]
+    scheduler: Callable[[], Sequence[Usage]]
     conflicts: Callable[[], Sequence[ConflictEntry]]
     #: The directory of the node's shards, used for disk metrics.
     data_path: str

@@ -87,6 +87,7 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.plan.relations import RowCount
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.scheduler import CURRENT_USER
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.service import ShardServices
 from cratepy.tasks import run_in_thread
@@ -155,6 +156,7 @@ class ExecutionService:
         self.rollup_reads = self._queries.rollup_reads
         self._missing_nodes = MissingNodeTracker(clock)
         cluster.add_applier(self._missing_nodes.apply)
+        self._scheduler = shards.workers.scheduler
         self.ingest_counts = IngestCounts(clock)
         self.load_history = LoadHistory(self._jobs.durations, clock)
         self._admission = WriteAdmission(cluster=cluster, jobs=self._jobs)
@@ -445,6 +447,7 @@ class ExecutionService:
         run: Callable[[CompiledStatement], Awaitable[_T]],
     ) -> _T:
         """Call ``run`` with the plan, again while its routing is stale, and fail the job if it raises."""
+        CURRENT_USER.set(context.user)
         before = self._cluster.state
         try:
             return await self.rerouting.run_with_retries(job, compiled, context, run)
@@ -565,6 +568,7 @@ class ExecutionService:
             shards=self._store.shards,
             sessions=self.sessions,
             ingest_counts=self.ingest_counts.list_counts,
+            scheduler=self._scheduler.list_usage,
             conflicts=self._writes.conflicts.entries,
             progress=self.progress,
             data_path=str(self._store.path),

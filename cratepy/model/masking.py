@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from cratepy import limits
-from cratepy.model.settings.session_settings import DEFINITIONS, MAX_STATEMENT_MEMORY, MAX_STATEMENT_TIME
+from cratepy.model.settings.session_settings import DEFINITIONS, USER_CEILINGS
 from cratepy.model.token_secrets import TOKEN_PREFIX, TOKEN_SECRET
 from cratepy.nested_comments import blank_nested_comments
 
@@ -237,11 +237,9 @@ def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Spa
         is_secret = _SECRET_NAME.search(name.text[-40:]) or (is_definition and name.text in _SECRET_OPTIONS)
         if subject in ("user", "role") and depth == 1 and following.text == "=":
             # An unknown option of a user is probably a mistyped password.
-            is_secret = (
-                name.text not in ("jwt", MAX_STATEMENT_TIME, MAX_STATEMENT_MEMORY) and name.text not in DEFINITIONS
-            )
+            is_secret = name.text not in ("jwt", *USER_CEILINGS) and name.text not in DEFINITIONS
         elif subject in ("user", "role") and depth == 0 and following.kind == "string":
-            is_secret = name.text not in ("until", MAX_STATEMENT_TIME, MAX_STATEMENT_MEMORY)
+            is_secret = name.text not in ("until", *USER_CEILINGS)
         if not is_secret or (name.kind == "string" and not is_definition and following.kind != "sign"):
             continue
         first = index + is_assigned

@@ -27,6 +27,7 @@ import shutil
 import signal
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
+from typing import cast
 
 import trio
 
@@ -44,6 +45,7 @@ from cratepy.cluster.transport.network import TcpNetwork
 from cratepy.cluster.transport.security import SecurityError, TransportSecurity, from_files, is_loopback
 from cratepy.config import NodeConfig
 from cratepy.errors import CrateError
+from cratepy.loop_priority import LOOP_PRIORITY
 from cratepy.model.catalog.roles import Role
 from cratepy.model.cluster.machines import format_process_name
 from cratepy.model.cluster.state import ClusterState, format_address
@@ -138,7 +140,7 @@ def run_node(
         )
         node.install_statement_hooks(stack, clock)
         try:
-            trio.run(node.run)
+            trio.run(node.run, instruments=[cast("trio.abc.Instrument", LOOP_PRIORITY)])
         except BaseExceptionGroup as group:
             raise _find_expected_error(group) or group from None
     log.info("closed")

@@ -42,6 +42,7 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.settings.access_paths import add_notes
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.scheduler import Scheduler
 from cratepy.server.audit.recorder import AuditRecorder
 from cratepy.server.audit.saved_entries import SavedEntries
 from cratepy.server.audit_writer import AuditWriter
@@ -111,12 +112,14 @@ class StatementServices:
         self._cluster = cluster
         self._clock = clock
         self.store = ShardStore(path, clock=clock, files=files, memory_bytes=memory_bytes)
+        scheduler = Scheduler()
         self.engine = Engine(
             memory_bytes=engine_memory_bytes(memory_bytes),
             spill_path=spill_path,
             partitions=machine.compute_threads(),
             operation_limit=lambda: int(str(cluster.state.setting("memory.operation_limit") or 0)),
             start_loop=start_engine_loop,
+            scheduler=scheduler,
         )
         outside = outside or ExternalAccessPolicy()
         sequences = Sequences(cluster, self._query_extreme_value)
@@ -126,6 +129,7 @@ class StatementServices:
             store=self.store,
             clock=clock,
             readers=running_queries,
+            scheduler=scheduler,
             places=places,
             outside=outside,
             convert_rows=partial(convert_rows, self.engine),
@@ -162,6 +166,7 @@ class StatementServices:
             check_syntax=partial(parse, chars_max=max(statement_chars_max, limits.STATEMENT_CHARS_MAX)),
             row_counts=self.row_counts,
             fetch_statistics=self.statistics.fetch_missing,
+            scheduler=scheduler,
             protocol_level=partial(lowest_protocol_level, cluster),
             chars_max=statement_chars_max,
         )
@@ -171,6 +176,7 @@ class StatementServices:
             cluster=cluster,
             execution=self.execution,
             compiler=compiler,
+            scheduler=scheduler,
             constant_values=compute_constants,
             uploads=outside.uploads,
             sequences=sequences,

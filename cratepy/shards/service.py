@@ -7,6 +7,7 @@ import trio
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.scheduler import Scheduler
 from cratepy.shards.cold.cold_service import ColdService
 from cratepy.shards.lifecycle.build_problems import BuildProblems
 from cratepy.shards.lifecycle.file_release import FileReleaser
@@ -38,10 +39,11 @@ class ShardServices:
         places: RepositoryLocations,
         outside: ExternalAccessPolicy,
         convert_rows: ConvertRows,
+        scheduler: Scheduler | None = None,
     ) -> None:
         self.store = store
         self._tasks = cluster.tasks
-        self.workers = workers = Workers()
+        self.workers = workers = Workers(scheduler)
         self.durability = durability = Durability(store)
         self.snapshots = SnapshotService(
             cluster=cluster, store=store, workers=workers, clock=clock, places=places, outside=outside

@@ -13,6 +13,7 @@ make_local_view = partial(
     task_statuses=dict,
     missing_nodes=tuple,
     ingest_counts=tuple,
+    scheduler=tuple,
     conflicts=tuple,
     data_path="/",
     progress=lambda _job_id: None,

@@ -1,4 +1,4 @@
-"""Looks for races between writers and dashboards, and for clients that fill a node: ``python -m tests.stress``."""
+"""Looks for races between threads, and for clients that fill or overload a node: ``python -m tests.stress``."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from pathlib import Path
 
 from tests.stress.connections import run_crowds
 from tests.stress.crowds import Crowd, list_crowds
+from tests.stress.overload import run_overload
 from tests.stress.run import run_stress
 
 _FINDINGS_SHOWN_MAX = 6
@@ -26,7 +27,8 @@ def main() -> int:
     parser.add_argument("--nodes", type=int, default=1, help="the number of nodes (default: 1)")
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="chooses the batches and queries")
     parser.add_argument("--load", type=int, default=1, help="busy processes that compete with the nodes (default: 1)")
-    parser.add_argument("--only", choices=("races", "connections"), help="run one of the two parts")
+    parser.add_argument("--only", choices=("races", "connections", "overload"), help="run one of the three parts")
+    parser.add_argument("--overload-seconds", type=float, default=30, help="how long the overload lasts (default: 30)")
     parser.add_argument("--crowds", default="", help="send only the crowds of connections whose names contain this")
     parser.add_argument("--sample", type=int, help="send only this many crowds, which the seed chooses")
     parser.add_argument("--crowd-seconds", type=float, default=math.inf, help="send no further crowd after this time")
@@ -35,16 +37,21 @@ def main() -> int:
     directory, report = Path(tempfile.mkdtemp(prefix="cratepy-stress-")), partial(print, flush=True)
     report(f"seed {options.seed}, logs and data in {directory}")
     findings = []
-    if options.only != "connections":
+    if options.only in (None, "races"):
         sizes = {name: getattr(options, name) for name in ("nodes", "seconds", "seed", "load")}
         findings += run_stress(directory, **sizes, report=report)
-    if options.only != "races" and not findings:
+    if options.only in (None, "connections") and not findings:
         crowds = [one for one in list_crowds(is_mixed=False) if options.crowds in one.name]
         if options.sample is not None:
             crowds = random.Random(options.seed).sample(crowds, min(options.sample, len(crowds)))
         (directory / "connections").mkdir()
         in_time = _take_until(crowds, deadline=time.monotonic() + options.crowd_seconds)
         findings += run_crowds(directory / "connections", in_time, commit=options.commit, report=report)
+    if options.only in (None, "overload") and not findings:
+        (directory / "overload").mkdir()
+        findings += run_overload(
+            directory / "overload", seconds=options.overload_seconds, seed=options.seed, report=report
+        )
     if findings:
         print(*findings[:_FINDINGS_SHOWN_MAX], f"FAILED. The logs and data are kept in {directory}", sep="\n\n")
         return 1

@@ -102,7 +102,7 @@ def _change_limits(roles: Roles, role: Role, changes: dict[str, bool | int | Non
         if any(granted.name == role.name for other in roles.values() for granted in other.granted):
             raise DependentObjects(f"Role '{role.name}' cannot get LOGIN while it is granted to others")
         return replace(role, is_user=True, limits=limits)
-    if limits.statement_ms_max or limits.statement_bytes_max:
+    if limits.statement_ms_max or limits.statement_bytes_max or limits.has_quota:
         raise UnsupportedFeature("Setting a ceiling on the statements of a ROLE is not allowed")
     return replace(role, limits=replace(limits, is_locked=False))
 

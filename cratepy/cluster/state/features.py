@@ -171,6 +171,12 @@ FEATURES: Final = (
         "pending deletions in repositories that were dropped",
         lambda state: bool(state.former_repositories),
     ),
+    StateFeature(
+        Capability.USER_QUOTAS,
+        "limits on the rows and series of users",
+        lambda state: any(role.limits.has_quota for role in state.roles.values()),
+        marks_log=False,
+    ),
     StateFeature(Capability.SCHEMA_ISOLATION, "limits on the shards of schemas", has_shard_limits, marks_log=False),
     StateFeature(
         Capability.PROMOTED_ATTRIBUTES,

@@ -85,6 +85,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import has_subquery_or_recursion, operators
 from cratepy.records import dataclass
+from cratepy.scheduler import CURRENT_USER
 from cratepy.shards.lifecycle.workers import IS_BACKGROUND, Workers
 from cratepy.types.memory_checks import nested_too_deeply
 
@@ -187,6 +188,7 @@ def to_client_error(raised: Exception, *, job_id: str, name_of: Callable[[str], 
 def open_phase(phase: Phase, query: QueryContext, services: NodeServices) -> Iterator[PhaseExecution]:
     """List a phase in sys.operations for the ``with`` block, and close its streams and buffers afterwards."""
     context, name = query.plan.context, _operation_name(phase.relation)
+    CURRENT_USER.set(context.user)
     with (
         services.jobs.operation(context, name, stopped_by=lambda: query.error) as operation,
         contextlib.ExitStack() as stack,

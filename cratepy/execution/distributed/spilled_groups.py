@@ -102,7 +102,7 @@ class SpilledGroups:
             Aggregation(ExchangeInput(0, columns), keys, grouping.aggregates, likely_rows=grouping.likely_rows),
         )
         groups = self._new_buffer(self._chunk_bytes)
-        async with self._engine.partitioning_limiter:
+        async with self._engine.partitioning_lane.hold():
             partitions = await self._partition_to_disk(rows, inputs[first:end], _hashed_keys(grouping))
             # EXPLAIN ANALYZE would repeat itself for each partition.
             token = PROFILED_DATA_FRAMES.set(None)

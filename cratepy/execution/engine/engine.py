@@ -69,6 +69,7 @@ from cratepy.model.plan.walk import referenced_columns, substitute
 from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, run_path, take_path
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
 from cratepy.records import dataclass
+from cratepy.scheduler import Lane, Scheduler
 from cratepy.tasks import run_in_thread
 from cratepy.types.arrow import arrow_schema, arrow_type, from_arrow
 from cratepy.work_budget import leave_event_loop
@@ -150,6 +151,7 @@ class Engine:
         partitions: int,
         operation_limit: Callable[[], int] = lambda: 0,
         start_loop: Callable[[], StreamLoop] = start_loop_thread,
+        scheduler: Scheduler | None = None,
     ) -> None:
         assert memory_bytes > 0
         assert partitions > 0
@@ -158,13 +160,15 @@ class Engine:
         self._partitions = partitions
         self._operation_limit = operation_limit
         self._sessions = SessionPool(memory_bytes=memory_bytes, spill_path=spill_path)
-        self._heavy_limiter = trio.CapacityLimiter(max(2, memory_bytes // limits.HEAVY_FRAGMENT_BYTES))
-        self._spilling_limiter = trio.CapacityLimiter(1)
+        add_lane, heavy_max = (scheduler or Scheduler()).add_lane, memory_bytes // limits.HEAVY_FRAGMENT_BYTES
+        self._small_lane = add_lane("small fragments", Lane(limits.ENGINE_CALLS_MAX, spares=limits.SPARE_TURNS))
+        self._heavy_lane = add_lane("large fragments", Lane(max(2, heavy_max), spares=min(1, heavy_max)))
+        self._spilling_lane = add_lane("spilling", Lane(1))
         #: Limits how many aggregations partition their input to spill files at a time, which takes memory outside the
         #: pools.
-        self.partitioning_limiter = trio.CapacityLimiter(max(1, memory_bytes // limits.ENGINE_MEMORY_BYTES))
+        self.partitioning_lane = add_lane("partitioning", Lane(max(1, memory_bytes // limits.ENGINE_MEMORY_BYTES)))
         #: Lets one large PromQL evaluation run at a time while the node's memory is short.
-        self.promql_limiter = trio.CapacityLimiter(1)
+        self.promql_lane = add_lane("large promql", Lane(1))
         self._start_loop = start_loop
         self._loop: StreamLoop | None = None
         self._lock = threading.Lock()
@@ -172,10 +176,7 @@ class Engine:
     @property
     def waiting(self) -> int:
         """Return the number of fragments that are waiting for a concurrency slot."""
-        return sum(
-            turns.statistics().tasks_waiting
-            for turns in (self._heavy_limiter, self._spilling_limiter, self.partitioning_limiter)
-        )
+        return sum(lane.waiting for lane in (self._heavy_lane, self._spilling_lane, self.partitioning_lane))
 
     def close(self) -> None:
         """Close the engine's event loop thread, if it was started."""
@@ -264,17 +265,17 @@ class Engine:
 
         first_mode, is_heavy = modes[0], sum(source.row_count for source in inputs) > limits.HEAVY_FRAGMENT_ROWS
 
-        def turn() -> trio.CapacityLimiter | None:
+        def turn() -> Lane | None:
             if modes[0] is not first_mode:
-                return self._spilling_limiter
-            return self._heavy_limiter if is_heavy else None
+                return self._spilling_lane
+            return self._heavy_lane if is_heavy else None
 
         ids = [column.id for column in output_columns(relation)]
         return FragmentStream(
             loop_of=self._loop_thread,
             start=start,
             restart=restart,
-            limiter=turn,
+            lane=turn,
             translate=lambda error: self._translate_error(error, status, context),
             stop=status.stop,
             split=(partitioning or Partitioning((), 1)).splitter(ids),
@@ -287,7 +288,15 @@ class Engine:
         """Run a fragment that is known to be small in one call on a worker thread, and return all its batches."""
         status = FragmentStatus()
         try:
-            return await run_in_thread(self._collect, relation, inputs, context, status, abandon_on_cancel=True)
+            return await run_in_thread(
+                self._collect,
+                relation,
+                inputs,
+                context,
+                status,
+                limiter=self._small_lane.limiter,
+                abandon_on_cancel=True,
+            )
         except trio.Cancelled:
             status.stop()
             raise

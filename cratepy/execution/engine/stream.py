@@ -24,6 +24,7 @@ import trio
 from cratepy.errors import CrateError, drop_tracebacks
 from cratepy.execution.batches import fills_read_ahead
 from cratepy.execution.engine.partitioning import Split
+from cratepy.scheduler import Lane
 from cratepy.tasks import run_in_thread
 
 if TYPE_CHECKING:
@@ -58,7 +59,7 @@ class FragmentStream:
         loop_of: Callable[[], StreamLoop],
         start: Callable[[], Any],
         restart: Callable[[BaseException], Callable[[], Any] | None],
-        limiter: Callable[[], trio.CapacityLimiter | None],
+        lane: Callable[[], Lane | None],
         translate: Callable[[BaseException], CrateError],
         stop: Callable[[], None],
         split: Split,
@@ -68,8 +69,8 @@ class FragmentStream:
         self._loop: StreamLoop | None = None
         self._start = start
         self._restart = restart
-        self._next_limiter = limiter
-        self._limiter: trio.CapacityLimiter | None = None
+        self._next_lane = lane
+        self._lane: Lane | None = None
         self._translate = translate
         self._stop = stop
         self._split = split
@@ -100,9 +101,9 @@ class FragmentStream:
             return self._loop_of(), start()
 
         self._release_slot()
-        if (turn := self._next_limiter()) is not None:
+        if (turn := self._next_lane()) is not None:
             await turn.acquire_on_behalf_of(self)
-            self._limiter = turn
+            self._lane = turn
         try:
             loop, stream = await run_in_thread(begin, abandon_on_cancel=True)
         except trio.Cancelled:
@@ -157,9 +158,9 @@ class FragmentStream:
 
         This happens at the first batch: most of the work is done by then, and afterwards a slow client sets the pace.
         """
-        if self._limiter is not None:
-            self._limiter.release_on_behalf_of(self)
-            self._limiter = None
+        if self._lane is not None:
+            self._lane.release_on_behalf_of(self)
+            self._lane = None
 
     async def _restart_or_raise(self, error: BaseException) -> None:
         """Restart the failed fragment in the next execution mode if there is one and no batch has been returned.

@@ -59,7 +59,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import column_ids, identity_items, map_items, operators, unused_ids
-from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.lifecycle.workers import Workers, offer_thread
 from cratepy.types.memory_checks import reserve
 from cratepy.work_budget import is_on_event_loop, spend_work
 
@@ -128,9 +128,10 @@ def _has_leaf(relation: Relation, leaf: Scan) -> bool:
 
 
 def _check_progress() -> None:
-    """Announce the fixed cost of one step of an evaluation, and on a thread raise Cancelled if its caller is."""
+    """Announce one step of an evaluation. On a thread, let others have a turn, and raise Cancelled if the caller is."""
     spend_work(_STEP_NS)
     if not is_on_event_loop():
+        offer_thread()
         trio.from_thread.check_cancelled()
 
 
@@ -157,7 +158,7 @@ class SeriesFragment:
         """Evaluate a fragment in one call that announces its work. Return the inputs if :meth:`finish` has to."""
         if (operator := _find_evaluation(relation)) is None:
             return OperatorResult(inputs=inputs)
-        turn = EvaluationTurn(self._engine.promql_limiter)
+        turn = EvaluationTurn(self._engine.promql_lane)
         try:
             if _is_second_stage(operator):
                 return _pick_columns(relation, self._finish(operator, inputs[0], turn))
@@ -247,7 +248,7 @@ class SeriesFragment:
         return find_omissions(operator, self._context)
 
     async def _compute(self, evaluate: Callable[[EvaluationTurn], list[pa.RecordBatch]]) -> list[pa.RecordBatch]:
-        return await EvaluationTurn(self._engine.promql_limiter).run(self._workers, evaluate)
+        return await EvaluationTurn(self._engine.promql_lane).run(self._workers, evaluate)
 
     def _evaluate(
         self, operator: SeriesEvaluation, rows: Sequence[InputRows], turn: EvaluationTurn

@@ -13,6 +13,7 @@ from typing import TypeVar
 import trio
 
 from cratepy import limits, machine
+from cratepy.scheduler import Lane
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.memory_checks import NODE_MEMORY
 
@@ -24,13 +25,13 @@ class TurnTaken(Exception):
 
 
 class EvaluationTurn:
-    """Runs one evaluation on a worker thread. ``limiter`` is the node's.
+    """Runs one evaluation on a worker thread. ``lane`` is the node's.
 
     An evaluation that was not started by :meth:`run` cannot wait, so it never gets the turn.
     """
 
-    def __init__(self, limiter: trio.CapacityLimiter) -> None:
-        self._limiter = limiter
+    def __init__(self, lane: Lane) -> None:
+        self._lane = lane
         self._is_held = self._is_running = False
         self._requested_bytes = 0
 
@@ -42,13 +43,13 @@ class EvaluationTurn:
                 return await workers.compute(evaluate, self)
             except TurnTaken as error:
                 error.__traceback__ = None  # Its frames hold the work so far.
-            await self._limiter.acquire_on_behalf_of(self)
+            await self._lane.acquire_on_behalf_of(self)
             self._is_held = True
             return await workers.compute(evaluate, self)
         finally:
             self._is_running = False
             if self._is_held:
-                self._limiter.release_on_behalf_of(self)
+                self._lane.release_on_behalf_of(self)
 
     def count(self, size_bytes: int) -> None:
         """Count memory that the evaluation is about to use. The evaluation must let any exception pass."""
@@ -65,7 +66,6 @@ class EvaluationTurn:
 
     def _try_take(self) -> bool:
         """Take the turn if it is free. The thread of a cancelled evaluation may still ask, and must not get it."""
-        if self._is_running and self._limiter.available_tokens:
-            self._limiter.acquire_on_behalf_of_nowait(self)
+        if self._is_running and self._lane.try_acquire(self):
             self._is_held = True
         return self._is_held

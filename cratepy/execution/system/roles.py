@@ -91,6 +91,8 @@ def _users(view: SystemView) -> Iterator[Row]:
                 "valid_until": role.limits.valid_until_ms,
                 "max_statement_time": role.limits.statement_ms_max,
                 "max_statement_memory": role.limits.statement_bytes_max,
+                "max_rows_per_second": role.limits.rows_per_s_max,
+                "max_active_series": role.limits.active_series_max,
             }
 
 

@@ -97,6 +97,14 @@ class UserLimits(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defau
     statement_ms_max: int | None = None
     #: The memory of one statement on each node.
     statement_bytes_max: int | None = None
+    #: What the user's agents may send to each node.
+    rows_per_s_max: int | None = None
+    active_series_max: int | None = None
+
+    @property
+    def has_quota(self) -> bool:
+        """True if the data of the user's agents is limited."""
+        return self.rows_per_s_max is not None or self.active_series_max is not None
 
 
 NO_LIMITS: Final = UserLimits()

@@ -34,6 +34,7 @@ PER_NODE_TABLES: Final = frozenset(
         "object_conflicts",
         "operations",
         "operations_log",
+        "scheduler",
         "segments",
         "sessions",
         "shards",

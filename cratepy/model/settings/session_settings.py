@@ -137,6 +137,9 @@ OPERATION_LIMIT: Final = "memory.operation_limit"
 #: The options of a user that put ceilings on ``statement_timeout`` and ``memory.operation_limit``.
 MAX_STATEMENT_TIME: Final = "max_statement_time"
 MAX_STATEMENT_MEMORY: Final = "max_statement_memory"
+MAX_ROWS_PER_SECOND: Final = "max_rows_per_second"
+MAX_ACTIVE_SERIES: Final = "max_active_series"
+USER_CEILINGS: Final = (MAX_STATEMENT_TIME, MAX_STATEMENT_MEMORY, MAX_ROWS_PER_SECOND, MAX_ACTIVE_SERIES)
 UNENFORCED: Final = "unenforced"
 VIEW_READS: Final = "materialized_view_reads"
 TIMESTAMP_PRECISION: Final = "default_timestamp_precision"

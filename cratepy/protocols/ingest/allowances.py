@@ -9,6 +9,7 @@ from contextlib import contextmanager
 
 from cratepy import limits
 from cratepy.errors import BodyTooLarge, TooManyRequests
+from cratepy.loop_priority import give_way
 from cratepy.work_budget import spend_work
 
 
@@ -65,6 +66,8 @@ class Allowance:
         """
         if self.announces_work:
             spend_work(limits.INGEST_BUILT_BYTE_NS * size_bytes)
+        else:
+            give_way()
         self.set_aside(size_bytes)
 
     def set_aside(self, size_bytes: int) -> None:

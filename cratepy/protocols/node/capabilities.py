@@ -82,6 +82,7 @@ class Capability(IntEnum):
     SET_POSITIONS = 16  # Numbers the rows of set-returning calls by the item ``_position``.
     TRANSLOG_FORMAT_3 = 17  # Reads translog records of the kind ``series``.
     SERIES_ROWS = 17  # Takes the rows of time series in a ``ShardWrite``, with the columns of each series once.
+    USER_QUOTAS = 18  # Keeps and applies the limits on the rows and series of users.
     LOG_RECORDS = 18  # Reads files with the option ``log_records``.
     REPLICA_LABELS = 18  # Joins the series of a selector that differ in ``promql.replica_label``.
     TERM_TESTS = 18  # Has the function ``_has_term``.

@@ -359,6 +359,7 @@ class HttpConnection:
                 load=settings.ingest_load,
                 counts=settings.ingest_counts,
                 body_bytes_max=settings.body_bytes_max,
+                is_hung_up=self._client.is_hung_up,
             )
         if endpoint.uses_sql_session:
             extra += self._report_session()

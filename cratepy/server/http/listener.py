@@ -61,7 +61,7 @@ class HttpServer(ClientListener):
             body_bytes_max=body_bytes_max,
             metrics=metrics,
             ingest_counts=ingest_counts or IngestCounts(services.clock),
-            ingest_load=IngestLoad(services.client_memory),
+            ingest_load=IngestLoad(services.client_memory, services.scheduler),
         )
         self.ingest_counts = self._settings.ingest_counts
         self._tls = tls

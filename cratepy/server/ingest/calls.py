@@ -32,10 +32,13 @@ from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, TupleBa
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.series_cache import KnownSeries, SeriesCache
 from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write
+from cratepy.scheduler import CURRENT_USER, Lane, Scheduler
 from cratepy.server.client_memory import ClientMemory
+from cratepy.server.ingest.admission import Admission, count_places
 from cratepy.server.ingest.forecast import Forecast
 from cratepy.server.ingest.future_rows import refuse_future_rows
 from cratepy.server.ingest.inserts import InsertPlans
+from cratepy.server.ingest.quotas import Quota, Quotas
 from cratepy.server.ingest.retries import identify_records
 from cratepy.server.ingest.tables import check_may_write, session_catalog
 from cratepy.server.ingest.trials import try_batches
@@ -58,23 +61,25 @@ _T = TypeVar("_T")
 class IngestLoad:
     """Counts the requests of agents on a node and their memory. It makes them wait, or refuses more than can wait."""
 
-    def __init__(self, memory: ClientMemory | None = None) -> None:
+    def __init__(self, memory: ClientMemory | None = None, scheduler: Scheduler | None = None) -> None:
         memory = memory or ClientMemory()
-        self.turns = trio.CapacityLimiter(limits.INGEST_REQUESTS_MAX)
-        self.threads = trio.CapacityLimiter(limits.INGEST_DECODE_THREADS_MAX)
-        self.reads = trio.CapacityLimiter(limits.REMOTE_READS_MAX)
+        add_lane, make_lane = (scheduler or Scheduler()).add_lane, partial(Lane, spares=limits.SPARE_TURNS)
+        self.turns = add_lane("writes", make_lane(limits.INGEST_REQUESTS_MAX))
+        self.threads = add_lane("decoding", make_lane(limits.INGEST_DECODE_THREADS_MAX))
+        self.reads = add_lane("remote reads", make_lane(limits.REMOTE_READS_MAX))
+        self.admission = Admission(self.turns, self.threads)
+        replies_max = share_of_memory(limits.UNSIZED_REPLY_MEMORY_BYTES, limits.CONNECTIONS_MAX)
         #: Limits the first attempts of :meth:`Call.build_reply`, whose statements have reserved next to nothing.
-        self.unsized_replies = trio.CapacityLimiter(
-            max(share_of_memory(limits.UNSIZED_REPLY_MEMORY_BYTES, limits.CONNECTIONS_MAX), limits.UNSIZED_REPLIES_MIN)
-        )
+        self.unsized_replies = add_lane("replies", make_lane(max(replies_max, limits.UNSIZED_REPLIES_MIN)))
         self.decoded, self.work = memory.decoded, memory.work
         cache_bytes = share_of_memory(limits.INGEST_SERIES_MEMORY_FRACTION, limits.INGEST_SERIES_CACHE_BYTES_MAX)
         self.series = SeriesCache(cache_bytes)
         self.inserts = InsertPlans()
         self.tuples = TupleWriter(self.inserts)
+        self.quotas = Quotas()
         self.forecast = Forecast()
-        #: Requests get their memory for work in the order in which they ask, so that a large one is not starved.
-        self.work_queue = trio.StrictFIFOLock()
+        #: Requests get their memory for work one after the other, so that a large one is not starved.
+        self.work_queue = add_lane("write memory", Lane(1))
         #: Whether the decoders of line protocol have been imported, which takes too long for the event loop.
         self.has_line_decoders = False
         #: The decoders of logs that have run once, and so have imported their modules.
@@ -97,19 +102,39 @@ class IngestLoad:
     @contextmanager
     def admit(self, call: Call) -> Iterator[None]:
         """Count a request during the ``with`` block, and then release all that it holds. Raises TooManyRequests."""
-        if self.request_count >= limits.INGEST_REQUESTS_MAX + limits.INGEST_WAITING_MAX:
-            raise TooManyRequests(f"The node is serving {self.request_count} requests of agents. Try again later.")
-        # Small bodies were read without asking for memory, so thousands of them must not queue up.
-        if self._bodies.is_full and not self.turns.available_tokens:
-            raise TooManyRequests("The node holds too much data of agents that is not written yet. Try again later.")
+        CURRENT_USER.set(call.session.user)
         self.request_count += 1
         try:
+            self._check_room()
             yield
+            if call.has_turn:
+                self.admission.note_end()
+        except TooManyRequests as error:
+            account = call.lane.open_account()
+            account.deferred += 1
+            account.last_deferral = error.message
+            raise
+        except trio.Cancelled:
+            if call.lane is self.turns:
+                self.turns.open_account().abandoned += 1
+            if call.queued_at is not None:
+                self.admission.note_departure(trio.current_time() - call.queued_at)
+            raise
         finally:
             self.request_count -= 1
             self.release(call.allowance)
-            if call.has_turn:
-                self.turns.release_on_behalf_of(call)
+            self.turns.release_on_behalf_of(call)
+
+    def _check_room(self) -> None:
+        """Raise TooManyRequests if the request that was counted last cannot even wait."""
+        if self.request_count <= limits.INGEST_REQUESTS_MAX:
+            return
+        if self.request_count > limits.INGEST_REQUESTS_MAX + limits.INGEST_WAITING_MAX:
+            raise TooManyRequests(f"The node is serving {self.request_count - 1} requests of agents. Try again later.")
+        # Small bodies were read without asking for memory, so thousands of them must not queue up.
+        account = self.turns.open_account()
+        if self._bodies.is_full and (account.running or account.queued):
+            raise TooManyRequests("The node holds too much data of agents that is not written yet. Try again later.")
 
     def release(self, allowance: Allowance, *, kept_bytes: int = 0) -> None:
         """Give memory back to its pool, and wake the requests that wait for some."""
@@ -143,6 +168,12 @@ class Call:
         #: The memory for the decoded data. A decoder takes from it before it builds something.
         self.allowance = Allowance(load.decoded)
         self.has_turn = False
+        #: The lane in which the request counts if it is deferred, and when it began to wait for its turn.
+        self.lane = load.turns
+        self.queued_at: float | None = None
+        #: Whether the sender had closed its side of the connection before the request was read.
+        self.is_hung_up = False
+        self._quota: Quota | None = None
         self._wait_left_s = limits.INGEST_WAIT_S
         #: The schema to which the user may write, once that has been checked.
         self.schema = ""
@@ -168,6 +199,12 @@ class Call:
         encoded = table_name(schema, "").schema
         check_may_write(self.session, encoded)
         self.schema = encoded
+
+    def check_quota(self) -> None:
+        """Raise TooManyRequests if the user has sent too many rows. Otherwise, :meth:`write` applies their limits."""
+        self._quota = self.load.quotas.find(self.session.services.cluster.state, self.session.user)
+        if self._quota is not None:
+            self._quota.check_rate()
 
     def find_keys(self, schema: str, tables: Sequence[str]) -> dict[str, tuple[str, ...]]:
         """Return the primary key of each of the schema's tables that exists."""
@@ -220,10 +257,21 @@ class Call:
 
     def _try_turn(self) -> bool:
         """Take a turn unless the request has one or has to wait. Return True if it has one then."""
-        if not self.has_turn and self.load.turns.available_tokens:
-            self.load.turns.acquire_on_behalf_of_nowait(self)
-            self.has_turn = True
+        self.has_turn = self.has_turn or self.load.turns.try_acquire(self, count_places(self.request))
         return self.has_turn
+
+    async def take_turn(self) -> None:
+        """Wait until the request may be decoded and written. Raises TooManyRequests if it is deferred."""
+        if self._try_turn():
+            return
+        if self.is_hung_up:
+            raise TooManyRequests("The node is busy, and the sender has closed its connection. Try again later.")
+        self.queued_at = trio.current_time()
+        with self._limit_wait():
+            await self.load.admission.wait_admitted(self, count_places(self.request))
+        self.has_turn = True
+        if self._quota is not None:
+            self._quota.check_rate()
 
     async def decode(
         self, decoder: Callable[[bytes], _T], *, predict: Callable[[bytes], int] | None = predict_text_bytes
@@ -235,10 +283,7 @@ class Call:
         Raises BodyTooLarge if the request can never fit, and TooManyRequests if it has waited too long.
         """
         load, allowance, wanted_bytes = self.load, self.allowance, 0
-        if not self._try_turn():
-            with self._limit_wait():
-                await load.turns.acquire_on_behalf_of(self)
-                self.has_turn = True
+        await self.take_turn()
         async with self._hold(load.threads):
             while True:
                 try:
@@ -270,6 +315,7 @@ class Call:
         is held meanwhile. Raises TooManyRequests if the request has waited too long, or finds no room even then.
         """
         allowance, wanted_bytes = self.allowance, 0
+        self.lane = self.load.unsized_replies
         while True:
             try:
                 async with nullcontext() if wanted_bytes else self._hold(self.load.unsized_replies):
@@ -299,6 +345,8 @@ class Call:
         self.outcome = outcome = outcome or Outcome()
         outcome.total = outcome.refused + sum(len(batch.rows) for batch in given)
         given = await refuse_future_rows(self.session, await identify_records(self.session, given), outcome)
+        if self._quota is not None:
+            given = await self._quota.charge(given, outcome)
         if is_doubtful := bool(self.load.forecast.find_doubtful(self.session, given, outcome)):
             given = [
                 batch.to_batch(range(len(batch.rows))) if isinstance(batch, TupleBatch) else batch for batch in given
@@ -318,7 +366,7 @@ class Call:
         for table, positions, error in plan.refused:
             outcome.refuse(positions, error, table=table)
         try:
-            if load.work_queue.locked() or not work.try_reserve(plan.work_bytes):
+            if load.work_queue.held or not work.try_reserve(plan.work_bytes):
                 async with self._hold(load.work_queue):
                     with self._limit_wait():
                         await load.wait_reserved(work, plan.work_bytes)
@@ -330,17 +378,15 @@ class Call:
         return outcome
 
     @asynccontextmanager
-    async def _hold(self, lock: trio.CapacityLimiter | trio.StrictFIFOLock) -> AsyncIterator[None]:
-        """Hold the lock during the ``with`` block. Raises TooManyRequests if the request has waited too long."""
-        try:
-            lock.acquire_nowait()
-        except trio.WouldBlock:
+    async def _hold(self, lane: Lane) -> AsyncIterator[None]:
+        """Hold a place during the ``with`` block. Raises TooManyRequests if the request has waited too long."""
+        if not lane.try_acquire(self):
             with self._limit_wait():
-                await lock.acquire()
+                await lane.acquire_on_behalf_of(self)
         try:
             yield
         finally:
-            lock.release()
+            lane.release_on_behalf_of(self)
 
     @contextmanager
     def _limit_wait(self) -> Iterator[None]:

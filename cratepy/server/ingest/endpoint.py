@@ -90,6 +90,7 @@ async def serve(
     load: IngestLoad,
     counts: IngestCounts,
     body_bytes_max: int,
+    is_hung_up: bool = False,
 ) -> Reply:
     """Serve an authenticated request in the session, and return its reply or the reply for its error."""
     if request.method not in endpoint.methods:
@@ -97,8 +98,11 @@ async def serve(
     if is_forged(request.headers):
         return endpoint.describe_error(request, 403, BadRequest("Pages of other sites may not send data"))
     call = Call(request, session, load, body_bytes_max=min(body_bytes_max, endpoint.body_bytes_max))
+    call.is_hung_up = is_hung_up
     try:
         with load.admit(call):
+            if endpoint.protocol is not None:
+                call.check_quota()
             reply = await endpoint.handle(call)
     except Exception as raised:  # a bug must end only its request, not the server
         error, status = _read_failure(raised, request)

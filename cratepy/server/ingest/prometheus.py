@@ -91,7 +91,7 @@ async def _read(call: Call) -> Reply:
 
         return RemoteRead(body, session=call.session, name=name, allowance=call.allowance)
 
-    async with call.load.reads:
+    async with call.load.reads.hold():
         read = await call.decode(decode, predict=None)
         return Reply(200, await call.build_reply(read.run), _PROTOBUF, "content-encoding: snappy\r\n")
 

@@ -17,6 +17,7 @@ _Faults = tuple[tuple[str, tuple[type[CrateError], ...]], ...]
 #: The errors that a sender's data causes, with their reasons. The first match counts.
 _DATA_FAULTS: Final[_Faults] = (
     ("too large", (errors.BodyTooLarge, errors.StatementTooLong, errors.StatementTooComplex)),
+    ("series limit", (errors.TooManySeries,)),
     ("duplicate key", (errors.DuplicateKey,)),
     ("constraint", (errors.CheckViolation, errors.NotNullViolation, errors.GeneratedAlways)),
     ("unknown column", (errors.ColumnUnknown,)),

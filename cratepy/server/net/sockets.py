@@ -150,7 +150,8 @@ class ClientSocket:
         self._decrypted = b""
         self._waiting: trio.lowlevel.Task | None = None
         self._on_hangup: Callable[[], None] | None = None
-        self._is_hung_up = False
+        #: True once the client has closed its side of the connection, even if some of its data is still unread.
+        self.is_hung_up = False
         self._is_woken = False
         poll.add(client.fileno(), self.on_events)
 
@@ -164,13 +165,13 @@ class ClientSocket:
         It replaces any earlier callback. It is called once, and immediately if that has already happened.
         """
         self._on_hangup = callback
-        if self._is_hung_up and callback is not None:
+        if self.is_hung_up and callback is not None:
             callback()
 
     def on_events(self, is_hung_up: bool) -> None:
         """Handle new data or a disconnect: report the latter, and run the read callback or wake the waiting task."""
-        if is_hung_up and not self._is_hung_up:
-            self._is_hung_up = True
+        if is_hung_up and not self.is_hung_up:
+            self.is_hung_up = True
             if self._on_hangup is not None:
                 self._on_hangup()
         if self._waiting is None:

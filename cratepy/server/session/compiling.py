@@ -28,6 +28,7 @@ from cratepy.model.plan.plans import CompiledStatement, InsertPlan, QueryPlan
 from cratepy.model.settings.access_paths import AccessPath, Declined, PlanningScope, run_path_async, take_path
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.records import dataclass
+from cratepy.scheduler import Lane, Scheduler
 from cratepy.server.session.plan_templates import SHARED_PLANS, PlanTemplates, Refusal, make_template
 from cratepy.sql.parse.literal_slots import SplitText, split_text
 from cratepy.sql.parse.parser import statement_too_long
@@ -150,6 +151,7 @@ class Compiler:
         protocol_level: Callable[[], int] = lambda: PROTOCOL_LEVEL,
         entries_max: int = limits.PLAN_CACHE_ENTRIES_MAX,
         chars_max: int = limits.STATEMENT_CHARS_MAX,
+        scheduler: Scheduler | None = None,
     ) -> None:
         self.chars_max = chars_max
         self._compile_text = compile_text
@@ -163,7 +165,8 @@ class Compiler:
         #: Returns the lowest protocol level of the cluster's nodes.
         self.protocol_level = protocol_level
         self._plans: Cache[tuple[Any, ...], _CachedPlan] = Cache(CacheName.PLANS, entries_max)
-        self._threads = trio.CapacityLimiter(limits.COMPILE_THREADS_MAX)
+        lane = Lane(limits.COMPILE_THREADS_MAX, spares=limits.SPARE_TURNS)
+        self._threads = (scheduler or Scheduler()).add_lane("compiling", lane).limiter
         self._templates = PlanTemplates(entries_max)
         #: The versions at the start of the latest call of :meth:`compile`.
         self._versions: _Versions = (-1, None, -1)

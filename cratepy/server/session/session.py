@@ -115,6 +115,7 @@ from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.protocols.ingest.batches import FlatRows
 from cratepy.protocols.ingest.decoded_rows import Rows
 from cratepy.records import dataclass
+from cratepy.scheduler import CURRENT_USER, Scheduler
 from cratepy.server.audit.entries import Actor
 from cratepy.server.audit.recorder import AuditRecorder
 from cratepy.server.auth.authentication import Authenticator
@@ -292,6 +293,7 @@ class SessionServices:
     committed: UnrefreshedWrites = field(default_factory=UnrefreshedWrites)
     sessions: SessionRegistry = field(default_factory=SessionRegistry)
     client_memory: ClientMemory = field(default_factory=ClientMemory)
+    scheduler: Scheduler = field(default_factory=Scheduler)
     audit: AuditRecorder = field(default_factory=lambda: AuditRecorder(SystemClock()))
 
 
@@ -568,6 +570,7 @@ class Session:
         outer_job_id, self.running_job_id = self.running_job_id, context.job_id
         try:
             with self.services.execution.compile_job(context, timeout_s=self.settings.statement_timeout_s):
+                CURRENT_USER.set(self.user)
                 result = await compiler.run_on_thread(work)
             self._compile_job = text, context.job_id
             return result

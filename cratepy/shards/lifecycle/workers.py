@@ -4,19 +4,25 @@ Computation and file I/O have separate limits, so that a query that occupies all
 or the opening of a shard, and vice versa. A computation is abandoned when its task is cancelled: it only reads
 immutable batches, and its thread keeps its slot until it ends, so the limit still holds. File work is always awaited,
 because a half-finished file operation would have no owner.
+
+The compute threads are a lane of the scheduler, in which long work calls :func:`offer_thread` between its chunks.
 """
 
 from __future__ import annotations
 
 import contextlib
+import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
-from typing import Final, TypeVar, TypeVarTuple
+from typing import Final, TypeVar, TypeVarTuple, cast
 
 import trio
 
 from cratepy import limits, machine
+from cratepy.loop_priority import give_way
+from cratepy.scheduler import Lane, Scheduler
 from cratepy.tasks import run_in_thread
+from cratepy.types.memory_checks import NODE_MEMORY
 
 _R = TypeVar("_R")
 _T = TypeVar("_T")
@@ -26,16 +32,84 @@ _Args = TypeVarTuple("_Args")
 IS_BACKGROUND: Final = ContextVar("is_background", default=False)
 
 
+class _Computation:
+    """One call on a compute thread, which can lend its place to others. It is the limiter of its own thread."""
+
+    def __init__(self, lane: Lane) -> None:
+        self._lane = lane
+        self._loop, self._now = trio.lowlevel.current_trio_token(), trio.lowlevel.current_clock().current_time
+        self._since = 0.0
+        self._is_abandoned = False
+
+    async def acquire_on_behalf_of(self, _thread: object) -> None:
+        await self._lane.acquire_on_behalf_of(self)
+
+    def release_on_behalf_of(self, _thread: object) -> None:
+        self._lane.release_on_behalf_of(self)
+
+    async def run(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
+        def compute() -> _R:
+            self._since = self._now()
+            _COMPUTATION.set(self)
+            return function(*args)
+
+        try:
+            return await run_in_thread(compute, limiter=cast("trio.CapacityLimiter", self), abandon_on_cancel=True)
+        except trio.Cancelled:
+            # The thread has to run in order to notice this and to free its memory.
+            self._is_abandoned = True
+            self._lane.resume(self)
+            raise
+
+    def offer(self) -> None:
+        if not self._lane.is_contended or self._now() < self._since + limits.TURN_S:
+            return
+        may_go_on = threading.Event()
+        with contextlib.suppress(trio.RunFinishedError):
+            self._loop.run_sync_soon(self._pause, may_go_on.set)
+            # The wait is bounded, because those that have the places may need a lock that this thread holds.
+            if not may_go_on.wait(limits.TURN_PAUSE_S_MAX):
+                self._loop.run_sync_soon(self._lane.resume, self)
+        self._since = self._now()
+
+    def _pause(self, go_on: Callable[[], None]) -> None:
+        if self._is_abandoned:
+            go_on()
+        else:
+            self._lane.pause(self, go_on)
+
+
+_COMPUTATION: Final[ContextVar[_Computation | None]] = ContextVar("computation", default=None)
+
+
+def offer_thread() -> None:
+    """Let other work run first if the current computation has had its turn. Elsewhere, this does nothing."""
+    if (computation := _COMPUTATION.get()) is not None:
+        give_way()
+        computation.offer()
+
+
+def _has_spare_memory() -> bool:
+    return not 0 < NODE_MEMORY.limit_bytes * limits.OVERTAKING_MEMORY_SHARE < machine.private_memory_bytes()
+
+
 class Workers:
     """The thread pools of a node for computation, file I/O and opening shards."""
 
-    def __init__(self, *, compute_threads: int | None = None, file_threads: int = limits.FILE_THREADS_MAX) -> None:
+    def __init__(
+        self,
+        scheduler: Scheduler | None = None,
+        *,
+        compute_threads: int | None = None,
+        file_threads: int = limits.FILE_THREADS_MAX,
+    ) -> None:
         #: The maximum number of concurrent compute threads. Defaults to the processors available to this process.
         self.compute_threads = compute_threads or machine.compute_threads()
-        self._compute = trio.CapacityLimiter(self.compute_threads)
-        #: The number of callers that are computing or waiting for a compute thread. Worker threads read it.
-        self._computing = 0
-        #: Those of the callers that are not background tasks.
+        self.scheduler = scheduler or Scheduler()
+        self._compute = self.scheduler.add_lane(
+            "compute", Lane(self.compute_threads, spares=limits.SPARE_TURNS, may_overtake=_has_spare_memory)
+        )
+        #: The number of callers that are computing or waiting for a compute thread, apart from background tasks.
         self._urgent = 0
         self._files = trio.CapacityLimiter(file_threads)
         #: The threads that wait for a repository, and the event loop, which is known from the first computation on.
@@ -54,11 +128,9 @@ class Workers:
         if self._urgent and not is_urgent:
             await trio.sleep(limits.BACKGROUND_PAUSE_S)
         self._urgent += is_urgent
-        self._computing += 1
         try:
-            return await run_in_thread(function, *args, limiter=self._compute, abandon_on_cancel=True)
+            return await _Computation(self._compute).run(function, *args)
         finally:
-            self._computing -= 1
             self._urgent -= is_urgent
 
     @contextlib.contextmanager
@@ -68,7 +140,7 @@ class Workers:
         def add(count: int) -> None:
             self._waiting_threads += count
             extra = min(self._waiting_threads, limits.COLD_WAITING_THREADS_MAX)
-            self._compute.total_tokens = self.compute_threads + extra
+            self._compute.resize(self.compute_threads + extra)
 
         def post(count: int) -> None:
             if loop is not None:
@@ -95,8 +167,9 @@ class Workers:
         def process_remaining() -> None:
             for index in range(len(found), len(items)):
                 found.append(function(items[index]))
-                if not is_wanted or self._computing > self.compute_threads:
+                if not is_wanted or self._compute.is_contended:
                     return
+                give_way()
 
         try:
             while len(found) < len(items):

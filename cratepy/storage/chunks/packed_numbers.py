@@ -19,6 +19,8 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from cratepy.loop_priority import give_way
+
 #: The exponent of a run whose integers are the bits of its floats.
 _BITS: Final = 19
 #: The powers of ten for each exponent. A double holds them exactly.
@@ -77,6 +79,7 @@ def compress(data: Any, zstd: pa.Codec) -> memoryview:
     plain = memoryview(data)
     if len(plain) < _FRAME_BYTES_MIN:
         return plain
+    give_way()
     frame = zstd.compress(plain, asbytes=True)
     return memoryview(frame) if len(frame) < len(plain) else plain
 

@@ -17,6 +17,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.loop_priority import give_way
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.records import dataclass
 from cratepy.storage.chunks.dictionary_arrays import expand
@@ -207,6 +208,7 @@ class _Builder:
         """Yield for each block where a column gets another value, and those values. Stop at too many stretches."""
         spare = self._stretches_max - self.stretch_count
         for block, bounds in zip(self._blocks, self._bounds, strict=True):
+            give_way()
             chunk = block.chunk_metadata(source)
             is_split = chunk is not None and chunk.encoding is Encoding.OBJECT
             is_first: np.ndarray = np.zeros(block.row_count, bool)
@@ -262,6 +264,7 @@ class _Builder:
             return None, np.zeros((3, self.stretch_count), np.int64)
         parts, is_unique = [], True
         for block, bounds in zip(self._blocks, self._bounds, strict=True):
+            give_way()
             times: np.ndarray = view_numbers(block.batch_with_dictionaries([source]).column(0)).astype(
                 np.int64, copy=False
             )

@@ -17,6 +17,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
+from cratepy.loop_priority import give_way
 from cratepy.model.catalog.schema import DIRECTORY_SEGMENT_FORMAT, OLDEST_SEGMENT_FORMAT
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
@@ -132,6 +133,7 @@ def write_segment(
     try:
         column_file.write(HEADER.pack(COLUMNS_MAGIC, layout.segment_format, 0))
         for batch in batches:
+            give_way()
             assert 0 < batch.num_rows <= limits.SEGMENT_BLOCK_ROWS
             if isinstance(batch, EncodedBlock):
                 chunks, own_schema = _copy_block(column_file, batch), batch.own_schema
@@ -171,6 +173,7 @@ def _write_block(
     pack = _choose_packing(batch, layout, codec)
     chunks = []
     for field in schema:
+        give_way()
         chunk, data = pack(field, *(derived.get(field.name) or _encode_column(field.name, batch.column(field.name))))
         chunk = msgspec.structs.replace(chunk, size=len(data), checksum=checksum_of(pa.py_buffer(data)))
         chunks.append(_write_chunk(file, chunk, data))

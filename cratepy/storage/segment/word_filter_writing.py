@@ -16,6 +16,7 @@ from cratepy import limits
 from cratepy.functions.analysis.analyzers import LOGS_ANALYZER
 from cratepy.functions.analysis.scalar_texts import list_json_scalars, list_texts
 from cratepy.functions.analysis.term_tests import holds_json
+from cratepy.loop_priority import give_way
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.chunks.dictionary_arrays import drop_unused_values, is_dictionary
 from cratepy.storage.segment.block_filters import STRING_KINDS
@@ -57,6 +58,7 @@ def build_word_filters(writer: PageWriter, blocks: Sequence[StoredBlock], layout
         for name, is_json in _list_chunks(block, layout):
             values = read_texts(block, name, None)
             for number, first in enumerate(range(0, block.row_count, size)):
+                give_way()
                 waiting.append(_SliceWords(block.index, number, name, _hash_slice(values.slice(first, size), is_json)))
                 count += len(waiting[-1].hashes)
         is_last = block is blocks[-1] or (block.index + 1) % limits.FILTER_BLOCKS_MAX == 0

@@ -47,7 +47,7 @@ def test_requests_that_fit_only_one_at_a_time_are_all_served(load: IngestLoad) -
             await serve(load, 2 * POOL_BYTES)
 
     trio.run(main)
-    assert (load.decoded.reserved_bytes, load.turns.borrowed_tokens) == (0, 0)
+    assert (load.decoded.reserved_bytes, load.turns.held) == (0, 0)
 
 
 @pytest.mark.parametrize(("holders", "size_bytes"), [(4, 10), (1, POOL_BYTES * 2 // 3)], ids=["turn", "memory"])
@@ -99,7 +99,7 @@ def test_replies_that_fit_only_one_at_a_time_are_all_built(load: IngestLoad) -> 
 
 
 def test_only_a_few_replies_of_unknown_size_are_built_at_once(load: IngestLoad) -> None:
-    load.unsized_replies.total_tokens = 3
+    load.unsized_replies.resize(3)
     running, counts = set(), []
 
     async def build(call: Call) -> None:

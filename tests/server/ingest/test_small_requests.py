@@ -83,4 +83,4 @@ def test_only_little_work_stays_on_the_event_loop(read: Callable[..., Any], body
     assert not has_first_stayed, "the first request imports the decoder"
     assert (has_stayed, rows) == (stays, wanted)
     assert is_tuples or not stays
-    assert (load.decoded.reserved_bytes, load.turns.borrowed_tokens) == (0, 0)
+    assert (load.decoded.reserved_bytes, load.turns.held) == (0, 0)

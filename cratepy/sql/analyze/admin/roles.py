@@ -43,6 +43,8 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.settings.session_settings import (
     COMPATIBILITY,
     DEFINITIONS,
+    MAX_ACTIVE_SERIES,
+    MAX_ROWS_PER_SECOND,
     MAX_STATEMENT_MEMORY,
     MAX_STATEMENT_TIME,
     TIME_ZONE,
@@ -65,7 +67,8 @@ from cratepy.types.zoned_casts import convert_in_zone
 _PERMISSIONS: Final[dict[str, Permission]] = {permission.lower(): permission for permission in PERMISSIONS}
 _JWT_FIELDS: Final = ("iss", "username", "aud")
 #: The options that only another user may set, with their fields in ``UserLimits``.
-_CEILINGS: Final = {MAX_STATEMENT_TIME: "statement_ms_max", MAX_STATEMENT_MEMORY: "statement_bytes_max"}
+_QUOTAS: Final = {MAX_ROWS_PER_SECOND: "rows_per_s_max", MAX_ACTIVE_SERIES: "active_series_max"}
+_CEILINGS: Final = {MAX_STATEMENT_TIME: "statement_ms_max", MAX_STATEMENT_MEMORY: "statement_bytes_max", **_QUOTAS}
 #: The largest CONNECTION LIMIT and ``max_statement_memory``, which their columns in the system tables can hold.
 _CONNECTION_LIMIT_MAX: Final = 2**31 - 1
 _CEILING_BYTES_MAX: Final = 2**63 - 1
@@ -142,6 +145,8 @@ def _alter_role(context: Context, node: statement_tree.AlterRoleNode) -> Analyze
     removed: dict[str, SettingValue] = dict.fromkeys(resets - {"password", "jwt", *_CEILINGS})
     changes = _analyze_limits(context, node.login, node.options)
     changes |= {field: None for name, field in _CEILINGS.items() if name in resets}
+    for name in sorted(resets & _QUOTAS.keys()):
+        context.require(Capability.USER_QUOTAS, name)
     if changes:
         context.require(Capability.AGENT_CREDENTIALS, "The limits of a user")
     command = AlterRole(
@@ -170,7 +175,10 @@ def _analyze_limits(
     if login.valid_until is not None:
         changes["valid_until_ms"] = _parse_valid_until(context, login.valid_until)
     for name, node in options:
-        if name in _CEILINGS:
+        if name in _QUOTAS:
+            context.require(Capability.USER_QUOTAS, name)
+            changes[_QUOTAS[name]] = _parse_quota(name, evaluate_constant(context, node))
+        elif name in _CEILINGS:
             changes[_CEILINGS[name]] = _parse_ceiling(name, evaluate_constant(context, node))
     return changes
 
@@ -180,6 +188,14 @@ def _parse_valid_until(context: Context, text: str) -> int | None:
     if (word := text.strip().lower()) in ("infinity", "-infinity"):
         return None if word == "infinity" else 0
     return int(convert_in_zone(text, TEXT, TIMESTAMPTZ, context.session.zone, is_implicit=False))
+
+
+def _parse_quota(name: str, value: Any) -> int | None:
+    """Return a number of rows or series, or None for NULL and 0, which remove the limit."""
+    text = "0" if value is None else str(value)
+    if text.isdecimal() and len(text) <= len(str(limits.USER_QUOTA_MAX)) and int(text) <= limits.USER_QUOTA_MAX:
+        return int(text) or None
+    raise SQLParseError(f"{name} has to be a whole number between 1 and {limits.USER_QUOTA_MAX}, or 0 for no limit")
 
 
 def _parse_ceiling(name: str, value: Any) -> int | None:

@@ -1,0 +1,64 @@
+"""Lets long work on threads stand still while the event loop is working.
+
+The event loop answers small queries itself. Each of its calls of NumPy, Arrow or the kernel hands the interpreter's
+lock to a busy thread, which then keeps it for a switch interval. A thread that waits instead loses little, because
+only one of the two can run Python code anyway.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from typing import Final
+
+from cratepy import limits
+
+
+class _Credit(threading.local):
+    """How long the current thread may still wait, and when that was computed."""
+
+    left_s = 0.0
+    at = -float("inf")
+
+
+class LoopPriority:
+    """Knows whether the event loop is working, once it has been added to that loop as an instrument of Trio."""
+
+    def __init__(self) -> None:
+        #: While the loop works: its thread, and a lock that it releases when it has nothing left to do.
+        self._working: tuple[int, threading.Lock] | None = None
+        self._credit = _Credit()
+
+    def after_io_wait(self, _timeout: float) -> None:
+        """Note that the loop has woken up."""
+        if self._working is None:
+            lock = threading.Lock()
+            lock.acquire()
+            self._working = threading.get_ident(), lock
+
+    def before_io_wait(self, timeout: float) -> None:
+        """Let the threads go on if the loop is about to sleep."""
+        if timeout > 0 and (working := self._working) is not None:
+            self._working = None
+            working[1].release()
+
+    def after_run(self) -> None:
+        """Let the threads go on, because the loop has ended."""
+        self.before_io_wait(1)
+
+    def give_way(self) -> None:
+        """Wait while the loop is working, but only for a share of this thread's time. On the loop, do nothing."""
+        if (working := self._working) is None or working[0] == threading.get_ident():
+            return
+        credit, now = self._credit, time.monotonic()
+        credit.left_s = min(credit.left_s + (now - credit.at) * limits.GIVE_WAY_SHARE, limits.TURN_S)
+        credit.at = now
+        if credit.left_s >= limits.THREAD_SWITCH_S:
+            if working[1].acquire(timeout=credit.left_s):
+                working[1].release()
+            credit.left_s -= time.monotonic() - now
+
+
+#: A process has one interpreter lock, so all of its threads share this.
+LOOP_PRIORITY: Final = LoopPriority()
+give_way: Final = LOOP_PRIORITY.give_way

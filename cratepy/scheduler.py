@@ -1,0 +1,293 @@
+"""Decides whose work runs next on a node. See docs/architecture/scheduler.md.
+
+Each scarce thing, such as the compute threads, is a :class:`Lane` with some places, and all lanes follow two rules:
+
+- A free place goes to the waiting user who holds the fewest, and among those to the one who has used the least time.
+- A user who holds nothing may take a spare place, so that one user's long work never makes another wait.
+
+Use all of this on the event loop, unless a docstring says otherwise.
+"""
+
+from __future__ import annotations
+
+import bisect
+import contextlib
+import itertools
+from collections import OrderedDict
+from collections.abc import AsyncIterator, Callable
+from contextvars import ContextVar
+from typing import Final, NamedTuple, cast
+
+import trio
+
+from cratepy import limits
+
+#: The user for whom the current task works. It is empty for the node's own work.
+CURRENT_USER: Final = ContextVar("current_user", default="")
+
+
+class Usage(NamedTuple):
+    """What one user has of one lane, and has had since the node started."""
+
+    lane: str
+    user: str
+    running: int
+    waiting: int
+    started: int
+    deferred: int
+    abandoned: int
+    waited_s: float
+    last_deferral: str
+
+
+class Account:
+    """The turns and the counters of one user in one lane."""
+
+    def __init__(self) -> None:
+        #: The turns that have not begun, and those that were interrupted, each in the order of their arrival.
+        self.queued: OrderedDict[Turn, None] = OrderedDict()
+        self.paused: list[Turn] = []
+        self.running = self.places = 0
+        #: Places times seconds. Only its difference from that of other users has a meaning.
+        self.used_s = 0.0
+        self.started = self.deferred = self.abandoned = 0
+        self.waited_s = 0.0
+        self.last_deferral = ""
+
+
+class Turn:
+    """One piece of work that holds places or waits for them. ``since`` is when it began to do so."""
+
+    __slots__ = ("account", "is_running", "number", "on_start", "places", "since")
+
+    def __init__(self, account: Account, number: int, places: int) -> None:
+        self.account, self.number, self.places = account, number, places
+        self.since = trio.current_time()
+        self.is_running = False
+        self.on_start: Callable[[], None] | None = None
+
+
+class Lane:
+    """Shares some places among users. Up to ``spares`` further users get a turn each although the places are taken.
+
+    ``may_overtake`` returns False while a user's new work must not begin before their paused work has ended.
+    """
+
+    def __init__(self, places: int, *, spares: int = 0, may_overtake: Callable[[], bool] = lambda: True) -> None:
+        self.places = places
+        #: The places that are held, and the number of turns that wait. Any thread may read these.
+        self.held = self.waiting = 0
+        self.accounts: dict[str, Account] = {}
+        self._spares, self._may_overtake = spares, may_overtake
+        self._turns: dict[object, Turn] = {}
+        #: The running turns that have several places.
+        self._large: set[Turn] = set()
+        self._waiting_accounts: dict[Account, None] = {}
+        self._running_users = self._paused = 0
+        self._numbers = itertools.count()
+        #: No user's time counts as less than this, so that none can save up time by being idle.
+        self._floor_s = 0.0
+
+    @property
+    def limiter(self) -> trio.CapacityLimiter:
+        """The lane as the ``limiter`` of a thread, for which Trio accepts any object with the two methods."""
+        return cast("trio.CapacityLimiter", self)
+
+    @property
+    def is_contended(self) -> bool:
+        """True if long work should offer its place. Any thread may ask."""
+        return self.waiting > 0 or self.held > self.places
+
+    def open_account(self) -> Account:
+        """Return the account of the current user."""
+        if (account := self.accounts.get(user := CURRENT_USER.get())) is None:
+            if len(self.accounts) >= limits.SCHEDULED_USERS_MAX:
+                self.accounts = {
+                    name: kept for name, kept in self.accounts.items() if kept.running or kept in self._waiting_accounts
+                }
+            account = self.accounts[user] = Account()
+        return account
+
+    def try_acquire(self, holder: object, places: int = 1) -> bool:
+        """Start a turn of the current user and return True, or return False if it would have to wait."""
+        account = self.open_account()
+        if not self._has_spare(account) and (self.waiting or self.held + places > self.places):
+            return False
+        account.started += 1
+        self._start(self._add_turn(holder, account, places))
+        return True
+
+    def enqueue(self, holder: object, on_start: Callable[[], None], places: int = 1) -> Turn:
+        """Queue a turn of the current user. The caller must release it, whether or not it has started."""
+        turn = self._add_turn(holder, self.open_account(), places)
+        turn.account.queued[turn] = None
+        self._begin_wait(turn, on_start)
+        return turn
+
+    async def acquire_on_behalf_of(self, holder: object) -> None:
+        """Wait for a place for the current user. This is no checkpoint if one is free."""
+        if self.try_acquire(holder):
+            return
+        has_started = trio.Event()
+        turn = self.enqueue(holder, has_started.set)
+        try:
+            await has_started.wait()
+        except BaseException:
+            turn.account.abandoned += 1
+            self.release_on_behalf_of(holder)
+            raise
+
+    def release_on_behalf_of(self, holder: object) -> None:
+        """End the holder's turn or its wait, if it has either."""
+        if (turn := self._turns.pop(holder, None)) is None:
+            return
+        if turn.is_running:
+            self._stop(turn)
+        else:
+            self._end_wait(turn)
+        self._dispatch()
+
+    @contextlib.asynccontextmanager
+    async def hold(self) -> AsyncIterator[None]:
+        """Hold a place during the ``with`` block."""
+        await self.acquire_on_behalf_of(holder := object())
+        try:
+            yield
+        finally:
+            self.release_on_behalf_of(holder)
+
+    def pause(self, holder: object, on_start: Callable[[], None]) -> None:
+        """Offer the holder's place to others. ``on_start`` is called when it has one again, which may be at once."""
+        turn = self._turns.get(holder)
+        if turn is None or not turn.is_running or self._paused >= limits.PAUSED_TURNS_MAX:
+            on_start()
+            return
+        self._stop(turn)
+        self._paused += 1
+        bisect.insort(turn.account.paused, turn, key=lambda paused: paused.number)
+        self._begin_wait(turn, on_start)
+
+    def resume(self, holder: object) -> None:
+        """Let the holder go on if it is paused, although no place is free."""
+        if (turn := self._turns.get(holder)) is not None and turn in turn.account.paused:
+            self._end_wait(turn)
+            self._start(turn)
+
+    def resize(self, places: int) -> None:
+        """Change the number of places."""
+        self.places = places
+        self._dispatch()
+
+    def shrink_running(self) -> None:
+        """Leave each running turn a single place."""
+        for turn in self._large:
+            self.held -= turn.places - 1
+            turn.account.places -= turn.places - 1
+            turn.places = 1
+        self._large.clear()
+        self._dispatch()
+
+    def _add_turn(self, holder: object, account: Account, places: int) -> Turn:
+        assert holder not in self._turns
+        account.used_s = max(account.used_s, self._floor_s)
+        turn = self._turns[holder] = Turn(account, next(self._numbers), places)
+        return turn
+
+    def _has_spare(self, account: Account) -> bool:
+        return not account.running and self._running_users <= self._spares
+
+    def _dispatch(self) -> None:
+        """Start turns while the next one fits. Smaller ones do not pass it, so a large one is not starved."""
+        while self._waiting_accounts:
+            account = min(self._waiting_accounts, key=lambda waiting: (waiting.places, waiting.used_s))
+            turn = self._choose_turn(account)
+            if self.held + turn.places > self.places and not self._has_spare(account):
+                return
+            account.started += turn in account.queued
+            self._end_wait(turn)
+            self._start(turn)
+
+    def _choose_turn(self, account: Account) -> Turn:
+        """Return a user's next turn. New work, which is mostly short, alternates with the oldest long work."""
+        if account.paused and (
+            not account.queued
+            or trio.current_time() >= account.paused[0].since + limits.TURN_S
+            or len(account.paused) >= limits.PAUSED_TURNS_PER_USER_MAX
+            or not self._may_overtake()
+        ):
+            return account.paused[0]
+        return next(iter(account.queued))
+
+    def _begin_wait(self, turn: Turn, on_start: Callable[[], None]) -> None:
+        turn.on_start = on_start
+        self.waiting += 1
+        self._waiting_accounts[turn.account] = None
+        self._dispatch()
+
+    def _end_wait(self, turn: Turn) -> None:
+        account, now = turn.account, trio.current_time()
+        if turn in account.queued:
+            del account.queued[turn]
+        else:
+            account.paused.remove(turn)
+            self._paused -= 1
+        self.waiting -= 1
+        account.waited_s += now - turn.since
+        turn.since = now
+        del self._waiting_accounts[account]
+        if account.queued or account.paused:
+            self._waiting_accounts[account] = None  # Among equals, the user is now the last.
+
+    def _start(self, turn: Turn) -> None:
+        account = turn.account
+        self._floor_s = max(self._floor_s, account.used_s)
+        self._running_users += not account.running
+        account.running += 1
+        account.places += turn.places
+        self.held += turn.places
+        if turn.places > 1:
+            self._large.add(turn)
+        turn.is_running = True
+        on_start, turn.on_start = turn.on_start, None
+        if on_start is not None:
+            on_start()
+
+    def _stop(self, turn: Turn) -> None:
+        account, now = turn.account, trio.current_time()
+        account.running -= 1
+        self._running_users -= not account.running
+        account.places -= turn.places
+        self.held -= turn.places
+        account.used_s += turn.places * min(now - turn.since, limits.TURN_CHARGED_S_MAX)
+        self._large.discard(turn)
+        turn.is_running, turn.since = False, now
+
+
+class Scheduler:
+    """The lanes of one node."""
+
+    def __init__(self) -> None:
+        self._lanes: dict[str, Lane] = {}
+
+    def add_lane(self, name: str, lane: Lane) -> Lane:
+        """Show a lane under this name in ``sys.scheduler``, and return it."""
+        self._lanes[name] = lane
+        return lane
+
+    def list_usage(self) -> list[Usage]:
+        """Return an entry for each lane and each user who has used it. Any thread may call this."""
+        return [
+            Usage(
+                lane=name,
+                user=user,
+                running=account.running,
+                waiting=len(account.queued) + len(account.paused),
+                started=account.started,
+                deferred=account.deferred,
+                abandoned=account.abandoned,
+                waited_s=account.waited_s,
+                last_deferral=account.last_deferral,
+            )
+            for name, lane in self._lanes.copy().items()
+            for user, account in lane.accounts.copy().items()
+        ]

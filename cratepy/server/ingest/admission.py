@@ -1,0 +1,133 @@
+"""Starts only as many requests of agents as the node can finish before their senders give up.
+
+A request takes places in the scheduler's lane ``writes`` by its size, so a few large ones run at a time, or hundreds of
+small ones. The others wait. A sender does not say how long it will wait, so the node learns that from those that hang
+up. From then on it defers at once each request that would wait for more than a part of that time.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import deque
+from typing import NamedTuple
+from weakref import WeakKeyDictionary
+
+import trio
+
+from cratepy import limits
+from cratepy.errors import TooManyRequests
+from cratepy.protocols.http.requests import Request
+from cratepy.scheduler import Account, Lane
+
+
+class _Departure(NamedTuple):
+    at: float
+    waited_s: float
+    account_id: int
+
+
+class _Patience:
+    """How long requests may wait, judged by the last senders that gave up. They must be of ``users_min`` users."""
+
+    def __init__(self, *, users_min: int = 1) -> None:
+        self._users_min = users_min
+        self._departures: deque[_Departure] = deque(maxlen=limits.INGEST_DEPARTURES)
+        self._wait_s, self._until = math.inf, -math.inf
+
+    def add(self, departure: _Departure) -> None:
+        last = self._departures
+        last.append(departure)
+        if len(last) == last.maxlen and len({gone.account_id for gone in last}) >= self._users_min:
+            timeout_s = sorted(gone.waited_s for gone in last)[len(last) // 2]
+            self._wait_s = max(timeout_s * limits.INGEST_PATIENCE_SHARE, limits.INGEST_PATIENCE_S_MIN)
+            self._until = last[0].at + limits.INGEST_PATIENCE_KEPT_S
+
+    def read_s(self) -> float:
+        return self._wait_s if trio.current_time() < self._until else math.inf
+
+
+class _Senders:
+    """What is known about the senders of one user."""
+
+    def __init__(self) -> None:
+        self.patience = _Patience()
+        #: When the last requests left the queue to start, since it was last empty.
+        self.starts: deque[float] = deque(maxlen=limits.INGEST_PACE_SAMPLES)
+
+
+def count_places(request: Request) -> int:
+    """Return the places that a request takes while it is decoded and written."""
+    size_bytes = len(request.body) * (limits.INGEST_PACKED_FACTOR if "content-encoding" in request.headers else 1)
+    return max(min(size_bytes // limits.INGEST_PLACE_BYTES, limits.INGEST_REQUESTS_MAX // limits.INGEST_LARGE_MAX), 1)
+
+
+class Admission:
+    """Makes the current user's requests wait for places in ``lane``, or defers them."""
+
+    def __init__(self, lane: Lane, decoders: Lane) -> None:
+        self.lane, self._decoders = lane, decoders
+        self._senders: WeakKeyDictionary[Account, _Senders] = WeakKeyDictionary()
+        #: If each sender is a user of its own, none of them gives up often enough to learn from.
+        self._shared_patience = _Patience(users_min=limits.INGEST_DEPARTURES // 2)
+        self._moved_at = -math.inf
+        #: How often the lane is filled anew at the next stall. This grows for as long as no request ends.
+        self._stall_rounds = 1
+
+    async def wait_admitted(self, holder: object, places: int) -> None:
+        """Wait for places that are not free now. Raises TooManyRequests. The caller must release them in any case."""
+        account, arrived = self.lane.open_account(), trio.current_time()
+        senders = self._find_senders(account)
+        if not self.lane.waiting:
+            self._moved_at, self._stall_rounds = arrived, 1
+        if not account.queued:
+            senders.starts.clear()
+        elif self._predict_wait_s(account, senders) > min(self._read_patience_s(senders), limits.INGEST_WAIT_S):
+            raise _overloaded()
+        has_started, check_s = trio.Event(), limits.INGEST_STALL_S
+        self.lane.enqueue(holder, has_started.set, places)
+        while not has_started.is_set():
+            with trio.move_on_after(min(check_s, self._read_patience_s(senders))):
+                await has_started.wait()
+            if not has_started.is_set():
+                self._pass_stalled()
+            if trio.current_time() >= arrived + self._read_patience_s(senders):
+                raise _overloaded()
+            check_s += limits.INGEST_STALL_S  # Thousands may wait, so each looks less and less often.
+        senders.starts.append(trio.current_time())
+
+    def note_end(self) -> None:
+        """Note that a request which had started has been served."""
+        if self.lane.waiting:
+            self._moved_at, self._stall_rounds = trio.current_time(), 1
+
+    def note_departure(self, waited_s: float) -> None:
+        """Learn from a sender that had to wait, and has given up this long after its request arrived."""
+        account = self.lane.open_account()
+        departure = _Departure(trio.current_time(), waited_s, id(account))
+        self._find_senders(account).patience.add(departure)
+        self._shared_patience.add(departure)
+
+    def _find_senders(self, account: Account) -> _Senders:
+        return self._senders.get(account) or self._senders.setdefault(account, _Senders())
+
+    def _read_patience_s(self, senders: _Senders) -> float:
+        return min(senders.patience.read_s(), self._shared_patience.read_s())
+
+    def _predict_wait_s(self, account: Account, senders: _Senders) -> float:
+        """Return how long a user's queue will last. Unless senders have given up, a slow start is no evidence."""
+        starts = senders.starts
+        if not starts or (len(starts) < limits.INGEST_PACE_SAMPLES and self._read_patience_s(senders) == math.inf):
+            return 0.0
+        return (len(account.queued) + 1) * (trio.current_time() - starts[0]) / len(starts)
+
+    def _pass_stalled(self) -> None:
+        """Make room if the running requests seem to wait for something else, such as a shard that is unavailable."""
+        now = trio.current_time()
+        if now >= self._moved_at + limits.INGEST_STALL_S and not self._decoders.held:
+            for _ in range(self._stall_rounds):
+                self.lane.shrink_running()
+            self._moved_at, self._stall_rounds = now, min(8 * self._stall_rounds, self.lane.places)
+
+
+def _overloaded() -> TooManyRequests:
+    return TooManyRequests("The node has more requests than it can write in time. Try again later.")

@@ -1,0 +1,100 @@
+"""Overloads a model of a node on a simulated clock. Its one processor is shared by all requests that have started."""
+
+from collections import Counter
+
+import pytest
+import trio
+import trio.testing
+
+from cratepy import limits
+from cratepy.errors import TooManyRequests
+from cratepy.protocols.http.requests import Request
+from cratepy.server.ingest.calls import Call, IngestLoad
+from cratepy.server.session.session import Session
+from tests.server.fakes import Fakes
+
+LARGE = Request(method="POST", path="/", query="", headers={}, body=bytes(10**6), is_kept_alive=True, is_http_1_0=False)
+WORK_S = 0.05
+
+
+class Model:
+    def __init__(self):
+        self.load, self.services, self.processor = IngestLoad(), Fakes().services(), trio.StrictFIFOLock()
+        self.replies = Counter()
+
+    async def send(self, user="red", timeout_s=60, stall_s=0, is_hung_up=False):
+        session = Session(self.services, user=user, aborts_transactions=False, protocol="http")
+        call, began, reply = Call(LARGE, session, self.load, body_bytes_max=10**7), trio.current_time(), "timed out"
+        call.is_hung_up = is_hung_up
+        try:
+            with trio.move_on_after(timeout_s), self.load.admit(call):
+                await call.take_turn()
+                await trio.sleep(stall_s)
+                for _ in range(2):
+                    async with self.processor:
+                        await trio.sleep(WORK_S / 2)
+                reply = "stored"
+        except TooManyRequests:
+            reply = "deferred at once" if trio.current_time() == began else "deferred"
+        self.replies[reply] += 1
+        return reply
+
+
+def simulate(scenario):
+    async def main():
+        async with trio.open_nursery() as nursery:
+            await scenario(model, nursery)
+
+    model = Model()
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+    assert (model.load.turns.held, model.load.turns.waiting) == (0, 0)
+    return model.replies
+
+
+@pytest.mark.parametrize(("users", "timeout_s"), [(1, 1), (1, 2), (400, 1)])
+def test_five_times_the_capacity_leaves_the_rate_above_four_fifths(users, timeout_s):
+    async def scenario(model, nursery):
+        for number in range(1000):
+            nursery.start_soon(model.send, f"u{number % users}", timeout_s)
+            await trio.sleep(WORK_S / 5)
+        assert model.replies["stored"] > 0.8 * 200
+
+    replies = simulate(scenario)
+    assert replies["timed out"] < 50
+    assert users > 1 or replies["deferred at once"] > 500
+
+
+def test_a_burst_waits_although_a_few_senders_leave_and_another_user_passes_it():
+    async def scenario(model, nursery):
+        for _ in range(200):
+            nursery.start_soon(model.send)
+        await trio.sleep(WORK_S)
+        for _ in range(3):
+            await model.send(timeout_s=0.01)
+        await model.send(is_hung_up=True)
+        assert await model.send("blue", 8 * WORK_S) == "stored"
+
+    assert simulate(scenario) == {"stored": 201, "timed out": 3, "deferred at once": 1}
+
+
+@pytest.mark.parametrize(("user", "pause_s"), [("blue", 1), ("red", limits.INGEST_PATIENCE_KEPT_S + 1)])
+def test_a_short_timeout_is_held_against_neither_other_users_nor_later_bursts(user, pause_s):
+    async def scenario(model, nursery):
+        for _ in range(50):
+            nursery.start_soon(model.send, "red", 0.1)
+        await trio.sleep(pause_s)
+        model.replies.clear()
+        for _ in range(50):
+            nursery.start_soon(model.send, user)
+
+    assert simulate(scenario) == {"stored": 50}
+
+
+def test_requests_that_wait_for_a_shard_do_not_hold_up_the_others():
+    async def scenario(model, nursery):
+        for _ in range(100):
+            nursery.start_soon(model.send, "red", 60, 40)
+        await trio.sleep(0.1)
+        await model.send(timeout_s=5)
+
+    assert simulate(scenario) == {"stored": 101}

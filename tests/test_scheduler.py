@@ -1,0 +1,103 @@
+"""Tests in which order the lanes of the scheduler serve users, on a simulated clock."""
+
+import random
+from collections import Counter
+from functools import partial
+
+import pytest
+import trio
+import trio.testing
+
+from cratepy import limits
+from cratepy.scheduler import CURRENT_USER, Lane
+
+
+def simulate(main):
+    return trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0))
+
+
+def enqueue(lane, started, *names, places=1):
+    """Queue a turn for each name, whose first letter is its user."""
+    for name in names:
+        CURRENT_USER.set(name[0])
+        lane.enqueue(name, partial(started.append, name), places)
+
+
+def test_users_get_equal_time_however_many_and_long_their_turns_are_and_whenever_they_come():
+    lane, used_s = Lane(1), Counter()
+
+    async def work(user, seconds):
+        CURRENT_USER.set(user)
+        while True:
+            async with lane.hold():
+                await trio.sleep(seconds)
+                used_s[user] += seconds
+
+    async def main():
+        async with trio.open_nursery() as nursery:
+            for _ in range(30):
+                nursery.start_soon(work, "many", 0.5)
+            await trio.sleep(50)
+            used_s.clear()
+            for _ in range(2):
+                nursery.start_soon(work, "few", 0.1)
+            nursery.cancel_scope.deadline = 70
+
+    simulate(main)
+    assert used_s == pytest.approx({"many": 10, "few": 10}, abs=1)
+    assert (lane.held, lane.waiting) == (0, 0)
+
+
+def test_a_bounded_number_of_other_users_get_one_spare_place_each():
+    async def main():
+        lane, started = Lane(2, spares=2), []
+        enqueue(lane, started, "a1", "a2", "a3", "b1", "b2", "c1", "d1")
+        assert started == ["a1", "a2", "b1", "c1"]
+        lane.release_on_behalf_of("c1")
+        assert started[4:] == ["d1"]
+
+    simulate(main)
+
+
+def test_small_turns_do_not_starve_a_large_one():
+    async def main():
+        lane, started = Lane(4), []
+        enqueue(lane, started, "a1")
+        enqueue(lane, started, "a2", places=4)
+        assert not lane.try_acquire("a3")
+        lane.release_on_behalf_of("a1")
+        assert started == ["a1", "a2"]
+
+    simulate(main)
+
+
+@pytest.mark.parametrize(("has_memory", "expected"), [(True, ["a2", "a1", "a3", "a1", "a1"]), (False, ["a1"] * 5)])
+def test_new_work_alternates_with_the_oldest_long_work_of_its_user(has_memory, expected):
+    async def main():
+        lane, started = Lane(1, may_overtake=lambda: has_memory), []
+        enqueue(lane, started, "a1", "a2", "a3")
+        for _ in expected:
+            await trio.sleep(2 * limits.TURN_S)
+            lane.pause(started[-1], partial(started.append, started[-1]))
+        assert started[1:] == expected
+
+    simulate(main)
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_random_steps_lose_no_place_and_leave_nobody_waiting_in_an_idle_lane(seed, monkeypatch):
+    monkeypatch.setattr(limits, "SCHEDULED_USERS_MAX", 4)
+
+    async def main():
+        rng, lane, names = random.Random(seed), Lane(4, spares=seed % 2), []
+        for number in range(500):
+            names.append(f"{rng.choice('abcdefgh')}{number}")
+            enqueue(lane, [], names[-1], places=rng.randint(1, 4))
+            steps = partial(lane.pause, on_start=list), lane.resume, lambda _: lane.shrink_running()
+            rng.choice(steps)(rng.choice(names))
+            while len(names) > rng.randrange(12):
+                lane.release_on_behalf_of(names.pop(rng.randrange(len(names))))
+            assert lane.waiting + sum(account.running for account in lane.accounts.values()) == len(names)
+            assert bool(lane.held) == bool(names)
+
+    simulate(main)
