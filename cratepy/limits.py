@@ -984,6 +984,12 @@ LOAD_AFTER_QUIET_S: Final = 1.0
 LOAD_AFTER_TABLE_MAX_S: Final = 15.0
 #: Readable client sockets that are served before the event loop handles other work.
 CLIENT_EVENTS_PER_TURN: Final = 16
+#: The same for new connections. A request needs many turns, so a crowd that connects must not make each of them long.
+NEW_CLIENTS_PER_TURN: Final = 2
+#: The connections that are accepted in one turn, those that may wait to be served, and how long they keep their order.
+ACCEPTS_PER_TURN: Final = 64
+ACCEPTED_MAX: Final = 1_024
+ACCEPTED_IN_ORDER_S: Final = 0.1
 #: Without epoll, a client whose next request is still unread is checked this often for having disconnected.
 CLIENT_HANGUP_CHECK_S: Final = 0.2
 #: The limits on open files that are tried if the hard limit is refused, as macOS refuses an unlimited one.

@@ -54,6 +54,11 @@ class Account:
         self.waited_s = 0.0
         self.last_deferral = ""
 
+    def count_deferral(self, message: str) -> None:
+        """Count a request whose sender is told to try again."""
+        self.deferred += 1
+        self.last_deferral = message
+
 
 class Turn:
     """One piece of work that holds places or waits for them. ``since`` is when it began to do so."""

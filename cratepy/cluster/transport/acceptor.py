@@ -9,6 +9,7 @@ error is retried after a short back-off.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import logging
 import socket
@@ -46,6 +47,15 @@ class Acceptor:
                 self._pause_s = 0.0
                 connection.setblocking(False)
                 return connection
+
+    def accept_ready(self, count_max: int) -> list[socket.socket]:
+        """Return the connections that need no waiting. An error that lasts is left for :meth:`accept` to log."""
+        connections: list[socket.socket] = []
+        with contextlib.suppress(OSError):
+            while len(connections) < count_max:
+                connections.append(self._listener.accept()[0])
+                connections[-1].setblocking(False)
+        return connections
 
     def _log_error(self, error: OSError) -> None:
         """Log an accept error, rate-limited per errno."""

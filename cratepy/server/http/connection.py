@@ -57,9 +57,11 @@ from cratepy.server.http.routes import find_endpoint
 from cratepy.server.http.sql_reply import SqlReply, state_header
 from cratepy.server.http.uploads import UPLOAD_PATH, upload
 from cratepy.server.ingest import influx
+from cratepy.server.ingest.admission import Arrival
 from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.ingest.counting import count_failure
 from cratepy.server.ingest.endpoint import Endpoint, Reply, serve, turn_away
+from cratepy.server.ingest.shippers import is_rsyslog
 from cratepy.server.ingest.unsupported import count_unserved
 from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.open_connections import OpenConnections
@@ -130,6 +132,10 @@ class HttpConnection:
     def is_running(self) -> bool:
         """True while the client is waiting for a response."""
         return self._is_serving or self._fast_path.awaits_answer
+
+    @property
+    def _arrival(self) -> Arrival:
+        return Arrival(self._client.delay_s, self._client.is_hung_up)
 
     def _may_repeat(self) -> bool:
         """Return True if the head of the last request would lead to the same user and session again."""
@@ -250,8 +256,8 @@ class HttpConnection:
     async def _check_partial_request(self, parser: RequestParser) -> bool:
         """Return True if the rest of a partly received request should be read.
 
-        If the request is malformed, or has a large body and fails authentication or its endpoint's limit, write an
-        error response and return False.
+        If the request is malformed, or has a large body and fails authentication, its endpoint's limit or admission,
+        write an error response and return False.
         """
         if parser.refusal is not None:
             if (request := parser.oversized_request) is not None:
@@ -261,10 +267,15 @@ class HttpConnection:
         if (request := parser.large_request) is None:
             return True
         try:
-            if await self._log_in(request) is None:
+            if (user := await self._log_in(request)) is None:
                 return False
             if (endpoint := find_endpoint(request)) is not None:
                 endpoint.check_body_size(request, max(parser.announced_bytes, parser.body_bytes))
+                # Refusing now ends the connection, which pays only if much of the body is still to come.
+                # rsyslog would come back without a pause.
+                is_early = parser.announced_bytes - parser.body_bytes > limits.SMALL_TRANSFER_BYTES
+                if is_early and endpoint.protocol is not None and not is_rsyslog(request):
+                    self._settings.ingest_load.check_early(user, self._arrival)
         except Exception as raised:  # a bug must end only its request, not the server
             self._turn_away(request, explain_failure(raised), _CONNECTION_CLOSE)
             return False
@@ -359,7 +370,7 @@ class HttpConnection:
                 load=settings.ingest_load,
                 counts=settings.ingest_counts,
                 body_bytes_max=settings.body_bytes_max,
-                is_hung_up=self._client.is_hung_up,
+                arrival=self._arrival,
             )
         if endpoint.uses_sql_session:
             extra += self._report_session()

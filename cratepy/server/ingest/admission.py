@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from typing import NamedTuple
+from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
 import trio
@@ -18,6 +18,16 @@ from cratepy import limits
 from cratepy.errors import TooManyRequests
 from cratepy.protocols.http.requests import Request
 from cratepy.scheduler import Account, Lane
+
+
+class Arrival(NamedTuple):
+    """How long a request waited before it was read, and whether its sender had closed the connection by then."""
+
+    delay_s: float = 0.0
+    is_hung_up: bool = False
+
+
+PROMPT: Final = Arrival()
 
 
 class _Departure(NamedTuple):
@@ -51,7 +61,7 @@ class _Senders:
 
     def __init__(self) -> None:
         self.patience = _Patience()
-        #: When the last requests left the queue to start, since it was last empty.
+        #: When the queue began, and when the last requests left it to start.
         self.starts: deque[float] = deque(maxlen=limits.INGEST_PACE_SAMPLES)
 
 
@@ -73,7 +83,21 @@ class Admission:
         #: How often the lane is filled anew at the next stall. This grows for as long as no request ends.
         self._stall_rounds = 1
 
-    async def wait_admitted(self, holder: object, places: int) -> None:
+    def check_arrival(self, arrival: Arrival) -> None:
+        """Raise TooManyRequests if a further request would not be finished in time. An idle node tries any."""
+        if not self.lane.held:
+            return
+        if arrival.is_hung_up:
+            if arrival.delay_s > limits.ACCEPTED_IN_ORDER_S:
+                self.note_departure(arrival.delay_s)
+            raise TooManyRequests("The node is busy, and the sender has closed its connection. Try again later.")
+        if (account := self.lane.open_account()).queued or arrival.delay_s:
+            senders = self._find_senders(account)
+            wait_s = arrival.delay_s + (self._predict_wait_s(account, senders) if account.queued else 0)
+            if wait_s > min(self._read_patience_s(senders), limits.INGEST_WAIT_S):
+                raise _overloaded()
+
+    async def wait_admitted(self, holder: object, places: int, *, delay_s: float) -> None:
         """Wait for places that are not free now. Raises TooManyRequests. The caller must release them in any case."""
         account, arrived = self.lane.open_account(), trio.current_time()
         senders = self._find_senders(account)
@@ -81,8 +105,7 @@ class Admission:
             self._moved_at, self._stall_rounds = arrived, 1
         if not account.queued:
             senders.starts.clear()
-        elif self._predict_wait_s(account, senders) > min(self._read_patience_s(senders), limits.INGEST_WAIT_S):
-            raise _overloaded()
+            senders.starts.append(arrived)
         has_started, check_s = trio.Event(), limits.INGEST_STALL_S
         self.lane.enqueue(holder, has_started.set, places)
         while not has_started.is_set():
@@ -90,7 +113,7 @@ class Admission:
                 await has_started.wait()
             if not has_started.is_set():
                 self._pass_stalled()
-            if trio.current_time() >= arrived + self._read_patience_s(senders):
+            if trio.current_time() >= arrived - delay_s + self._read_patience_s(senders):
                 raise _overloaded()
             check_s += limits.INGEST_STALL_S  # Thousands may wait, so each looks less and less often.
         senders.starts.append(trio.current_time())
@@ -116,7 +139,7 @@ class Admission:
     def _predict_wait_s(self, account: Account, senders: _Senders) -> float:
         """Return how long a user's queue will last. Unless senders have given up, a slow start is no evidence."""
         starts = senders.starts
-        if not starts or (len(starts) < limits.INGEST_PACE_SAMPLES and self._read_patience_s(senders) == math.inf):
+        if len(starts) < limits.INGEST_PACE_SAMPLES and self._read_patience_s(senders) == math.inf:
             return 0.0
         return (len(account.queued) + 1) * (trio.current_time() - starts[0]) / len(starts)
 

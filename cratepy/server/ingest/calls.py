@@ -34,7 +34,7 @@ from cratepy.protocols.ingest.series_cache import KnownSeries, SeriesCache
 from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write
 from cratepy.scheduler import CURRENT_USER, Lane, Scheduler
 from cratepy.server.client_memory import ClientMemory
-from cratepy.server.ingest.admission import Admission, count_places
+from cratepy.server.ingest.admission import PROMPT, Admission, Arrival, count_places
 from cratepy.server.ingest.forecast import Forecast
 from cratepy.server.ingest.future_rows import refuse_future_rows
 from cratepy.server.ingest.inserts import InsertPlans
@@ -110,9 +110,7 @@ class IngestLoad:
             if call.has_turn:
                 self.admission.note_end()
         except TooManyRequests as error:
-            account = call.lane.open_account()
-            account.deferred += 1
-            account.last_deferral = error.message
+            call.lane.open_account().count_deferral(error.message)
             raise
         except trio.Cancelled:
             if call.lane is self.turns:
@@ -124,6 +122,15 @@ class IngestLoad:
             self.request_count -= 1
             self.release(call.allowance)
             self.turns.release_on_behalf_of(call)
+
+    def check_early(self, user: str, arrival: Arrival) -> None:
+        """Raise TooManyRequests if a write of the user would be deferred anyway, so that its body need not be kept."""
+        CURRENT_USER.set(user)
+        try:
+            self.admission.check_arrival(arrival)
+        except TooManyRequests as error:
+            self.turns.open_account().count_deferral(error.message)
+            raise
 
     def _check_room(self) -> None:
         """Raise TooManyRequests if the request that was counted last cannot even wait."""
@@ -171,8 +178,7 @@ class Call:
         #: The lane in which the request counts if it is deferred, and when it began to wait for its turn.
         self.lane = load.turns
         self.queued_at: float | None = None
-        #: Whether the sender had closed its side of the connection before the request was read.
-        self.is_hung_up = False
+        self.arrival = PROMPT
         self._quota: Quota | None = None
         self._wait_left_s = limits.INGEST_WAIT_S
         #: The schema to which the user may write, once that has been checked.
@@ -262,13 +268,14 @@ class Call:
 
     async def take_turn(self) -> None:
         """Wait until the request may be decoded and written. Raises TooManyRequests if it is deferred."""
-        if self._try_turn():
+        if not self.has_turn:
+            self.load.admission.check_arrival(self.arrival)
+        if not self._try_turn() or self.arrival.delay_s:
+            self.queued_at = trio.current_time() - self.arrival.delay_s
+        if self.has_turn:
             return
-        if self.is_hung_up:
-            raise TooManyRequests("The node is busy, and the sender has closed its connection. Try again later.")
-        self.queued_at = trio.current_time()
         with self._limit_wait():
-            await self.load.admission.wait_admitted(self, count_places(self.request))
+            await self.load.admission.wait_admitted(self, count_places(self.request), delay_s=self.arrival.delay_s)
         self.has_turn = True
         if self._quota is not None:
             self._quota.check_rate()

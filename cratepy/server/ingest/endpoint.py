@@ -26,6 +26,7 @@ from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import BodyRefused, Request, is_forged
 from cratepy.protocols.ingest.compression import body_too_large
 from cratepy.records import dataclass
+from cratepy.server.ingest.admission import PROMPT, Arrival
 from cratepy.server.ingest.calls import Call, IngestLoad
 from cratepy.server.ingest.counting import count_failure, count_rows
 from cratepy.server.ingest.statuses import defuse_message, drops_when_denied, status_of
@@ -90,7 +91,7 @@ async def serve(
     load: IngestLoad,
     counts: IngestCounts,
     body_bytes_max: int,
-    is_hung_up: bool = False,
+    arrival: Arrival = PROMPT,
 ) -> Reply:
     """Serve an authenticated request in the session, and return its reply or the reply for its error."""
     if request.method not in endpoint.methods:
@@ -98,7 +99,7 @@ async def serve(
     if is_forged(request.headers):
         return endpoint.describe_error(request, 403, BadRequest("Pages of other sites may not send data"))
     call = Call(request, session, load, body_bytes_max=min(body_bytes_max, endpoint.body_bytes_max))
-    call.is_hung_up = is_hung_up
+    call.arrival = arrival
     try:
         with load.admit(call):
             if endpoint.protocol is not None:

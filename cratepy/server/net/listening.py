@@ -11,6 +11,7 @@ import contextlib
 import logging
 import socket
 from abc import ABC, abstractmethod
+from collections import deque
 from collections.abc import Callable, Sequence
 
 import trio
@@ -110,12 +111,27 @@ class ClientListener(ABC):
             listener.close()
 
     async def _accept(self, listener: socket.socket, nursery: trio.Nursery) -> None:
-        """Accept connections until cancelled, and serve each in its own task."""
-        acceptor = Acceptor(listener)
-        while True:
-            client = open_client(await acceptor.accept(), self._poll, self._memory)
-            if client is not None:
-                nursery.start_soon(self._run_client, client)
+        """Accept connections until cancelled, and serve each in its own task.
+
+        A crowd is let in a few at a time, so that the requests which have begun get on. If that falls behind, the
+        newest come first, because in their own order each might be served just as its client gives up.
+        """
+        acceptor, waiting = Acceptor(listener), deque[tuple[ClientSocket, float]]()
+        try:
+            while True:
+                accepted = [] if waiting else [await acceptor.accept()]
+                accepted += acceptor.accept_ready(min(limits.ACCEPTS_PER_TURN, limits.ACCEPTED_MAX - len(waiting)))
+                now, opened = trio.current_time(), (open_client(raw, self._poll, self._memory) for raw in accepted)
+                waiting += [(client, now) for client in opened if client is not None]
+                for _ in range(min(len(waiting), limits.NEW_CLIENTS_PER_TURN)):
+                    is_behind = now > waiting[0][1] + limits.ACCEPTED_IN_ORDER_S
+                    client, since = waiting.pop() if is_behind else waiting.popleft()
+                    client.delay_s = now - since
+                    nursery.start_soon(self._run_client, client)
+                await trio.lowlevel.checkpoint()
+        finally:
+            for client, _since in waiting:
+                client.close()
 
     async def _run_client(self, client: ClientSocket) -> None:
         """Count and serve one connection, and close it at the end. An unexpected error is logged and answered."""

@@ -42,7 +42,6 @@ _RECEIVE_BYTES: Final = 64 * limits.KIB
 _SEND_BYTES: Final = limits.MIB
 #: The buffers of TLS never shrink, so they get one record at a time.
 _TLS_RECORD_BYTES: Final = 16 * limits.KIB
-_BACKLOG: Final = 512
 
 
 def listen_on(host: str, ports: Iterable[int], *, is_shared: bool = False) -> socket.socket:
@@ -72,7 +71,7 @@ def _listen(host: str, port: int, *, is_shared: bool) -> socket.socket:
             listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         listener.setblocking(False)
         listener.bind(address)
-        listener.listen(_BACKLOG)
+        listener.listen(limits.CONNECTIONS_MAX)
     except OSError:
         listener.close()
         raise
@@ -152,6 +151,8 @@ class ClientSocket:
         self._on_hangup: Callable[[], None] | None = None
         #: True once the client has closed its side of the connection, even if some of its data is still unread.
         self.is_hung_up = False
+        #: How long the connection waited before it was first read. It is reset after the first request.
+        self.delay_s = 0.0
         self._is_woken = False
         poll.add(client.fileno(), self.on_events)
 
@@ -251,6 +252,7 @@ class ClientSocket:
 
     def end_request(self) -> None:
         """Release the memory of the requests so far. The caller must have dropped its references to them."""
+        self.delay_s = 0.0
         if self.request_memory.size_bytes:
             self.request_memory.hold(0)
             self._pace.reset()

@@ -9,6 +9,7 @@ import trio.testing
 from cratepy import limits
 from cratepy.errors import TooManyRequests
 from cratepy.protocols.http.requests import Request
+from cratepy.server.ingest.admission import Arrival
 from cratepy.server.ingest.calls import Call, IngestLoad
 from cratepy.server.session.session import Session
 from tests.server.fakes import Fakes
@@ -25,7 +26,7 @@ class Model:
     async def send(self, user="red", timeout_s=60, stall_s=0, is_hung_up=False):
         session = Session(self.services, user=user, aborts_transactions=False, protocol="http")
         call, began, reply = Call(LARGE, session, self.load, body_bytes_max=10**7), trio.current_time(), "timed out"
-        call.is_hung_up = is_hung_up
+        call.arrival = Arrival(is_hung_up=is_hung_up)
         try:
             with trio.move_on_after(timeout_s), self.load.admit(call):
                 await call.take_turn()
