@@ -51,6 +51,8 @@ class LoopPriority:
         if (working := self._working) is None or working[0] == threading.get_ident():
             return
         credit, now = self._credit, time.monotonic()
+        if now < credit.at + limits.THREAD_SWITCH_S and credit.left_s < limits.THREAD_SWITCH_S:
+            return
         credit.left_s = min(credit.left_s + (now - credit.at) * limits.GIVE_WAY_SHARE, limits.TURN_S)
         credit.at = now
         if credit.left_s >= limits.THREAD_SWITCH_S:

@@ -123,9 +123,11 @@ class ClientListener(ABC):
                 accepted += acceptor.accept_ready(min(limits.ACCEPTS_PER_TURN, limits.ACCEPTED_MAX - len(waiting)))
                 now, opened = trio.current_time(), (open_client(raw, self._poll, self._memory) for raw in accepted)
                 waiting += [(client, now) for client in opened if client is not None]
+                late = now - limits.ACCEPTED_IN_ORDER_S
+                while len(waiting) > limits.ACCEPTS_PER_TURN and waiting[0][1] < late and waiting[0][0].is_hung_up:
+                    waiting.popleft()[0].close()
                 for _ in range(min(len(waiting), limits.NEW_CLIENTS_PER_TURN)):
-                    is_behind = now > waiting[0][1] + limits.ACCEPTED_IN_ORDER_S
-                    client, since = waiting.pop() if is_behind else waiting.popleft()
+                    client, since = waiting.pop() if waiting[0][1] < late else waiting.popleft()
                     client.delay_s = now - since
                     nursery.start_soon(self._run_client, client)
                 await trio.lowlevel.checkpoint()

@@ -24,6 +24,7 @@ import tantivy
 
 from cratepy import limits
 from cratepy.functions.analysis.index_analyzers import Value, get_analyzer
+from cratepy.loop_priority import give_way
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
@@ -168,6 +169,7 @@ def _add_rows(writer: Any, sources: Sequence[str], columns: Sequence[Sequence[Va
     if len(sources) == 1:
         source = sources[0]
         for value in columns[0]:
+            give_way()
             document = make()
             if value.__class__ is str:
                 document.add_text(source, value)

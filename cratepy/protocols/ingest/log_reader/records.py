@@ -12,6 +12,7 @@ from itertools import compress, count
 from typing import Any, Final
 
 from cratepy import limits
+from cratepy.loop_priority import give_way
 from cratepy.protocols.ingest.log_reader import usual_fields as usual
 from cratepy.protocols.ingest.log_reader.bodies import begins_with_fields, split_body
 from cratepy.protocols.ingest.log_reader.context import FieldNames, ReadContext
@@ -150,6 +151,7 @@ def _read_bodies(read: ReadRecords, indexes: list[int], context: ReadContext) ->
     """Fill the gaps of the records at the indexes from their bodies."""
     allowance, size_bytes = context.allowance, 0
     for index in indexes:
+        give_way()
         head, fields = split_body(body := read.bodies[index])
         if head.level and not read.severity_texts[index]:
             read.severity_texts[index] = head.level
