@@ -65,6 +65,8 @@ class CrateError(Exception):
     is_refusal: bool = False
     #: True once the audit log has an entry for the error, so that the callers which it passes add none.
     is_audited: bool = False
+    #: The text and the parameters of the statement that a refusal has ended, for the audit log.
+    refused_statement: tuple[str, tuple[object, ...]] | None = None
 
     def __init__(
         self,
@@ -104,6 +106,11 @@ class CrateError(Exception):
         copied = type(self).__new__(type(self), *self.args)
         copied.__dict__.update(self.__dict__)
         return copied
+
+    def note_statement(self, text: str, parameters: Iterable[object] = ()) -> None:
+        """Note the statement that this error has ended, if it is a refusal and has none yet."""
+        if self.is_refusal and self.refused_statement is None:
+            self.refused_statement = text, tuple(parameters)
 
     def as_refusal(self) -> Self:
         """Mark the error as caused by a missing privilege, and return it."""

@@ -520,6 +520,8 @@ JOBS_LOG_EXPIRY_S: Final = 10.0
 #: The entries of the audit log that a node holds until they are written, and their characters.
 AUDIT_QUEUE_MAX: Final = 20_000
 AUDIT_QUEUE_CHARS_MAX: Final = 16 * MIB
+#: The queue divided by this is kept for the users who hold less than half as much, so that a flood leaves them room.
+AUDIT_QUEUE_RESERVE_FRACTION: Final = 10
 #: The entries that one INSERT writes, the pause in which the next ones gather, and the pause after a failure.
 AUDIT_BATCH_MAX: Final = 500
 AUDIT_BATCH_CHARS_MAX: Final = MIB

@@ -24,6 +24,7 @@ from cratepy.execution.job_metrics import PathOutcomes
 from cratepy.execution.local_view import JobEntry, JobLogEntry
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.masking import mask_error, split_secrets
 from cratepy.model.plan.job_filters import JobFilter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.records import dataclass
@@ -266,7 +267,9 @@ def list_declined_paths(paths: PathOutcomes) -> list[str]:
 def _write_line(job: FinishedJob) -> None:
     """Write a statement to the node's log in CrateDB's form. The log's formatter escapes line breaks."""
     _, user, text, _, _, _, error, took_s, *_ = job
-    fields = {"statement": text, "duration_ms": round(took_s * 1000), "user": user, "error": error or "null"}
+    text, secrets = split_secrets(text)
+    error = mask_error(error, secrets) if error else "null"
+    fields = {"statement": text, "duration_ms": round(took_s * 1000), "user": user, "error": error}
     statement_log.info(
         'Statement execution: stmt="%(statement)s" duration=%(duration_ms)d, user=%(user)s error="%(error)s"', fields
     )

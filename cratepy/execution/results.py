@@ -73,6 +73,9 @@ class Result:
     had no effect, and warnings report problems that the client should know about.
     """
 
+    #: Why the statement has done nothing, if its client is not told that by an error. The audit log records it.
+    unraised_error: CrateError | None = None
+
     def __init__(
         self,
         *,

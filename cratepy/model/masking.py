@@ -70,6 +70,7 @@ _AFTER_USER_NAME: Final = frozenset({"with", "set", "reset", "connection", "vali
 _ASSIGNMENTS: Final = frozenset({"=", "=>", ":=", ":", "by", "to"})
 _BUILDERS: Final = frozenset({"||", "concat", "concat_ws", "format", "replace"})
 _NO_SECRET: Final = re.compile(r"\?|\$\d+|null")
+_URL_TAIL: Final = re.compile(r"""://[^\s'"]++""")
 _WORD: Final = re.compile(r"[^\W_]+")
 
 _Span = tuple[int, int, str]
@@ -95,6 +96,11 @@ def mask_address(address: str) -> str:
     if "://" not in address:
         return address
     return mask_tokens(_replace_spans(address, sorted(_find_secrets_in_url(address, 0, len(address)))))
+
+
+def mask_prose(text: str) -> str:
+    """Return a message or traceback with its named tokens and the credentials of its URLs masked."""
+    return mask_tokens(_URL_TAIL.sub(lambda url: mask_address(url[0]), text))
 
 
 def is_secret_option(name: str) -> bool:

@@ -70,6 +70,7 @@ class LocalNode:
             try:
                 replies.append(await _execute(session, text, replies))
             except CrateError as error:
+                session.fail(error)
                 replies.append(f"ERROR {error.sqlstate} {error.labelled}")
         if session is not user:
             await session.aclose()

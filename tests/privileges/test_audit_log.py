@@ -274,3 +274,24 @@ def test_entries_outlast_failed_writes_once_each_and_a_loss_is_shown(monkeypatch
             assert found == [("gap", 3), *[("privileges", 1)] * 4]
 
     trio.run(run)
+
+
+@in_trio
+async def test_statements_that_need_no_privilege_neither_flood_the_log_nor_hide_a_kill(monkeypatch):
+    monkeypatch.setattr(limits, "AUDIT_KINDS_PER_CLIENT_MAX", 3)
+    async with start_audited() as node, trio.open_nursery() as nursery:
+        jobs = node.services.execution.jobs
+        for number in range(20):
+            await node.attempt(f"KILL ALL -- {number}; SELECT pg_cancel_backend({number})", "ann")
+            await node.attempt(f"DROP TABLE IF EXISTS t{number}; ALTER USER ann SET (search_path = 's{number}')", "ann")
+        assert len(await read(node, "id", "username = 'ann'")) <= 12
+        for user in ("admin", "ann"):
+            nursery.start_soon(node.attempt, "SELECT pg_sleep(60)", user)
+        await wait_until(lambda: {"admin", "ann"} <= {job.username for job in jobs.jobs()})
+        ids = {job.username: job.id for job in jobs.jobs()}
+        assert "may stop" in await node.attempt(f"KILL '{ids['admin']}'; KILL '{ids['ann']}'", "ann")
+        assert await read(node, "event, stmt, error IS NULL", "stmt LIKE 'KILL ''%'") == [
+            ("administration", f"KILL '{ids['ann']}'", True),
+            ("refusal", f"KILL '{ids['admin']}'", False),
+        ]
+        await node.run(f"KILL '{ids['admin']}'")

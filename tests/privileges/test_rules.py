@@ -155,7 +155,11 @@ async def test_uploads_and_blob_requests_need_privileges(node: LocalNode) -> Non
             pass
 
         asked = request(method, "/_blobs/scans/{}")
-        return (await handle_blob_request(node.services.for_sessions, user, asked, "", reserve=reserve))[0][9:12]
+        return (
+            await handle_blob_request(
+                node.services.for_sessions, user, asked, "", reserve=reserve, audit=lambda _: None
+            )
+        )[0][9:12]
 
     assert await ask_blob("crate", "PUT") == b"201"
     await node.run("GRANT DQL ON TABLE vault.shifts TO ann")

@@ -266,7 +266,9 @@ def test_a_resize_that_waits_for_a_slow_policy_is_reported_and_so_is_the_policy(
         checks = {check.id: check for check in background_checks(state, state, now_ms)}
         assert [number for number, check in checks.items() if not check.passed] == [110]
         assert "doc.t (100 % copied, snapshot)" in checks[115].description
-        samples = {one.name: one for family in collect_background_metrics(state, now_ms) for one in family.samples}
+        samples = {
+            one.name: one for family in collect_background_metrics(state, now_ms, "crate") for one in family.samples
+        }
         assert samples["cratepy_rewrite_seconds"].labels["reason"] == "snapshot"
         assert samples["cratepy_snapshot_policy_overdue"].value == 1
         assert state.snapshot_policies["p"].runs == 1

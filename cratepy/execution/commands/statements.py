@@ -20,9 +20,11 @@ from cratepy.cluster.metadata.resizes import is_being_replaced
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import (
     CrateError,
+    MissingPrivilege,
     Obstacle,
     PeerUnavailable,
     RequestTimeout,
+    ResourceUnknown,
     ShardUnavailable,
     SQLParseError,
     StaleRouting,
@@ -38,6 +40,7 @@ from cratepy.execution.jobs import REPLICATION, JobRegistry
 from cratepy.execution.results import UNKNOWN_ROWS, Result
 from cratepy.execution.writes.schema_evolution import has_older_nodes
 from cratepy.model.catalog.kept_conflicts import KEEP_CONFLICTS
+from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.retention import COLD_AFTER, COLD_REPOSITORY, MAX_LOCAL_SIZE, MAX_SIZE
 from cratepy.model.catalog.roles import Role
 from cratepy.model.cluster.commands import (
@@ -462,7 +465,7 @@ class KillExecutor:
                 raise SQLParseError(f"Can not parse job ID: '{value}'")
             job_id = value
         request = KillJobs(job_id=job_id, user=context.user, except_job_id=context.job_id)
-        counts = [self._on_kill(self._cluster.node_id, request).count]
+        replies = [self._on_kill(self._cluster.node_id, request)]
 
         async def ask(node_id: str) -> None:
             try:
@@ -472,17 +475,25 @@ class KillExecutor:
             except (PeerUnavailable, RequestTimeout):
                 logger.warning("KILL did not reach node %s", node_id)
             else:
-                counts.append(killed.count)
+                replies.append(killed)
 
         async with trio.open_nursery() as nursery:
             for node_id in self._cluster.state.nodes:
                 if node_id != self._cluster.node_id:
                     nursery.start_soon(ask, node_id)
-        return Result(rowcount=sum(counts))
+        result = Result(rowcount=sum(reply.count for reply in replies))
+        if any(reply.is_refused for reply in replies):
+            result.unraised_error = MissingPrivilege(f"Only '{SUPERUSER}' may stop the statements of other users")
+            result.warnings = (result.unraised_error.message,)
+        elif job_id is not None and not result.rowcount:
+            result.unraised_error = ResourceUnknown("No statement was stopped")
+        return result
 
     def _on_kill(self, source: str, request: KillJobs) -> Killed:
         """Kill the matching jobs on this node and reply with their number."""
-        return Killed(self._jobs.kill(request.job_id, user=request.user, except_job_id=request.except_job_id))
+        job = None if request.job_id is None else self._jobs.job(request.job_id)
+        count = self._jobs.kill(request.job_id, user=request.user, except_job_id=request.except_job_id)
+        return Killed(count, is_refused=job is not None and request.user not in (SUPERUSER, job.context.user))
 
 
 def classify_plan(plan: Plan) -> str:

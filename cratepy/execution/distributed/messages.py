@@ -150,6 +150,8 @@ class Killed(msgspec.Struct, frozen=True):
     """The reply to a KILL request: the number of jobs that the node killed."""
 
     count: int
+    #: True if the job that was named runs on the node, and the user may not stop it.
+    is_refused: bool = False
 
 
 def encode_plan(plan: RunPlan) -> bytes:

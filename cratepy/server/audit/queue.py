@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import Counter
 from collections.abc import Iterable
 from itertools import islice
 from typing import Final
@@ -20,6 +21,8 @@ logger = logging.getLogger(__name__)
 #: These may fill only half of the queue, which leaves room for changes.
 FREQUENT_EVENTS: Final = frozenset({AuditEvent.LOGIN, AuditEvent.FAILED_LOGIN, AuditEvent.REFUSAL, AuditEvent.SLOW})
 _DAY_MS: Final = 86_400_000
+#: A user, and whether these are the user's frequent events.
+_Source = tuple[str | None, bool]
 
 
 class AuditQueue:
@@ -29,6 +32,8 @@ class AuditQueue:
         self._clock = clock
         self._entries: dict[str, AuditEntry] = {}
         self._chars = 0
+        self._entries_by_source: Counter[_Source] = Counter()
+        self._chars_by_source: Counter[_Source] = Counter()
         #: The row for the events that were lost since there last was room.
         self._gap: AuditEntry | None = None
         self._has_entries = trio.Event()
@@ -41,8 +46,7 @@ class AuditQueue:
 
     def add(self, entry: AuditEntry) -> None:
         """Queue an entry. If there is no room, count it as lost, and write a change to the node's log instead."""
-        share = 0.5 if entry.event in FREQUENT_EVENTS else 1.0
-        if len(self._entries) < share * limits.AUDIT_QUEUE_MAX and self._chars < share * limits.AUDIT_QUEUE_CHARS_MAX:
+        if self._has_room(entry):
             self._append(entry)
             return
         self.lost += entry.occurrences
@@ -54,6 +58,18 @@ class AuditQueue:
         self._gap = replace(gap, occurrences=gap.occurrences + entry.occurrences, duration_ms=now_ms - gap.ts_ms)
         log_lost_change(entry)
 
+    def _has_room(self, entry: AuditEntry) -> bool:
+        """Return True if the entry fits. The last part of the queue is kept for the users who have little in it."""
+        share, source = 0.5 if entry.event in FREQUENT_EVENTS else 1.0, _find_source(entry)
+        for used, own, capacity in (
+            (len(self._entries), self._entries_by_source[source], limits.AUDIT_QUEUE_MAX),
+            (self._chars, self._chars_by_source[source], limits.AUDIT_QUEUE_CHARS_MAX),
+        ):
+            reserve = capacity // limits.AUDIT_QUEUE_RESERVE_FRACTION
+            if used >= share * capacity - (reserve if own >= reserve // 2 else 0):
+                return False
+        return True
+
     def restore(self, entries: Iterable[AuditEntry]) -> None:
         """Queue what :meth:`list_all` returned before a restart, which was within the bounds then."""
         for entry in entries:
@@ -61,8 +77,16 @@ class AuditQueue:
 
     def _append(self, entry: AuditEntry) -> None:
         self._entries[entry.id] = entry
-        self._chars += entry.chars
+        self._account(entry, 1)
         self._has_entries.set()
+
+    def _account(self, entry: AuditEntry, sign: int) -> None:
+        source = _find_source(entry)
+        self._chars += sign * entry.chars
+        self._chars_by_source[source] += sign * entry.chars
+        self._entries_by_source[source] += sign
+        if not self._entries_by_source[source]:
+            del self._entries_by_source[source], self._chars_by_source[source]
 
     async def wait_for_entries(self) -> None:
         """Wait until the queue is not empty."""
@@ -84,7 +108,7 @@ class AuditQueue:
     def remove_written(self, entries: Iterable[AuditEntry]) -> None:
         """Remove entries that the table has, and queue the record of a gap now that there is room."""
         for entry in entries:
-            self._chars -= self._entries.pop(entry.id).chars
+            self._account(self._entries.pop(entry.id), -1)
             self.written += 1
             if self._gap is not None:
                 self._append(self._gap)
@@ -98,6 +122,11 @@ class AuditQueue:
     def list_all(self) -> list[AuditEntry]:
         """Return all that is not written yet, including the record of a gap."""
         return [*self._entries.values(), *(() if self._gap is None else (self._gap,))]
+
+
+def _find_source(entry: AuditEntry) -> _Source:
+    """Return whose part of the queue an entry takes. The name in a failed login is the client's own choice."""
+    return None if entry.event is AuditEvent.FAILED_LOGIN else entry.actor.username, entry.event in FREQUENT_EVENTS
 
 
 def log_lost_change(entry: AuditEntry) -> None:

@@ -8,12 +8,14 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Iterator, Sequence
 from contextvars import ContextVar
+from enum import Enum, auto
 from typing import Any, Final
 
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import CrateError
 from cratepy.model.catalog.inferred_changes import InferredChange
+from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.masking import mask_error, mask_tokens, split_secrets
 from cratepy.model.plan.audit_events import AuditEvent
 from cratepy.server.audit.entries import Actor, AuditEntry
@@ -24,6 +26,22 @@ from cratepy.server.audit.repeats import Repeats
 _IS_IN_CHANGE: Final = ContextVar("is_in_change", default=False)
 _INTERRUPTED: Final = "The statement was interrupted, and may have taken effect"
 _WITHHELD: Final = "The statement has failed. Its error is not shown, because it may quote a parameter"
+
+
+class Reach(Enum):
+    """What a change has affected. Only those that can affect other users are sure to get a row each."""
+
+    NOTHING = auto()
+    #: The user's own statements, sessions or account.
+    OWN = auto()
+    OTHERS = auto()
+
+
+class Change:
+    """What the caller of :meth:`AuditRecorder.record_change` has learnt about the outcome."""
+
+    reach = Reach.OTHERS
+    failure: CrateError | None = None
 
 
 class AuditRecorder:
@@ -41,6 +59,10 @@ class AuditRecorder:
         self._repeats[AuditEvent.FAILED_LOGIN] = Repeats(
             period_s=limits.AUDIT_PERIOD_S, kinds_max=limits.AUDIT_FAILED_LOGIN_KINDS_MAX
         )
+        self._minor_changes = {
+            reach: Repeats(period_s=limits.AUDIT_PERIOD_S, kinds_max=limits.AUDIT_KINDS_MAX)
+            for reach in (Reach.NOTHING, Reach.OWN)
+        }
         #: Many agents log in again for each request.
         self._http_logins = Repeats(period_s=limits.AUDIT_HTTP_LOGIN_PERIOD_S, kinds_max=limits.AUDIT_KINDS_MAX)
 
@@ -60,7 +82,7 @@ class AuditRecorder:
     def end_periods(self, *, are_all_over: bool = False) -> None:
         """Queue the counts of repeated events whose period is over."""
         now = self._clock.monotonic()
-        for repeats in (*self._repeats.values(), self._http_logins):
+        for repeats in (*self._repeats.values(), *self._minor_changes.values(), self._http_logins):
             if repeats.ends_at is not None and (are_all_over or now >= repeats.ends_at):
                 for entry in repeats.end_period():
                     self.queue.add(entry)
@@ -80,10 +102,11 @@ class AuditRecorder:
             actor = Actor(username=name or None, address=address or None, protocol=protocol)
             self._add(AuditEvent.FAILED_LOGIN, actor, error=reason)
 
-    def record_refusal(self, actor: Actor, text: str, error: CrateError, parameters: Sequence[Any] = ()) -> None:
-        """Record the error of a statement or request if it is a refusal that has not been recorded yet."""
-        if self.is_enabled and error.is_refusal and not error.is_audited and not _IS_IN_CHANGE.get():
+    def record_refusal(self, actor: Actor, request: str, error: CrateError) -> None:
+        """Record the error of a reply if it is a refusal, with its statement or else with the request."""
+        if self.is_enabled and error.is_refusal and not error.is_audited:
             error.is_audited = True
+            text, parameters = error.refused_statement or (request, ())
             self._add_statement(AuditEvent.REFUSAL, actor, text, parameters, error.message, None)
 
     def record_statement(
@@ -106,25 +129,28 @@ class AuditRecorder:
             self._add(AuditEvent.RETENTION, Actor(protocol="retention"), statement=shown)
 
     @contextlib.contextmanager
-    def record_change(self, event: AuditEvent, actor: Actor, text: str, parameters: Sequence[Any]) -> Iterator[None]:
+    def record_change(self, event: AuditEvent, actor: Actor, text: str, parameters: Sequence[Any]) -> Iterator[Change]:
         """Record the statement that the block runs, however it ends, even if it switches the log on or off."""
+        change = Change()
         if _IS_IN_CHANGE.get():
-            yield
+            yield change
             return
         was_enabled, started, token = self.is_enabled, self._clock.monotonic(), _IS_IN_CHANGE.set(True)
         failure: str | None = _INTERRUPTED
         try:
-            yield
+            yield change
             failure = None
         except CrateError as error:
-            failure, event = error.message, AuditEvent.REFUSAL if error.is_refusal else event
-            error.is_audited = True
+            change.failure, error.is_audited = error, True
             raise
         finally:
             _IS_IN_CHANGE.reset(token)
+            if change.failure is not None:
+                failure, event = change.failure.message, AuditEvent.REFUSAL if change.failure.is_refusal else event
             if was_enabled or self.is_enabled:
                 took_ms = round((self._clock.monotonic() - started) * 1000)
-                self._add_statement(event, actor, text, parameters, failure, took_ms)
+                reach = Reach.OTHERS if actor.username == SUPERUSER else change.reach
+                self._add_statement(event, actor, text, parameters, failure, took_ms, reach=reach)
 
     def _add_statement(
         self,
@@ -134,6 +160,8 @@ class AuditRecorder:
         parameters: Sequence[Any],
         error: str | None,
         duration_ms: int | None,
+        *,
+        reach: Reach = Reach.OTHERS,
     ) -> None:
         """Mask a statement and its error, and add the entry. A change keeps its whole text: padding hides nothing."""
         shown, secrets = split_secrets(text[: limits.STATEMENT_CHARS_MAX])
@@ -143,8 +171,9 @@ class AuditRecorder:
                 _WITHHELD if values is None else mask_error(error[: limits.AUDIT_TEXT_CHARS_MAX], (*secrets, *values))
             )
             error = _shorten(error, limits.AUDIT_TEXT_CHARS_MAX)
-        chars_max = limits.AUDIT_TEXT_CHARS_MAX if event in self._repeats else limits.STATEMENT_CHARS_MAX
-        self._add(event, actor, statement=_shorten(shown, chars_max), error=error, duration_ms=duration_ms)
+        is_cut = event in self._repeats or reach is Reach.NOTHING
+        chars_max = limits.AUDIT_TEXT_CHARS_MAX if is_cut else limits.STATEMENT_CHARS_MAX
+        self._add(event, actor, statement=_shorten(shown, chars_max), error=error, duration_ms=duration_ms, reach=reach)
 
     def _add(
         self,
@@ -154,6 +183,7 @@ class AuditRecorder:
         statement: str | None = None,
         error: str | None = None,
         duration_ms: int | None = None,
+        reach: Reach = Reach.OTHERS,
     ) -> None:
         """Queue an entry, or count it as a repetition."""
         clock = self._clock
@@ -167,7 +197,7 @@ class AuditRecorder:
             duration_ms=duration_ms,
         )
         is_http_login = event is AuditEvent.LOGIN and actor.session_id is None
-        repeats = self._http_logins if is_http_login else self._repeats.get(event)
+        repeats = self._http_logins if is_http_login else self._repeats.get(event, self._minor_changes.get(reach))
         if repeats is None or not self.is_enabled or repeats.admit(entry, clock.monotonic()):
             self.queue.add(entry)
 

@@ -39,11 +39,17 @@ Reserve = Callable[[int], Awaitable[None]]
 
 
 async def handle_blob_request(
-    services: SessionServices, user: str, request: Request, extra: str, *, reserve: Reserve
+    services: SessionServices,
+    user: str,
+    request: Request,
+    extra: str,
+    *,
+    reserve: Reserve,
+    audit: Callable[[CrateError], None],
 ) -> list[bytes]:
     """Handle a blob request as ``user`` and return the pieces of the complete HTTP response.
 
-    ``extra`` holds additional header lines.
+    ``extra`` holds additional header lines, and ``audit`` is given an error that becomes the response.
     """
     table, digest = request.path.split("/")[2:]
     catalog = CatalogView(services.cluster.state, (), user)
@@ -59,7 +65,7 @@ async def handle_blob_request(
             status = await (blob.put(request.body) if request.method == "PUT" else blob.delete())
             await services.execution.refresh_best_effort([found.uuid])
     except CrateError as error:
-        session.audit_refusal(f"{request.method} {request.path}", error)
+        audit(error)
         status, body = error.http_status, error.message.encode()
     finally:
         session.finish()

@@ -283,6 +283,7 @@ class HttpConnection:
 
     def _turn_away(self, request: Request, error: CrateError, extra: str) -> None:
         """Write the response to a request that has failed outside its route, in the form that its sender reads."""
+        self._login.audit_refusal(request, error)
         if (endpoint := find_endpoint(request)) is not None:
             reply = turn_away(endpoint, request, error, self._settings.ingest_counts)
         else:
@@ -337,7 +338,8 @@ class HttpConnection:
             return request.is_kept_alive
         if BLOB_PATH.fullmatch(request.path):
             reserve = partial(self._client.admit_reply, is_made=False)
-            for piece in await handle_blob_request(self._services, user, request, extra, reserve=reserve):
+            audit = partial(self._login.audit_refusal, request)
+            for piece in await handle_blob_request(self._services, user, request, extra, reserve=reserve, audit=audit):
                 self._client.write(piece)
             return request.is_kept_alive
         if request.path.startswith(("/_sql", UPLOAD_PATH)):
@@ -573,7 +575,8 @@ class HttpConnection:
         """Fail the statement and write an error response, or abort the connection if streaming has already begun."""
         error = explain_failure(raised, reply.session.running_job_id)
         try:
-            reply.session.fail()
+            is_statement = reply.session.running_job_id is not None and not request.path.startswith(UPLOAD_PATH)
+            reply.session.fail(error, "" if is_statement else f"{request.method} {request.path}")
             if reply.is_streaming:
                 reply.write_failure(error)
             else:

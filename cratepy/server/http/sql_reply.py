@@ -141,7 +141,9 @@ class SqlReply:
             values = await trio.to_thread.run_sync(arguments.convert, inferred)
         warnings = list(find_cut_keys(compiled, arguments.columns))
         items: list[BulkItem] = await session.execute_bulk(compiled, values, warnings=warnings)
-        runs = ((item.rowcount, item.error, times) for item, times in run_length_encode(items))
+        runs = [(item.rowcount, item.error, times) for item, times in run_length_encode(items)]
+        if refusal := next((error for _, error, _ in runs if error is not None and error.is_refusal), None):
+            session.audit_refusal(text, refusal)
         self._reply(replies.bulk_body(runs, self._duration_ms(), (*compiled.notices, *warnings)))
 
     def _duration_ms(self) -> float:

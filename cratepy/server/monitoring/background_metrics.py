@@ -1,7 +1,8 @@
 """Builds the metrics of backups, subscriptions, retention and rewrites.
 
 They come from the cluster state, so every node reports them, with or without a master, and no repository is read. A
-table is labelled with its oid, because the reader of the metrics may have no privilege to know its name.
+table is labelled with its oid, because the reader of the metrics may have no privilege to know its name. Other
+objects are numbered for a reader who may not see their names, so that the alerts on them still work.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from cratepy.execution.system.background_work import list_resizes, list_retention, list_subscriptions
+from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_awaited_rollups, is_locked_out
@@ -41,7 +43,7 @@ _DESCRIPTIONS: Final = {
 _Sample = tuple[str, dict[str, str], float]
 
 
-def collect_background_metrics(state: ClusterState, now_ms: int) -> Iterator[Any]:
+def collect_background_metrics(state: ClusterState, now_ms: int, user: str) -> Iterator[Any]:
     """Yield every metric of this module as a Prometheus metric family, even if it has no samples."""
     from prometheus_client.core import Metric
 
@@ -49,10 +51,27 @@ def collect_background_metrics(state: ClusterState, now_ms: int) -> Iterator[Any
         name: Metric(f"cratepy_{name.removesuffix('_total')}", text, "counter" if name.endswith("_total") else "gauge")
         for name, text in _DESCRIPTIONS.items()
     }
+    stand_ins = _number_hidden_names(state, Access(state.roles, user))
     for sample in (_sample_backups, _sample_subscriptions, _sample_retention, _sample_rewrites):
         for name, labels, value in sample(state, now_ms):
-            families[name].add_sample(f"cratepy_{name}", labels, float(value))
+            shown = {label: stand_ins.get((label, text), text) for label, text in labels.items()}
+            families[name].add_sample(f"cratepy_{name}", shown, float(value))
     yield from families.values()
+
+
+def _number_hidden_names(state: ClusterState, access: Access) -> dict[tuple[str, str], str]:
+    """Return a stand-in for each label and name that the user cannot read in a system table."""
+    repositories = {*state.repositories, *(policy.repository for policy in state.snapshot_policies.values())}
+    return {
+        (label, name): f"#{number}"
+        for label, names, tables in (
+            ("repository", repositories, ("repositories", "backups")),
+            ("policy", set(state.snapshot_policies), ("snapshot_policies",)),
+            ("subscription", set(state.subscriptions), ("subscriptions",)),
+        )
+        if not any(access.may("DQL", "sys", table) for table in tables)
+        for number, name in enumerate(sorted(names), 1)
+    }
 
 
 def _sample_backups(state: ClusterState, now_ms: int) -> Iterator[_Sample]:

@@ -18,6 +18,8 @@ import sys
 import time
 from typing import Any, Final
 
+from cratepy.model.masking import mask_prose
+
 #: The names under which some of our loggers are printed.
 PRINTED_NAMES: Final = {
     "cratepy.node": "o.e.n.Node",
@@ -54,7 +56,7 @@ class NodeLogFormatter(logging.Formatter):
         line = f"[{stamp},{int(record.msecs):03d}][{level:<5}][{name:<25}] [{self._node_name}] {message}"
         if record.exc_info:
             line += "\n" + self.formatException(record.exc_info)
-        return line
+        return mask_prose(line)
 
 
 class JsonLogFormatter(NodeLogFormatter):
@@ -72,7 +74,8 @@ class JsonLogFormatter(NodeLogFormatter):
             line |= record.args
         if record.exc_info:
             line["exception"] = self.formatException(record.exc_info)
-        return json.dumps(line, default=str)
+        masked = {name: mask_prose(value) if isinstance(value, str) else value for name, value in line.items()}
+        return json.dumps(masked, default=lambda value: mask_prose(str(value)))
 
 
 def configure_logging(node_name: str, *, level: int = logging.INFO, is_json: bool = False) -> None:

@@ -139,7 +139,7 @@ class Metrics:
         yield from _collect_cache_counters()
         yield from self._collect_view_gauges()
         yield from collect_task_metrics(self._cluster.tasks.list_statuses())
-        yield from collect_background_metrics(self._cluster.state, self._services.for_sessions.clock.wall_ms())
+        yield from collect_background_metrics(self._cluster.state, self._services.for_sessions.clock.wall_ms(), user)
         yield from collect_cold_metrics(self._cluster.state, self._services.store.cold)
         yield from collect_audit_metrics(self._services.for_sessions.audit)
         yield from collect_jobs_log_metrics(self._services.execution.jobs.log)

@@ -6,6 +6,7 @@ import logging
 
 from cratepy import limits
 from cratepy.execution.job_metrics import CompletionEvent
+from cratepy.model.masking import mask_secrets
 
 log = logging.getLogger(__name__)
 
@@ -17,6 +18,6 @@ def log_if_slow(threshold_s: float, ended: CompletionEvent) -> None:
             "user": ended.context.user,
             "job": ended.context.job_id,
             "rows": ended.rows,
-            "statement": ended.context.text[: limits.REPORTED_STATEMENT_CHARS_MAX],
+            "statement": mask_secrets(ended.context.text)[: limits.REPORTED_STATEMENT_CHARS_MAX],
         }
         log.warning("%(duration_ms)d ms, %(rows)d rows, user %(user)s, job %(job)s: %(statement)s", fields)

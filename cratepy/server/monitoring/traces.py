@@ -19,6 +19,7 @@ from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, Trace
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.execution.job_metrics import CompletionEvent
+from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.plans import StatementContext
 
 #: The W3C Trace Context header. All-zero ids are invalid.
@@ -42,7 +43,7 @@ class Traces:
     def export_statement(self, ended: CompletionEvent) -> None:
         """Export a server span for a finished statement, if it is traced."""
         if trace := self._get_trace_ids(ended.context):
-            text = ended.context.text[: limits.REPORTED_STATEMENT_CHARS_MAX]
+            text = mask_secrets(ended.context.text)[: limits.REPORTED_STATEMENT_CHARS_MAX]
             attributes = {"db.query.text": text, "user.name": ended.context.user}
             self._send(ended, *trace, _span_id(ended.context.job_id), SpanKind.SERVER, attributes)
 

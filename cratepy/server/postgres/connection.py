@@ -251,7 +251,7 @@ class PostgresConnection:
     async def _fail(self, error: CrateError, message: FrontendMessage) -> None:
         """Fail the statement and send its error. In the extended protocol, skip the following messages until Sync."""
         self._batch = None
-        self.session.fail()
+        self.session.fail(error)
         # The loss of a temporary relation ends the connection, whichever error it caused in the statement.
         self.session.check_temporary_relations()
         self._client.write(encode_error(self.session, error))

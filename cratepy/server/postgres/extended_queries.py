@@ -114,7 +114,7 @@ class ExtendedQuery:
             session.finish()
         except Exception as raised:  # a bug must end only its statement, not the server
             error = explain_failure(raised, session.running_job_id)
-            session.fail()
+            session.fail(error)
             return encode_error(session, error) + encoder.READY_FOR_QUERY[session.transaction_status]
         return reply
 

@@ -79,7 +79,9 @@ async def restore_session(session: Session, text: str) -> None:
             if session.user_id != saved.user_id:
                 raise RoleUnknown(f"User '{saved.user}' was dropped")
     except (msgspec.DecodeError, CrateError) as error:
-        raise _lost(str(error)) from error
+        lost = _lost(str(error))
+        lost.is_refusal = isinstance(error, CrateError) and error.is_refusal
+        raise lost from error
     if saved.savepoints is not None:
         session.transaction_status = "T"
         session.transaction_block.savepoints = [(name, 0) for name in saved.savepoints]

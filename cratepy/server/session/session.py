@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from dataclasses import field
+from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
 import pyarrow as pa
@@ -117,10 +118,11 @@ from cratepy.protocols.ingest.decoded_rows import Rows
 from cratepy.records import dataclass
 from cratepy.scheduler import CURRENT_USER, Scheduler
 from cratepy.server.audit.entries import Actor
-from cratepy.server.audit.recorder import AuditRecorder
+from cratepy.server.audit.recorder import AuditRecorder, Change
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.logins import admit_by_secret
 from cratepy.server.client_memory import ClientMemory, KeptMemory
+from cratepy.server.session.audited_changes import run_and_assess
 from cratepy.server.session.compiling import ClusterView, Compiler
 from cratepy.server.session.cursors import Cursor
 from cratepy.server.session.dump_holds import DumpHolds
@@ -411,10 +413,10 @@ class Session:
         """The user and the session, for the record of the columns that an upload adds."""
         return Author(user=self.user, node_id=self.services.cluster.node_id, session_id=self.id)
 
-    def audit_refusal(self, text: str, error: CrateError, parameters: Sequence[Any] = ()) -> None:
-        """Record the error of a client's statement or request in the audit log, if it is a refusal."""
+    def audit_refusal(self, request: str, error: CrateError) -> None:
+        """Record an error that is becoming the reply to a request in the audit log, if it is a refusal."""
         if error.is_refusal and self.services.audit.is_enabled and self.serves_client:
-            self.services.audit.record_refusal(self.actor, text, error, parameters)
+            self.services.audit.record_refusal(self.actor, request, error)
 
     def set_authorization(self, user: str | None) -> None:
         """Run SET SESSION AUTHORIZATION.
@@ -453,7 +455,7 @@ class Session:
         try:
             admit_by_secret(services.cluster.state.roles, self.login_user, token, now_ms=services.clock.wall_ms())
         except Unauthorized as error:
-            self.audit_refusal(compiled.text, error)  # Inline and bulk statements do not pass through ``execute``.
+            error.note_statement(compiled.text)  # Inline and bulk statements do not pass through ``execute``.
             raise
         if isinstance(compiled.plan, RolePlan):
             raise MissingPrivilege("A session that has logged in with a token may not create or alter users or tokens")
@@ -539,7 +541,7 @@ class Session:
             try:
                 table = await self.services.execution.describe_files(wanted.call, context, timeout_s=timeout_s)
             except CrateError as error:
-                self.audit_refusal(text, error)
+                error.note_statement(text)
                 raise
             self.finish()
             files = {**files, wanted.call: table}
@@ -626,8 +628,8 @@ class Session:
         return pieces
 
     def _log_compile_error(self, text: str, error: CrateError) -> None:
-        """Record a statement that failed to compile in ``sys.jobs_log``, and a refused one in the audit log."""
-        self.audit_refusal(text, error)
+        """Record a statement that failed to compile in ``sys.jobs_log``."""
+        error.note_statement(text)
         if not isinstance(error, JobKilled):  # A cancelled compilation is logged under its own job id.
             self.services.execution.log_compile_failure(self._make_unplanned_context(text), error)
 
@@ -667,15 +669,18 @@ class Session:
     async def _execute_audited(
         self, compiled: CompiledStatement, parameters: Sequence[Any], *, is_refreshed: bool
     ) -> Result:
-        """Run one statement, and record it in the audit log if it is a change or is refused."""
+        """Run one statement, and record it in the audit log if it is a change."""
         try:
-            with self._audit(compiled, parameters):
-                return await self._execute(compiled, parameters, is_refreshed=is_refreshed)
+            with self._audit(compiled, parameters) as change:
+                if change is None:
+                    return await self._execute(compiled, parameters, is_refreshed=is_refreshed)
+                run = partial(self._execute, compiled, parameters, is_refreshed=is_refreshed)
+                return await run_and_assess(run, compiled, change, self.services.cluster, self.user)
         except CrateError as error:
-            self.audit_refusal(compiled.text, error, parameters)
+            error.note_statement(compiled.text, parameters)
             raise
 
-    def _audit(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> AbstractContextManager[None]:
+    def _audit(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> AbstractContextManager[Change | None]:
         """Return a context manager that records the statement in the audit log if it is a client's change."""
         if (event := find_audit_event(compiled)) is None or not self.serves_client:
             return nullcontext()
@@ -966,11 +971,12 @@ class Session:
         """Record that the current statement has ended and its Result is no longer in use."""
         self.running_job_id = None
 
-    def fail(self) -> None:
-        """Record that the current statement has failed.
+    def fail(self, error: CrateError, request: str = "") -> None:
+        """Record that the client is told this error for the current statement, or for a ``request`` that is none.
 
-        This aborts an open transaction block, if the protocol does that.
+        This aborts an open transaction block, if the protocol does that. A refusal goes to the audit log.
         """
+        self.audit_refusal(request or self.last_statement, error)
         self.running_job_id = None
         if self.transaction_status == "T" and self._aborts_transactions:
             self.transaction_status = "E"

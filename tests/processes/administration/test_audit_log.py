@@ -217,3 +217,44 @@ def test_an_upgrade_keeps_any_stored_filter_and_the_log_waits_for_all_nodes(tmp_
         node.prefix = prefix
         node.start()
         assert node.process.wait(60) != 0
+
+
+def test_each_route_records_a_refusal_once_and_neither_the_log_nor_the_metrics_reveal_anything(tmp_path):
+    settings = ("log.slow_statement_threshold=1ms", "stats.jobs_log_persistent_filter=true", f"path.repo={tmp_path}/r")
+    routes = (
+        ("POST", "/_upload/pay.t", b"a\n1\n"),
+        ("POST", "/_upload/pay.new", b"a\n1\n"),
+        ("POST", "/_upload/hidden.t", b"a\n1\n"),
+        ("POST", "/_sql", b'{"stmt": "DELETE FROM pay.t"}'),
+        ("POST", "/_sql", b'{"stmt": "INSERT INTO pay.t VALUES (?)", "bulk_args": [[1], [2]]}'),
+        ("POST", "/write?db=pay", b"t a=1"),
+        ("GET", f"/_blobs/b/{'0' * 40}", b""),
+    )
+    statements = ("SELECT * FROM hidden.t", "COPY pay.t FROM STDIN", "DROP TABLE pay.t")
+    with Cluster(tmp_path, size=1, settings=settings) as cluster:
+        (node,), ann = cluster.nodes, basic("ann", "pw")
+        for statement in (
+            ENABLE,
+            *(f"CREATE TABLE {schema}.t (a INT)" for schema in ("pay", "hidden")),
+            "CREATE BLOB TABLE b",
+            "CREATE USER ann WITH (password = 'pw')",
+            "GRANT DQL ON TABLE pay.t, sys.nodes TO ann",
+            f"CREATE REPOSITORY merger TYPE fs WITH (location = '{tmp_path}/r')",
+            "SELECT pg_sleep(0.01), 's3://id:hush1@host' FROM (SELECT 'a' AS password) t WHERE password = 'hush2'",
+        ):
+            node.sql(statement)
+        for method, path, body in routes:
+            assert request(node, method, path, body, authorization=ann)[0] in (401, 403, 404), path
+        with psycopg.connect(node.dsn, user="ann", password="pw", autocommit=True) as connection:
+            for statement in statements:
+                with pytest.raises(psycopg.Error):
+                    connection.execute(statement)
+        assert b'cratepy_backup_failures{repository="#1"}' in request(node, "GET", "/metrics", authorization=ann)[1]
+        node.sql("GRANT DQL ON TABLE sys.backups TO ann")
+        assert b'repository="merger"' in request(node, "GET", "/metrics", authorization=ann)[1]
+        wait_for(node, "SELECT count(*) > 0 FROM sys.audit_log WHERE stmt LIKE 'GRANT%backups%'", [[True]])
+        refused = node.sql("SELECT stmt FROM sys.audit_log WHERE event = 'refusal' AND client_address = '127.0.0.1'")
+        assert len(refused["rows"]) == len(routes) + len(statements), refused
+        node.stop()
+        assert "pg_sleep" in node.log.read_text()
+        assert "hush" not in node.log.read_text()

@@ -132,3 +132,27 @@ def test_saved_entries_are_read_and_a_damaged_file_is_reported(tmp_path):
     assert saved.load() is None
     saved.save([])
     assert (saved.load(), list(tmp_path.iterdir())) == ([], [])
+
+
+def test_a_flood_of_refusals_hides_neither_another_kind_of_statement_nor_another_user():
+    recorder = start()
+    for number in range(500):
+        recorder.record_refusal(ANN, f"SELECT '{number:x}' FROM t{number} /* {number:x} */", MissingPrivilege("no"))
+    recorder.record_refusal(ANN, "SELECT * FROM salaries", MissingPrivilege("no"))
+    for number in range(2 * limits.AUDIT_KINDS_MAX):
+        recorder.record_refusal(Actor(username="ann", address=f"::{number}"), "SELECT 1", MissingPrivilege("no"))
+    recorder.record_refusal(Actor(username="bob"), "DROP TABLE t", MissingPrivilege("no"))
+    statements = [entry.statement for entry in drain(recorder)]
+    assert len(statements) == limits.AUDIT_KINDS_MAX + 1
+    assert {"SELECT * FROM salaries", "DROP TABLE t"} <= set(statements)
+
+
+@pytest.mark.parametrize(("limit", "value"), [("AUDIT_QUEUE_MAX", 100), ("AUDIT_QUEUE_CHARS_MAX", 1_000)])
+def test_one_user_cannot_fill_the_queue(monkeypatch, limit, value):
+    monkeypatch.setattr(limits, limit, value)
+    recorder = start()
+    for _ in range(200):
+        change(recorder, "TRUNCATE t")
+    with recorder.record_change(AuditEvent.SCHEMA, Actor(username="bob"), "DROP TABLE t", ()):
+        assert recorder.queue.lost
+    assert "DROP TABLE t" in [entry.statement for entry in drain(recorder)]
