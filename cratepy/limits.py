@@ -400,6 +400,14 @@ ENGINE_SESSION_KINDS_MAX: Final = 64
 TEXT_RESULT_CHARS_MAX: Final = 64 * MIB
 #: Digits involved in a multiplication, modulo or power of numerics: about a millisecond of work.
 NUMERIC_WORK_DIGITS_MAX: Final = 16_384
+#: A logarithm or a fractional power uses this many digits of its argument, because its time grows with their cube.
+LOGARITHM_DIGITS_MAX: Final = 160
+#: The characters that are normalized in one call, whose time can grow with their square.
+NORMALIZED_PIECE_CHARS: Final = 512
+#: Python's ``strip`` compares each character with all that it may remove, so more of them are looked up in a set.
+STRIPPED_CHARACTERS_MAX: Final = 64
+#: The pairs of nested values that one ``@>`` of JSON documents may compare, which takes some ten seconds.
+JSON_CONTAINMENT_STEPS_MAX: Final = 10_000_000
 #: The largest number whose factorial a numeric holds.
 FACTORIAL_ARGUMENT_MAX: Final = 32_177
 #: The largest result of constant folding. A larger constant stays in the plan as an expression.
@@ -426,6 +434,8 @@ WIDE_ROW_BYTES: Final = 2 * KIB
 #: A large value or batch is refused if this many copies of it would take the node above this fraction of its memory.
 #: Ten large ordinary queries at once fill 84 % of a 2 GiB node and must not be refused.
 RESULT_COPIES: Final = 3
+#: The copies that the engine makes of a constant while it plans a fragment, outside its pools.
+ENGINE_CONSTANT_COPIES: Final = 9
 LARGE_VALUES_MEMORY_SHARE: Final = 0.9
 #: The process's memory is measured again, in about 20 µs, after this many bytes were reserved for large values.
 MEMORY_MEASURE_BYTES: Final = 16 * MIB

@@ -208,6 +208,7 @@ WORK_PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
     **dict.fromkeys(("array_unique", "array_difference", "array_overlap", "array_to_string"), _predict_array_objects),
     **dict.fromkeys(("_array_op_@>", "_array_op_<@"), _predict_array_objects),
     "date_format": lambda *values: OBJECT_BYTES * sum(len(value) for value in values if isinstance(value, str)),
+    "is_normalized": lambda text, form="": 0 if text.isascii() else len(text) * (128 if "K" in form.upper() else 24),
     "to_number": _objects_per_item(1),
     "translate": _objects_per_item(1, 8),
     "decode": lambda text, form: 4 * len(text) + 2 * OBJECT_BYTES * text.count("\\"),

@@ -15,6 +15,8 @@ from __future__ import annotations
 
 import ctypes
 import gc
+import threading
+import weakref
 from typing import Final
 
 import pyarrow as pa
@@ -106,12 +108,43 @@ def reserve(name: str, size: int, *, work_bytes: int = 0) -> None:
     if not NODE_MEMORY.limit_bytes or NODE_MEMORY.unmeasured_bytes < limits.MEMORY_MEASURE_BYTES:
         return
     NODE_MEMORY.unmeasured_bytes = 0
-    used, allowed = machine.private_memory_bytes(), int(NODE_MEMORY.limit_bytes * limits.LARGE_VALUES_MEMORY_SHARE)
+    _check_room(name, needed)
+
+
+class Promise:
+    """Memory that is about to be allocated where nothing checks it. It counts as used while this object lives.
+
+    Creating one raises CircuitBreaking if the node lacks that memory.
+    """
+
+    def __init__(self, name: str, size_bytes: int) -> None:
+        self.size_bytes = size_bytes
+        if NODE_MEMORY.limit_bytes and size_bytes >= limits.LARGE_BATCH_BYTES:
+            with _MEASURING:
+                _check_room(name, size_bytes)
+                _PROMISES.add(self)
+
+
+_PROMISES: Final[weakref.WeakSet[Promise]] = weakref.WeakSet()
+#: Measuring lets other threads run. Without this lock, all of them would be granted the same free memory.
+_MEASURING: Final = threading.RLock()
+
+
+def _measure_use() -> int:
+    return machine.private_memory_bytes() + sum(promise.size_bytes for promise in _PROMISES)
+
+
+def _check_room(name: str, needed: int) -> None:
+    """Raise CircuitBreaking unless the node has room for so many more bytes."""
+    allowed = int(NODE_MEMORY.limit_bytes * limits.LARGE_VALUES_MEMORY_SHARE)
+    with _MEASURING:
+        used = _measure_use()
     if needed <= allowed < used + needed:
         # The frames of an earlier error may still hold large values, and allocators keep what was freed.
         gc.collect()
         release_free_memory()
-        used = machine.private_memory_bytes()
+        with _MEASURING:
+            used = _measure_use()
     if used + needed > allowed:
         raise _node_full_error(name, needed=needed, used=used, allowed=allowed)
 

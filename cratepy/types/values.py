@@ -129,3 +129,8 @@ def json_sort_key(value: Any) -> Any:
     if isinstance(value, int | decimal.Decimal):
         return ("number", value)
     return ("null", 0) if value is None else ("text", value)
+
+
+def truncate_near_bigint(number: decimal.Decimal | int) -> int:
+    """Truncate a number for a check of its range. One far beyond 64 bits, whose conversion is slow, is capped."""
+    return int(max(min(number, 2**128), -(2**128)))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import AsyncIterator, Callable
 from typing import get_args
+from unittest import mock
 
 import pytest
 import trio
@@ -213,8 +214,9 @@ async def test_signals_and_the_statements_of_a_revoked_token_are_recorded():
         (session.token,) = node.cluster.state.roles["admin"].tokens.values()
         insert = await session.compile("INSERT INTO audit_log VALUES (?)")
         await node.run("DROP TOKEN t FOR admin")
-        with pytest.raises(Unauthorized):
+        with pytest.raises(Unauthorized) as refused:
             await session.execute_bulk(insert, [(1,)])
+        session.fail(refused.value)
         assert await read(node, "event, stmt, token", "event IN ('administration', 'refusal')") == [
             ("administration", "SELECT pg_cancel_backend(1)", None),
             ("administration", "SELECT pg_terminate_backend(1)", None),
@@ -277,8 +279,8 @@ def test_entries_outlast_failed_writes_once_each_and_a_loss_is_shown(monkeypatch
 
 
 @in_trio
-async def test_statements_that_need_no_privilege_neither_flood_the_log_nor_hide_a_kill(monkeypatch):
-    monkeypatch.setattr(limits, "AUDIT_KINDS_PER_CLIENT_MAX", 3)
+@mock.patch.object(limits, "AUDIT_KINDS_PER_CLIENT_MAX", 3)
+async def test_statements_that_need_no_privilege_neither_flood_the_log_nor_hide_a_kill():
     async with start_audited() as node, trio.open_nursery() as nursery:
         jobs = node.services.execution.jobs
         for number in range(20):

@@ -72,6 +72,7 @@ from cratepy.records import dataclass
 from cratepy.scheduler import Lane, Scheduler
 from cratepy.tasks import run_in_thread
 from cratepy.types.arrow import arrow_schema, arrow_type, from_arrow
+from cratepy.types.memory_checks import Promise
 from cratepy.work_budget import leave_event_loop
 
 if TYPE_CHECKING:
@@ -113,6 +114,8 @@ class _Fragment:
     schema: pa.Schema
     #: Returns the session to the pool. Call it after planning, when the plan holds everything it needs.
     release: Callable[[], None]
+    #: The memory for the engine's copies of the constants.
+    promise: Promise
 
     def with_hash(self, keys: Sequence[OutputColumn]) -> _Fragment:
         """Return the fragment with an additional last column that holds the hash of the keys.
@@ -135,6 +138,10 @@ class _Fragment:
         if (measured := PROFILED_DATA_FRAMES.get()) is not None:
             measured.append((frame, self.status.rows_in_python))
         return frame
+
+    def collect(self) -> list[pa.RecordBatch]:
+        """Run the fragment to completion, and return its non-empty batches."""
+        return [_cast_to_schema(batch, self.schema) for batch in self.plan_data_frame().collect() if batch.num_rows]
 
 
 class Engine:
@@ -318,12 +325,7 @@ class Engine:
         modes = [ExecutionMode.SPILLING] if keeps_order else self._execution_modes(relation, inputs, context)
         while True:
             try:
-                fragment = self._prepare_fragment(relation, inputs, context, status, modes[0])
-                return [
-                    _cast_to_schema(batch, fragment.schema)
-                    for batch in fragment.plan_data_frame().collect()
-                    if batch.num_rows
-                ]
+                return self._prepare_fragment(relation, inputs, context, status, modes[0]).collect()
             except CrateError:
                 raise
             except BaseException as error:
@@ -419,6 +421,7 @@ class Engine:
             ctx, guard, gathers_sides=mode is ExecutionMode.MERGING, has_partitions=has_partitions
         ).render_query(flat)
         check_nesting(sql)
+        promise = Promise("the constants of a statement", limits.ENGINE_CONSTANT_COPIES * ctx.parameter_bytes)
         series_check = guard.bigint_check_kernel() if any(isinstance(source, Series) for source in inputs) else ""
         batch_rows = guard.batch_rows or (BATCH_ROWS if ctx.has_heavy_kernels else LONG_BATCH_ROWS)
         threads = self._partitions
@@ -460,7 +463,7 @@ class Engine:
                     session.deregister_udwf(function.name)
                 self._sessions.put_back(session, kind)
 
-        return _Fragment(session, sql, ctx, status, arrow_schema(output_columns(relation)), release)
+        return _Fragment(session, sql, ctx, status, arrow_schema(output_columns(relation)), release, promise)
 
     def held_bytes_max(self, context: StatementContext) -> int:
         """Return the memory that a fragment's inputs may take when they are read completely."""
@@ -493,6 +496,7 @@ class _TypedStream:
         self._stream = fragment.plan_data_frame().execute_stream()
         self._schema = fragment.schema
         self._fragment = fragment
+        fragment.promise.size_bytes = 0  # The copies that remain are measured from now on.
 
     def __aiter__(self) -> _TypedStream:
         return self

@@ -26,6 +26,7 @@ from cratepy.functions.analysis.tokenizers import (
     parse_list_setting,
 )
 from cratepy.records import dataclass
+from cratepy.types.normal_forms import normalize
 
 #: Distinct words of a synonym or stop filter.
 WORDS_MAX: Final = 10_000
@@ -326,7 +327,7 @@ TOKEN_FILTERS: Final[Mapping[str, Callable[[Settings], NativeFilter | TokenFilte
     "decimal_digit": lambda settings: _per_token(_fold_digits),
     "scandinavian_folding": lambda settings: _per_token(_fold_scandinavian),
     "german_normalization": lambda settings: _per_token(_normalize_german),
-    "cjk_width": lambda settings: _per_token(lambda text: unicodedata.normalize("NFKC", text)),
+    "cjk_width": lambda settings: _per_token(lambda text: normalize("NFKC", text)),
     "pattern_replace": lambda settings: _per_token(_pattern_replace_filter(settings)),
     "elision": _elision_filter,
     "length": _length_filter,

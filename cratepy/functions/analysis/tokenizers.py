@@ -71,8 +71,9 @@ _PICTURE: Final = (
     "\u3030\u303d\u3297\u3299\U0001f004\U0001f0cf\U0001f170-\U0001f19a\U0001f201-\U0001f251\U0001f300-\U0001faff]"
 )
 _MODIFIER: Final = "[\u20e3\ufe0f\U0001f3fb-\U0001f3ff]"
+#: No word starts after a joiner. Trying that would take quadratic time in a long run of them.
 _STANDARD: Final = (
-    f"(?>{_JOINER}*+(?:{_LETTERS_RUN}(?>{_MID_LETTER}{_LETTERS_RUN})*+|"
+    f"(?<!{_JOINER})(?>{_JOINER}*+(?:{_LETTERS_RUN}(?>{_MID_LETTER}{_LETTERS_RUN})*+|"
     f"{_DIGITS_RUN}(?>{_MID_NUMBER}{_DIGITS_RUN})*+))++{_JOINER}*+"
     f"|[{_SOUTH_EAST}][{_SOUTH_EAST}{_EXTEND}]*"
     f"|[{_KATAKANA}][{_KATAKANA}{_EXTEND}]*"
@@ -81,7 +82,7 @@ _STANDARD: Final = (
     f"|{_PICTURE}{_MODIFIER}*(?:\u200d{_PICTURE}{_MODIFIER}*)*"
 )
 #: The same pattern for ASCII-only strings, which is six times as fast.
-_STANDARD_ASCII: Final = re.compile(r"(?>_*+(?:[A-Za-z]++(?>['.:][A-Za-z]++)*+|[0-9]++(?>['.,;][0-9]++)*+))++_*+")
+_STANDARD_ASCII: Final = re.compile(r"(?<!_)(?>_*+(?:[A-Za-z]++(?>['.:][A-Za-z]++)*+|[0-9]++(?>['.,;][0-9]++)*+))++_*+")
 _LOGS_ASCII: Final = re.compile("[A-Za-z0-9]+")
 ESCAPE: Final = "\x1b"
 #: The sequences with which a terminal changes its colors. Their last letter would otherwise begin the next word.

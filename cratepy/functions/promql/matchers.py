@@ -28,7 +28,7 @@ _PLAIN: Final = r"[^\\.+*?()|\[\]{}^$]"
 _ALTERNATIVE: Final = re.compile(rf"((?:{_PLAIN}|{_ESCAPED})*)(?:\||\Z)")
 _ESCAPE: Final = re.compile(r"\\(.)")
 #: What makes RE2's program much larger than its pattern: a counted repetition, or a class of Unicode characters.
-_EXPANDING: Final = re.compile(r"\{[0-9]{2}|,[0-9]{2}|\}.*\{|\\[pP]", re.DOTALL)
+_EXPANDING: Final = re.compile(r"\{[0-9]{2}|,[0-9]{2}|\}[^{}]*+\{|\\[pP]", re.DOTALL)
 #: Rough times in nanoseconds for compiling a pattern, and each of its characters.
 _PATTERN_NS, _CHARACTER_NS = 40_000, 2_000
 _CHECKED: Final[Cache[str, bool]] = Cache(CacheName.PROMQL_QUERIES, limits.PROMQL_PARSED_CHARS_MAX)

@@ -19,6 +19,7 @@ from typing import Final
 from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.records import dataclass
+from cratepy.types.normal_forms import normalize
 
 MECHANISM: Final = "SCRAM-SHA-256"
 _SALT_BYTES: Final = 16
@@ -104,7 +105,7 @@ def _saslprep(password: str, *, is_as_postgres: bool = True) -> bytes:
         return raw
     kept = password.replace("\u200b", " ") if is_as_postgres else password
     mapped = "".join(" " if stringprep.in_table_c12(c) else c for c in kept if not stringprep.in_table_b1(c))
-    text = unicodedata.normalize("NFKC", mapped) if is_as_postgres else unicodedata.ucd_3_2_0.normalize("NFKC", mapped)
+    text = normalize("NFKC", mapped, unicodedata.normalize if is_as_postgres else unicodedata.ucd_3_2_0.normalize)
     checked = mapped if is_as_postgres else text
     if not checked or any(prohibited(character) for prohibited in _PROHIBITED for character in checked):
         return raw

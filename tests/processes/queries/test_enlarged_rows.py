@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from harness.processes import Cluster, Node, peak_memory_mib
+from harness.processes import Cluster, Node, SqlError, peak_memory_mib
 
 _MEMORY_MIB = 512
 
@@ -42,4 +43,25 @@ def test_many_fractions_are_computed_for_a_few_groups_at_a_time(node: Node, func
     query = f"SELECT sum(p[5000]) FROM ({found} FROM generate_series(1, 5000) AS s(n) GROUP BY n) AS q"
     with peak_memory_mib(node) as peak:
         assert node.sql(query, [[0.5] * 5_000], timeout_s=300)["rows"] == [[sum(range(5_001))]]
+    assert peak() < _MEMORY_MIB
+
+
+def test_a_row_of_long_constants_fits(node: Node) -> None:
+    with peak_memory_mib(node) as peak:
+        (row,) = node.sql("SELECT " + repeat("repeat('{}', 10000000)", 5), timeout_s=300)["rows"]
+    assert [text.count(str(number)) for number, text in enumerate(row)] == [10_000_000] * 5
+    assert peak() < _MEMORY_MIB
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("item", ["repeat('x', 10000000)", "repeat('x', 10000000) || v"])
+def test_many_statements_with_long_constants_are_answered_or_refused(node: Node, item: str) -> None:
+    def ask(_number: int) -> str:
+        try:
+            return node.sql(f"SELECT {item} FROM t LIMIT 1", timeout_s=300)["rows"][0][0][:1]
+        except SqlError as error:
+            return str(error)
+
+    with peak_memory_mib(node) as peak, ThreadPoolExecutor(70) as clients:
+        assert "x" in list(clients.map(ask, range(70)))
     assert peak() < _MEMORY_MIB

@@ -19,6 +19,7 @@ from dataclasses import field
 from typing import TYPE_CHECKING, Any, Final, assert_never
 
 import msgspec
+import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
@@ -35,6 +36,7 @@ from cratepy.execution.engine.kernels import (
     row_kernel,
     user_kernel,
 )
+from cratepy.execution.engine.partitioning import take
 from cratepy.execution.engine.rendering.quantified import (
     ITEMS_INLINE_MAX,
     compares_like_python,
@@ -140,6 +142,10 @@ class RenderContext:
     constant_bytes: int = 0
     #: The total size of the constants in the SQL. The engine may repeat each of them for every row of a batch.
     literal_bytes: int = 0
+    #: The size of those that are query parameters, which the engine copies while it plans.
+    parameter_bytes: int = 0
+    #: The item of a select list that is being rendered.
+    selected: Expression | None = None
     #: The number of constants in the SQL that may contain U+0000.
     nul_constants: int = 0
     #: The enclosing expression of string-copying functions, while its arguments are being rendered.
@@ -264,7 +270,9 @@ def render_item(item: Item, ctx: RenderContext) -> str:
     It gets an optimization barrier if the engine would otherwise inline it too often or too deeply.
     """
     ctx.repetition.height = 0
+    ctx.selected = item.expression
     sql = render(item.expression, ctx)
+    ctx.selected = None
     is_small = ctx.repetition.record_item(item)
     if not isinstance(item.expression, Column) and is_volatile(item.expression):
         # The engine takes items with the same SQL for equal, and would sort by one instead of the other.
@@ -351,7 +359,20 @@ def _render_constant(expression: Expression, ctx: RenderContext) -> str | None:
     ctx.constant_bytes += value_bytes(value)
     if ctx.constant_bytes > row_bytes_max():
         raise CircuitBreaking(f"Constants take more than the limit of {row_bytes_max()} bytes")
+    if expression is ctx.selected and expression.type == TEXT and len(value or "") >= limits.LARGE_BATCH_BYTES:
+        return _render_long_text(value, ctx)
     return render_literal(value, expression.type, ctx)
+
+
+def _render_long_text(text: str, ctx: RenderContext) -> str:
+    """Render a text as a UDF whose rows all refer to one copy. The engine would make many copies of a parameter."""
+    ctx.literal_bytes += value_bytes(text)
+    row = encode_values([text], TEXT)
+
+    def repeat(counter: Any) -> Any:
+        return take(row, np.zeros(len(counter), np.int64))
+
+    return f"{ctx.add_kernel(repeat, lambda: repeat, [pa.float64()], arrow_type(TEXT))}({_ROW_COUNTER})"
 
 
 def render_literal(value: Any, data_type: DataType, ctx: RenderContext) -> str:
@@ -375,6 +396,7 @@ def render_literal(value: Any, data_type: DataType, ctx: RenderContext) -> str:
         name = ctx.add_kernel(key, lambda: repeat_array_kernel(value, data_type), [pa.float64()], arrow_type(data_type))
         return f"{name}({_ROW_COUNTER})"
     ctx.nul_constants += "\0" in value if isinstance(value, str) else "\\x00" in repr(value)
+    ctx.parameter_bytes += value_bytes(value)
     scalar = encode_values([value], data_type)[0]
     return f"arrow_cast({ctx.add_parameter(scalar)}, '{arrow_name(data_type)}')"
 

@@ -7,7 +7,8 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from cratepy.errors import BadRequest, ConversionError
+from cratepy import limits
+from cratepy.errors import BadRequest, ConversionError, StatementTooComplex
 from cratepy.types.canonical_strings import document_text, json_document, jsonb_text
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind
@@ -15,6 +16,7 @@ from cratepy.types.display_scales import pad_number
 from cratepy.types.postgres_output import output_text
 from cratepy.types.time_zones import TimeZone, offset_text
 from cratepy.types.user_type_values import parse_composite
+from cratepy.work_budget import spend_steps, spend_work
 
 #: The result of looking up a key or index that does not exist. It becomes SQL's NULL.
 MISSING: Final = object()
@@ -114,24 +116,46 @@ def descendant(document: Any, path: Sequence[str | None]) -> Any:
 def contains(whole: Any, part: Any) -> bool:
     """Return True if ``whole`` contains ``part``, as ``@>`` does. Only a top-level array can contain a bare scalar."""
     is_bare = isinstance(whole, list) and not isinstance(part, dict | list)
-    return _contains(whole, [part] if is_bare else part)
+    return _Containment().test(whole, [part] if is_bare else part)
 
 
-def _contains(whole: Any, part: Any) -> bool:
-    """Return True if ``whole`` contains ``part`` recursively, with matching JSON types at every level."""
-    if type_of(whole) != type_of(part):
+class _Containment:
+    """One test of ``@>``. Arrays of arrays or objects are compared in pairs, so its steps are counted."""
+
+    _STEP_NS: Final = 1_000
+    _STEPS_PER_CHECK: Final = 1_000
+
+    def __init__(self) -> None:
+        self._steps = self._checked = 0
+
+    def test(self, whole: Any, part: Any) -> bool:
+        """Return True if ``whole`` contains ``part`` recursively, with matching JSON types at every level."""
+        if type_of(whole) != type_of(part):
+            return False
+        if isinstance(part, dict):
+            return all(key in whole and self.test(whole[key], value) for key, value in part.items())
+        if not isinstance(part, list):
+            return bool(whole == part)
+        self._steps += len(whole) // 4
+        scalars = {(type_of(item), item) for item in whole if not isinstance(item, dict | list)}
+        return all(
+            self._find(whole, item) if isinstance(item, dict | list) else (type_of(item), item) in scalars
+            for item in part
+        )
+
+    def _find(self, elements: list[Any], part: Any) -> bool:
+        """Return True if one of the elements contains ``part``."""
+        for element in elements:
+            self._steps += 1
+            if self._steps > self._checked + self._STEPS_PER_CHECK:
+                spend_work(self._STEP_NS * (self._steps - self._checked))
+                spend_steps(0)  # This ends a compilation that was cancelled.
+                self._checked = self._steps
+                if self._steps > limits.JSON_CONTAINMENT_STEPS_MAX:
+                    raise StatementTooComplex(f"@> takes more than {limits.JSON_CONTAINMENT_STEPS_MAX} comparisons")
+            if self.test(element, part):
+                return True
         return False
-    if isinstance(part, dict):
-        return all(key in whole and _contains(whole[key], value) for key, value in part.items())
-    if not isinstance(part, list):
-        return bool(whole == part)
-    scalars = {(type_of(item), item) for item in whole if not isinstance(item, dict | list)}
-    return all(
-        any(_contains(element, item) for element in whole)
-        if isinstance(item, dict | list)
-        else (type_of(item), item) in scalars
-        for item in part
-    )
 
 
 def has_key(document: Any, key: str) -> bool:

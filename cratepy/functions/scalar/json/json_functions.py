@@ -70,6 +70,8 @@ def _declare_comparison(symbol: str, compare: Callable[[Any, Any], bool]) -> Dec
 
 def _has_keys(document: Any, keys: list[str | None]) -> Iterator[bool]:
     """Yield, for each non-NULL key, whether the document has it."""
+    if isinstance(document, list):
+        document = {item: None for item in document if isinstance(item, str)}
     return (documents.has_key(document, key) for key in keys if key is not None)
 
 

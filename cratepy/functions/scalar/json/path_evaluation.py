@@ -21,7 +21,7 @@ from cratepy.functions.scalar.numbers.arithmetic import check_digit_limit
 from cratepy.functions.scalar.numbers.division import divide_numerics
 from cratepy.functions.scalar.text.patterns import contains_match
 from cratepy.functions.scalar.text.regex_translation import translate_pattern
-from cratepy.types.values import EXACT_CONTEXT
+from cratepy.types.values import EXACT_CONTEXT, truncate_near_bigint
 
 _COMPARE: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "==": operator.eq, "!=": operator.ne, "<>": operator.ne,
@@ -145,7 +145,7 @@ class Evaluation:
 
     def _select(self, step: Step, array: list[Any], place: _Place, *, is_strict: bool) -> Iterator[Any]:
         """Yield the elements at the subscripts of a step."""
-        bounds = [int(_only_number(list(self._evaluate(bound, place)))) for bound in step.operands[1:]]
+        bounds = [truncate_near_bigint(_only_number(list(self._evaluate(bound, place)))) for bound in step.operands[1:]]
         for first, last in zip(bounds[::2], bounds[1::2], strict=True):
             if max(abs(first), abs(last)) >= 2**31 or (is_strict and not 0 <= first <= last < len(array)):
                 raise PathMismatch("jsonpath array subscript is out of bounds")

@@ -58,7 +58,12 @@ class _Parser:
 
     def __init__(self, text: str) -> None:
         self._text = text
-        self._tokens = ["", *reversed(_TOKEN.findall(text))]
+        tokens = []
+        for token in _TOKEN.finditer(text):
+            tokens.append(token[0])
+            if token[0] == '"':
+                break  # The string has no end, which each further quote would search for again.
+        self._tokens = ["", *reversed(tokens)]
         #: The symbols that may be used here: ``@`` inside a filter, and ``last`` inside a subscript.
         self._symbols: tuple[str, ...] = ("$",)
 

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import RowDivisionByZero, RowOverflow
+from cratepy.functions.scalar.numbers.decimal_math import raise_to_power
 from cratepy.functions.scalar.numbers.numeric_kernels import checked_arithmetic, float_power
 from cratepy.functions.scalar.time.datetime_kernels import subtract_timestamps
 from cratepy.functions.scalar.time.interval_functions import combine_and_carry, make_interval_kernel
@@ -313,15 +314,16 @@ def _numeric_power(left: str, right: str) -> str:
     base, exponent = EXACT_CONTEXT.normalize(decimal_of(left)), EXACT_CONTEXT.normalize(decimal_of(right))
     if not base and exponent < 0:
         raise RowDivisionByZero("zero raised to a negative power is undefined")
-    context = _QUOTIENT
+    is_exact = False
     if base == base.to_integral_value() and exponent == exponent.to_integral_value() and exponent > 0 and base:
         if base.adjusted() * exponent >= WHOLE_DIGITS_MAX:
             raise RowOverflow(out_of_range().message)
         coefficient = base.scaleb(-base.as_tuple().exponent, EXACT_CONTEXT)  # type: ignore[operator]
         check_digit_limit("^", min(float(abs(coefficient).log10(_QUOTIENT) * exponent), 2.0**63))
-        context = EXACT_CONTEXT
+        is_exact = True
     try:
-        return numeric_text(context.power(base, exponent))
+        power = EXACT_CONTEXT.power(base, exponent) if is_exact else raise_to_power(base, exponent, _QUOTIENT)
+        return numeric_text(power)
     except decimal.InvalidOperation as error:
         raise RowOverflow("numeric power is not defined for these values") from error
     except decimal.Overflow as error:

@@ -11,7 +11,9 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Final
 
+from cratepy import limits
 from cratepy.errors import RowOverflow, SQLParseError
+from cratepy.types.values import EXACT_CONTEXT
 
 _DIGITS: Final = 34
 _GUARD_DIGITS: Final = 40
@@ -19,6 +21,7 @@ _WORK: Final = decimal.Context(
     prec=_DIGITS + _GUARD_DIGITS, rounding=decimal.ROUND_HALF_EVEN, Emax=200_000, Emin=-200_000
 )
 _FINAL: Final = decimal.Context(prec=_DIGITS, rounding=decimal.ROUND_HALF_UP, Emax=200_000, Emin=-200_000)
+_ARGUMENT: Final = decimal.Context(prec=limits.LOGARITHM_DIGITS_MAX)
 #: Terms of a series; each adds at least half a digit after argument reduction.
 _TERMS_MAX: Final = 400
 
@@ -131,13 +134,31 @@ def _logarithm_error(call: str, value: Decimal) -> SQLParseError:
 def _ln(value: Decimal) -> Decimal:
     if value <= 0:
         raise _logarithm_error("ln(x)", value)
-    return _WORK.ln(value)
+    if _is_almost_one(value):
+        excess = _WORK.subtract(value, 1)
+        return _WORK.subtract(excess, _WORK.divide(_WORK.multiply(excess, excess), 2))
+    return _WORK.ln(_ARGUMENT.plus(value))
+
+
+def _is_almost_one(value: Decimal) -> bool:
+    """Return True if two terms of the logarithm's series give all digits. Rounding such a value would lose them."""
+    return value != 1 and _WORK.subtract(value, 1).adjusted() < -_GUARD_DIGITS
+
+
+def raise_to_power(base: Decimal, exponent: Decimal, context: decimal.Context) -> Decimal:
+    """Return ``context.power(base, exponent)`` for up to 38 digits, quickly even if the arguments are long."""
+    is_whole = exponent == exponent.to_integral_value()
+    is_short = _ARGUMENT.plus(base) == base and _ARGUMENT.plus(exponent) == exponent
+    if is_short or not base or (exponent.adjusted() < 2 if is_whole else base < 0):
+        return context.power(base, exponent)
+    power = context.plus(_WORK.exp(_WORK.multiply(exponent, _ln(base.copy_abs()))))
+    return power.copy_negate() if base < 0 and EXACT_CONTEXT.remainder(exponent, 2) else power
 
 
 def _log10(value: Decimal) -> Decimal:
     if value <= 0:
         raise _logarithm_error("log(x)", value)
-    return _WORK.log10(value)
+    return _WORK.divide(_ln(value), _WORK.ln(10)) if _is_almost_one(value) else _WORK.log10(_ARGUMENT.plus(value))
 
 
 def _sqrt(value: Decimal) -> Decimal:

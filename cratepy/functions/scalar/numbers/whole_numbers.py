@@ -17,7 +17,7 @@ from cratepy.functions.kernel_utils import PartialResult, null_mask, to_numbers
 from cratepy.functions.scalar.numbers.arithmetic import check_digit_limit
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.data_types import DataType, TypeKind, decimal_digits
-from cratepy.types.values import EXACT_CONTEXT, checked_integer, decimal_of, numeric_text
+from cratepy.types.values import EXACT_CONTEXT, checked_integer, decimal_of, numeric_text, truncate_near_bigint
 
 #: The factors of a factorial that are multiplied as integers, before their product becomes a decimal.
 _FACTORS_PER_STEP: Final = 128
@@ -81,7 +81,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_narrowed_sum",
         signatures=signatures("numeric -> bigint"),
-        row=lambda value: checked_integer(int(decimal_of(value)), TypeKind.BIGINT),
+        row=lambda value: checked_integer(truncate_near_bigint(decimal_of(value)), TypeKind.BIGINT),
         sql=lambda arguments, _result: "arrow_cast({0}, 'Int64')" if decimal_digits(arguments[0]) is not None else None,
     ),
 )

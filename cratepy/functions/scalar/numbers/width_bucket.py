@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import bisect
+import decimal
 import math
 from collections.abc import Callable
 from fractions import Fraction
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -16,8 +17,9 @@ from cratepy.functions.kernel_utils import PartialResult, is_repeated, null_mask
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.ordering import order_key
-from cratepy.types.values import checked_integer, decimal_of
+from cratepy.types.values import EXACT_CONTEXT, checked_integer, decimal_of
 
+_Number = TypeVar("_Number", float, Fraction, decimal.Decimal)
 _INTEGER_MAX: Final = 2**31 - 1
 
 
@@ -31,7 +33,8 @@ def _make_width_bucket(arguments: tuple[DataType, ...], _result: DataType) -> Ca
         return bisect.bisect_right(thresholds, order_key(value, kind), key=lambda threshold: order_key(threshold, kind))
 
     def of_numerics(value: Any, start: Any, end: Any, count: int) -> int:
-        return _find_bucket(Fraction(decimal_of(value)), Fraction(decimal_of(start)), Fraction(decimal_of(end)), count)
+        with decimal.localcontext(EXACT_CONTEXT):
+            return _find_bucket(decimal_of(value), decimal_of(start), decimal_of(end), count)
 
     if len(arguments) == 2:
         return by_thresholds
@@ -49,7 +52,7 @@ def _find_float_bucket(value: float, start: float, end: float, count: int) -> in
     return _find_bucket(value, start, end, count)
 
 
-def _find_bucket(value: float | Fraction, start: float | Fraction, end: float | Fraction, count: int) -> int:
+def _find_bucket(value: _Number, start: _Number, end: _Number, count: int) -> int:
     """Return which of ``count`` equal buckets holds the value: 0 before ``start``, ``count + 1`` from ``end`` on."""
     if count <= 0:
         raise SQLParseError("count must be greater than zero")
@@ -61,6 +64,8 @@ def _find_bucket(value: float | Fraction, start: float | Fraction, end: float | 
         return 0
     if value >= end:
         return checked_integer(count + 1, TypeKind.INTEGER)
+    if isinstance(value, decimal.Decimal):
+        return int(count * (value - start) // (end - start)) + 1
     return min(int(count * (value - start) / (end - start) + 1), count)
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import unicodedata
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -14,6 +13,7 @@ from cratepy.functions.kernel_utils import PartialResult, as_large_string, const
 from cratepy.functions.scalar.text.declaring import declare_string_function
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
+from cratepy.types.normal_forms import normalize
 
 NORMAL_FORMS: Final = ("NFC", "NFD", "NFKC", "NFKD")
 _UNICODE_ESCAPE: Final = re.compile(
@@ -76,13 +76,13 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="normalize",
         signatures=signatures("text -> text", "text,text -> text"),
-        row=lambda text, form="NFC": unicodedata.normalize(_check_form(form), text),
+        row=lambda text, form="NFC": normalize(_check_form(form), text),
         arrow=lambda _arguments, _result: _for_ascii(lambda texts: texts),
     ),
     Declaration(
         name="is_normalized",
         signatures=signatures("text -> boolean", "text,text -> boolean"),
-        row=lambda text, form="NFC": unicodedata.is_normalized(_check_form(form), text),
+        row=lambda text, form="NFC": normalize(_check_form(form), text) == text,
         arrow=lambda _arguments, _result: _for_ascii(pc.string_is_ascii),
     ),
 )

@@ -28,7 +28,7 @@ from cratepy.types.memory_checks import batch_bytes_max
 _SPACE: Final = ord(" ")
 _ESCAPE: Final = re.compile(r"\\(.)", re.DOTALL)
 _KNOWN_ESCAPES: Final = re.compile(r"[dDwWsSbBAZntrfx]|[ -/:-@\[-`{-~]")
-_CLASS: Final = re.compile(r"\[\^?\]?[^\]]*\]")
+_CLASS: Final = re.compile(r"\[\^?\]?[^\]]*+(?:\]|\Z)")
 #: Character class syntax that RE2 may read differently: named classes, set operations, a range with an escape at an
 #: end.
 _ODD_CLASS: Final = re.compile(r".\[|&&|--|~~|\|\||\0-.|[^\[^]-\0")

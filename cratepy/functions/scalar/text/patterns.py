@@ -51,7 +51,7 @@ _JAVA_FLAGS: Final = {
 _T = TypeVar("_T")
 #: Matches a repeated group that contains a repetition. Python's matcher may take exponential time on it; RE2 never
 #: does.
-_NESTED_REPETITION: Final = re.compile(r"[*+}][^()]*\)[*+{]")
+_NESTED_REPETITION: Final = re.compile(r"[*+}][^()*+}]*+\)[*+{]")
 #: In a replacement string: an escaped character, a group reference by number or name, or an incomplete one of these.
 _REFERENCE: Final = re.compile(r"\\(.)|\$(\d+)|\$\{([A-Za-z][A-Za-z0-9]*)\}|[\\$]", re.DOTALL)
 

@@ -14,7 +14,7 @@ from cratepy.functions.signatures import Declaration, signatures
 #: The flags that become a part of the translated pattern.
 FLAGS: Final = "cimnpqstwx"
 _LEADING_FLAGS: Final = re.compile(r"\(\?([a-z]+)\)")
-_PATTERN_PIECE: Final = re.compile(r"\\.|\[\[:[<>]:\]\]|\[\^?+\]?+(?>\[:[a-z]+:\]|\\.|[^\]])*+\]|\$", re.DOTALL)
+_PATTERN_PIECE: Final = re.compile(r"\\.|\[\[:[<>]:\]\]|\[\^?+\]?+(?>\[:[a-z]+:\]|\\.|[^\]])*+\]?|\$", re.DOTALL)
 _TRANSLATED: Final = {
     r"\y": r"\b",
     r"\Y": r"\B",

@@ -10,9 +10,11 @@ from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.text.declaring import as_view, declare_string_function
 from cratepy.functions.scalar.text.string_kernels import make_pad_kernel, replace_kernel
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.work_budget import spend_work
 
 _WORD: Final = re.compile(r"[^\W_]+")
 _TRIMMED: Final = " "
+_LOOKUP_NS: Final = 50
 
 
 def _pad(text: str, length: int, fill: str, *, left: bool) -> str:
@@ -47,6 +49,14 @@ def _translate(text: str, source: str, target: str) -> str:
 
 def _trim(text: str, characters: str = _TRIMMED, mode: str = "BOTH") -> str:
     mode = mode.upper()
+    if len(characters) > limits.STRIPPED_CHARACTERS_MAX:
+        spend_work(_LOOKUP_NS * (len(text) + len(characters)))
+        removed, start, end = set(characters), 0, len(text)
+        while mode != "TRAILING" and start < end and text[start] in removed:
+            start += 1
+        while mode != "LEADING" and start < end and text[end - 1] in removed:
+            end -= 1
+        return text[start:end]
     if mode == "LEADING":
         return text.lstrip(characters) if characters else text
     if mode == "TRAILING":

@@ -1,0 +1,162 @@
+"""No function, operator, cast or aggregate holds the interpreter's lock for long, which would freeze its node.
+
+The tests walk the registries, so a new function is covered without a change here. The short form samples the calls of
+each function, and the long form (``make costs``) tries many more.
+"""
+
+from __future__ import annotations
+
+import decimal
+import itertools
+import random
+import unicodedata
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+from typing import Any
+
+import pytest
+
+from cratepy import limits
+from cratepy.errors import CrateError, StatementTooComplex
+from cratepy.functions.aggregate import collectors
+from cratepy.functions.analysis.tokenizers import split_standard
+from cratepy.functions.evaluate import row_function
+from cratepy.functions.registry import SCALARS, can_cast, resolve, resolve_aggregate, resolve_table_function
+from cratepy.functions.scalar.json.json_documents import contains
+from cratepy.functions.scalar.text.code_points import NORMAL_FORMS
+from cratepy.functions.scalar.text.regex_translation import translate_pattern
+from cratepy.functions.signatures import Declaration
+from cratepy.functions.table_functions import TABLE_FUNCTIONS
+from cratepy.types.casts import convert
+from cratepy.types.data_types import INTEGER, JSONB, NUMERIC, TEXT, DataType
+from cratepy.types.normal_forms import normalize
+from cratepy.work_budget import NeedsWorkerThread, WorkBudget
+from tests import effort
+from tests.costs.calls import calls_of
+from tests.costs.lock_holds import NUMERICS, SIZE, TEXTS, holds_lock_too_long, list_hard_values
+from tests.costs.test_function_sizes import PLANNED, cast_targets
+
+
+def call(name: str, types: Sequence[DataType], *values: Any) -> Any:
+    found = resolve(name, types)
+    return row_function(name, found.argument_types, found.result_type)(*values)
+
+
+def check(name: str, compute: Callable[..., Any], types: Sequence[DataType], *, samples: int) -> None:
+    chance, pools = random.Random(effort.seed(name)), list(map(list_hard_values, types))
+    combinations = list(itertools.product(*pools[:4]))
+    for first in chance.sample(combinations, min(effort.choose(short=samples, long=60), len(combinations))):
+        values = (*first, *(pool[-1] for pool in pools[4:]))
+        is_held = holds_lock_too_long(partial(compute, *values))
+        assert not is_held, (name, [ascii(value)[:20] for value in first])
+
+
+def list_overloads(name: str, find: Callable[..., Any]) -> Iterator[Any]:
+    for data_type, count in itertools.product((TEXT, NUMERIC, JSONB), (1, 2, 3)):
+        try:
+            found = find(name, [data_type] * count)
+        except CrateError:
+            continue
+        yield found
+
+
+def test_the_measure_tells_one_long_call_from_many_short_ones() -> None:
+    assert holds_lock_too_long(partial(pow, 7, 10**8))
+    assert not holds_lock_too_long(lambda: any(number < 0 for number in itertools.count()))
+
+
+@pytest.mark.parametrize(
+    "declaration",
+    [
+        one
+        for one in SCALARS
+        if not one.takes_context and one.is_immutable and one.name not in PLANNED and any(calls_of(one))
+    ],
+    ids=lambda one: one.name,
+)
+def test_a_function_lets_other_threads_run(declaration: Declaration) -> None:
+    for types, result in calls_of(declaration):
+        samples = len(NUMERICS) if types == (NUMERIC,) else 1
+        check(declaration.name, row_function(declaration.name, types, result), types, samples=samples)
+
+
+def test_a_cast_lets_other_threads_run() -> None:
+    for source, target in itertools.product((TEXT, NUMERIC, JSONB), cast_targets()):
+        if can_cast(source, target, explicit=True) and ((target.element or target).length or 0) < SIZE:
+            check(target.name, lambda value, types=(source, target): convert(value, *types), [source], samples=2)
+
+
+@pytest.mark.parametrize("name", collectors._COLLECTOR_FACTORIES)
+def test_an_aggregate_lets_other_threads_run(name: str) -> None:
+    for found in list_overloads(name, resolve_aggregate):
+        if name == "sum" and found.result_type != NUMERIC:
+            continue  # Only the engine sums other numbers.
+        collect = collectors.make_collector(name, found.argument_types, found.result_type)
+        columns = [(list_hard_values(data_type) * 8)[:8] for data_type in found.argument_types]
+        assert not holds_lock_too_long(partial(collect, *columns))
+
+
+@pytest.mark.parametrize("function", TABLE_FUNCTIONS, ids=lambda function: function.name)
+def test_a_table_function_lets_other_threads_run(function: Any) -> None:
+    def read(types: tuple[DataType, ...], *values: Any) -> None:
+        list(itertools.islice(function.rows(values, types), 10))
+
+    for found in list_overloads(function.name, resolve_table_function):
+        check(function.name, partial(read, found.argument_types), found.argument_types, samples=1)
+
+
+def test_the_calls_that_once_froze_a_node_let_other_threads_run() -> None:
+    calls = [
+        *(partial(call, "op_^", [NUMERIC] * 2, *pair) for pair in itertools.product([*NUMERICS, "-1"], repeat=2)),
+        *(partial(call, name, [TEXT], TEXTS[0]) for name in ("normalize", "is_normalized")),
+        partial(call, "normalize", [TEXT], "\u0f73" * SIZE),
+        partial(call, "btrim", [TEXT] * 2, *TEXTS[:2]),
+        partial(call, "op_~", [TEXT] * 2, "a", "}" * SIZE),
+        partial(call, "width_bucket", [NUMERIC] * 3 + [INTEGER], *NUMERICS[:3], 5),
+        partial(call, "jsonb_path_query_first", [JSONB, TEXT], f"[{NUMERICS[0]}.5]", "$[$[0]]"),
+        partial(call, "jsonb_path_query_first", [JSONB, TEXT], "1", '\\"' * 4_000),
+        partial(translate_pattern, "[" * SIZE),
+        *(partial(split_standard, start + "_" * SIZE) for start in ("", "é ")),
+    ]
+    assert [number for number, compute in enumerate(calls) if holds_lock_too_long(compute)] == []
+
+
+def test_powers_and_logarithms_of_long_numerics_keep_their_digits() -> None:
+    chance = random.Random(effort.seed("powers"))
+    powers, logarithms = (decimal.Context(prec=digits, rounding=decimal.ROUND_HALF_UP) for digits in (38, 34))
+    for zeros in (0, 20, 39, 40, 41, 100, 170):
+        digits = str(chance.getrandbits(600))
+        for base in (f"1.{'0' * zeros}{digits}", f"0.{'9' * zeros}{digits}", f"{digits}.5"):
+            large = "3" * (zeros + 3) if base[1] == "." else "101"
+            for pair in ((base, "0.5"), (base, f"-2.{digits}"), (f"-{base}", large), (f"-{base}", large[:-1] + "0")):
+                assert decimal.Decimal(call("op_^", [NUMERIC] * 2, *pair)) == powers.power(*map(decimal.Decimal, pair))
+            for name in ("ln", "log10"):
+                assert decimal.Decimal(call(name, [NUMERIC], base)) == getattr(logarithms, name)(decimal.Decimal(base))
+
+
+def test_text_is_normalized_in_pieces_as_it_is_whole(monkeypatch: pytest.MonkeyPatch) -> None:
+    chance = random.Random(effort.seed("normalize"))
+    characters = (
+        "aeéṩ\u0301\u0316\u0323\u0307\u0344\u0f73\u1100\u1161\u11a8가\u0cc6\u0cc2\u0cd5\uff76\uff9e\ufb01\u1dc0"
+    )
+    for _ in range(2_000):
+        monkeypatch.setattr(limits, "NORMALIZED_PIECE_CHARS", chance.randint(1, 5))
+        text, form = "".join(chance.choices(chance.sample(characters, 6), k=30)), chance.choice(NORMAL_FORMS)
+        for whole in (unicodedata.normalize, unicodedata.ucd_3_2_0.normalize):
+            assert normalize(form, text, whole) == whole(form, text)
+
+
+@pytest.mark.parametrize(("name", "strip"), [("btrim", str.strip), ("ltrim", str.lstrip), ("rtrim", str.rstrip)])
+def test_many_characters_are_trimmed_like_few(name: str, strip: Callable[[str, str], str]) -> None:
+    for text in ("", "abba", "abxaybb", "x"):
+        assert call(name, [TEXT] * 2, text, "ab" * 100) == strip(text, "ab")
+
+
+def test_containment_of_many_objects_leaves_the_event_loop_and_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    objects = [{"a": str(number)} for number in range(200)]
+    assert contains(objects, objects[::-1])
+    with pytest.raises(NeedsWorkerThread):
+        WorkBudget().run(contains, objects, objects)
+    monkeypatch.setattr(limits, "JSON_CONTAINMENT_STEPS_MAX", 10_000)
+    with pytest.raises(StatementTooComplex):
+        contains(objects, objects)
