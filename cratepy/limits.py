@@ -1488,6 +1488,8 @@ REGEX_PATTERN_CHARS_MAX: Final = 32_768
 LIKE_PATTERN_CHARS_MAX: Final = MIB
 #: Items of a regular expression when its counted repetitions are written out, as the compiler does: 300 bytes each.
 REGEX_EXPANDED_ITEMS_MAX: Final = 100_000
+#: A longer literal in a regular expression is matched in pieces, because preparing one takes cubic time.
+REGEX_LITERAL_CHARS_MAX: Final = 64
 #: The estimated memory of the compiled LIKE patterns, and of the regular expressions, that are cached.
 PATTERN_CACHE_BYTES_MAX: Final = 80 * MIB
 #: Time one match of a regular expression may take: a quarter of a second and a microsecond per character of the text.

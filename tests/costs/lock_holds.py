@@ -11,7 +11,9 @@ import itertools
 import signal
 import threading
 import time
+import traceback
 from collections.abc import Callable
+from types import FrameType
 from typing import Any
 
 from cratepy.errors import CrateError
@@ -39,6 +41,7 @@ TEXTS = [
     "a" * (SIZE // 4) + "b" + "a" * (SIZE // 4),
     "%" + "0" * SIZE,
     "1e130000",
+    "a" * 3_000,
 ]
 _DOCUMENTS = [str(list(range(SIZE // 8))), "7" * SIZE + ".5", f'"{"a" * SIZE}"', "[1e130000]"]
 _VALUES: dict[str, list[Any]] = {
@@ -76,8 +79,14 @@ class _Enough(BaseException):
     """Ends a call that has been watched for long enough."""
 
 
-def _interrupt(_signal: int, _frame: object) -> None:
-    raise _Enough
+def _interrupt(_signal: int, frame: FrameType | None) -> None:
+    """End the call, unless that would break an import or a finalizer. The timer then fires again."""
+    for caller, _ in traceback.walk_stack(frame):
+        if caller.f_code is _run_for.__code__:
+            signal.setitimer(signal.ITIMER_VIRTUAL, 0)
+            raise _Enough
+        if caller.f_code.co_name in ("__del__", "_find_and_load"):
+            return
 
 
 def _run_for(compute: Callable[[], object], seconds: float) -> float:
@@ -88,7 +97,7 @@ def _run_for(compute: Callable[[], object], seconds: float) -> float:
     try:
         with contextlib.suppress(CrateError, _Enough):
             try:
-                signal.setitimer(signal.ITIMER_VIRTUAL, seconds)
+                signal.setitimer(signal.ITIMER_VIRTUAL, seconds, 0.01)
                 compute()
             finally:
                 signal.setitimer(signal.ITIMER_VIRTUAL, 0)
@@ -121,4 +130,7 @@ def _measure_hold(compute: Callable[[], object]) -> float:
 
 def holds_lock_too_long(compute: Callable[[], object]) -> bool:
     """Return True if the call exceeds the bound three times in a row. A late watcher or an import can cause it once."""
-    return all(_measure_hold(compute) > HOLD_S_MAX for _ in range(3))
+    first = _measure_hold(compute)
+    if first > 10 * HOLD_S_MAX:
+        return True  # No accident is that long, and a cache may hide the cause from a repetition.
+    return first > HOLD_S_MAX and all(_measure_hold(compute) > HOLD_S_MAX for _ in range(2))

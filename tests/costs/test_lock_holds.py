@@ -9,6 +9,7 @@ from __future__ import annotations
 import decimal
 import itertools
 import random
+import re
 import unicodedata
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -24,6 +25,7 @@ from cratepy.functions.evaluate import row_function
 from cratepy.functions.registry import SCALARS, can_cast, resolve, resolve_aggregate, resolve_table_function
 from cratepy.functions.scalar.json.json_documents import contains
 from cratepy.functions.scalar.text.code_points import NORMAL_FORMS
+from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.regex_translation import translate_pattern
 from cratepy.functions.signatures import Declaration
 from cratepy.functions.table_functions import TABLE_FUNCTIONS
@@ -115,6 +117,11 @@ def test_the_calls_that_once_froze_a_node_let_other_threads_run() -> None:
         partial(call, "width_bucket", [NUMERIC] * 3 + [INTEGER], *NUMERICS[:3], 5),
         partial(call, "jsonb_path_query_first", [JSONB, TEXT], f"[{NUMERICS[0]}.5]", "$[$[0]]"),
         partial(call, "jsonb_path_query_first", [JSONB, TEXT], "1", '\\"' * 4_000),
+        # Each attempt needs a new pattern, because only its first search is slow.
+        *(
+            lambda pattern=pattern: compile_bounded(pattern.format("a" * 1_500))[0].search("b" + "a" * 3_000 + "c")
+            for pattern in ("{0}", "(?i){0}", "(?fi){0}", ".*?({0})", "{0}b|{0}c", "(?r){0}")
+        ),
         partial(translate_pattern, "[" * SIZE),
         *(partial(split_standard, start + "_" * SIZE) for start in ("", "é ")),
     ]
@@ -160,3 +167,11 @@ def test_containment_of_many_objects_leaves_the_event_loop_and_ends(monkeypatch:
     monkeypatch.setattr(limits, "JSON_CONTAINMENT_STEPS_MAX", 10_000)
     with pytest.raises(StatementTooComplex):
         contains(objects, objects)
+
+
+@pytest.mark.parametrize("template", ["{}", "(?i){}", "(?<={})b", "b*?({})+", "{}?b"])
+def test_a_long_literal_matches_in_pieces(template: str) -> None:
+    for length in (63, 64, 65, 129):
+        pattern, text = template.format("a" * length), "".join(f"{'a' * count}bA" for count in (62, 64, 65, 128, 300))
+        ours, theirs = compile_bounded(pattern)[0].finditer(text), re.finditer(pattern, text)
+        assert [match.span() for match in ours] == [match.span() for match in theirs]

@@ -19,6 +19,28 @@ from cratepy.types.memory_checks import check_result
 _PARSER: Final[Any] = _regex_core
 #: The memory that compiling takes for one item of a pattern.
 ITEM_BYTES: Final = 400
+_pack_literal: Final = _PARSER.Sequence._flush_characters
+
+
+def _pack_literal_in_pieces(info: Any, characters: list[int], case_flags: int, items: list[Any]) -> None:
+    """Append a run of literal characters to the items of a sequence, as several short strings.
+
+    At its first search, the package builds tables for a string in up to cubic time: three seconds for 2,000 equal
+    letters. It holds the interpreter's lock meanwhile, and ignores its timeout. Full case folding uses no tables.
+    """
+    packed: list[Any] = []
+    _pack_literal(info, characters, case_flags, packed)
+    step = limits.REGEX_LITERAL_CHARS_MAX
+    for item in packed:
+        if isinstance(item, _PARSER.String) and item.case_flags != _PARSER.FULLIGNORECASE:
+            starts = range(0, len(item.characters), step)
+            items += [_PARSER.String(item.characters[start : start + step], item.case_flags) for start in starts]
+        else:
+            items.append(item)
+
+
+# The package has no option for this, and its optimizer would join the pieces of a rewritten pattern again.
+_PARSER.Sequence._flush_characters = staticmethod(_pack_literal_in_pieces)
 
 
 def estimate_cached_bytes(items: int) -> int:
