@@ -232,3 +232,11 @@ def test_an_untyped_fourth_argument_of_regexp_replace_is_its_flags(sessions):
 def test_an_invalid_or_too_costly_call_is_refused(connect, call, message):
     with pytest.raises(psycopg.Error, match=message):
         connect().execute(f"SELECT {call}")
+
+
+def test_long_arguments_give_the_results_of_postgres(postgres, connect):
+    query = """SELECT round(ln(factorial(5000)), 10), round(power(factorial(500), 0.001::numeric), 10),
+        width_bucket(factorial(5000), 0::numeric, factorial(5001), 1000000),
+        md5(normalize('a' || repeat(chr(769) || chr(790), 1000))), btrim('abxba', repeat('ab', 100)),
+        regexp_replace('b' || repeat('a', 301), repeat('a', 300), 'c')"""
+    assert connect().execute(query).fetchall() == postgres.execute(query).fetchall()

@@ -61,12 +61,12 @@ class AuditQueue:
     def _has_room(self, entry: AuditEntry) -> bool:
         """Return True if the entry fits. The last part of the queue is kept for the users who have little in it."""
         share, source = 0.5 if entry.event in FREQUENT_EVENTS else 1.0, _find_source(entry)
-        for used, own, capacity in (
+        for used, by_source, capacity in (
             (len(self._entries), self._entries_by_source[source], limits.AUDIT_QUEUE_MAX),
             (self._chars, self._chars_by_source[source], limits.AUDIT_QUEUE_CHARS_MAX),
         ):
             reserve = capacity // limits.AUDIT_QUEUE_RESERVE_FRACTION
-            if used >= share * capacity - (reserve if own >= reserve // 2 else 0):
+            if used >= share * capacity - (reserve if by_source >= reserve // 2 else 0):
                 return False
         return True
 

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
 from cratepy.execution.results import Result
 from cratepy.model.catalog.roles import Access
 from cratepy.model.plan.audit_events import AuditEvent, find_audit_event
 from cratepy.model.plan.plans import CompiledStatement, KillPlan, SessionCallsPlan
 from cratepy.server.audit.recorder import Change, Reach
+from cratepy.server.session.compiling import ClusterView
 
 
 async def run_and_assess(
     run: Callable[[], Awaitable[Result]],
     compiled: CompiledStatement,
     change: Change,
-    cluster: ClusterService,
+    cluster: ClusterView,
     user: str,
 ) -> Result:
     """Run a statement that the audit log records, and note its outcome in ``change``."""
