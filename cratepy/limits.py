@@ -490,6 +490,8 @@ RESOLVER_LOOKUPS_MAX: Final = 8
 NEAR_ROWS_MAX: Final = 100_000
 #: A filter with more values of the routing column reads all shards. The values are hashed on the event loop.
 ROUTING_VALUES_MAX: Final = 256
+#: The characters of the patterns that choose the targets whose series share a shard.
+TARGET_PATTERN_CHARS_MAX: Final = 1_000
 #: Keys of a join's filtered side, from all nodes together, up to which they filter the other side before its exchange.
 EXCHANGE_FILTER_KEYS_MAX: Final = 1_000_000
 #: Sampled rows that a node keeps to find the frequent keys of a join. A fuller sample is thinned out.

@@ -79,7 +79,7 @@ from cratepy.functions.scalar.time import (
     zones,
 )
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, TableFunctionDeclaration, bind
-from cratepy.functions.time_series import buckets, gaps, sketches, summary_accessors
+from cratepy.functions.time_series import buckets, gaps, placement, sketches, summary_accessors
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import DOUBLE, DataType, TypeKind, array_of
@@ -170,6 +170,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     # Time series
     *buckets.DECLARATIONS,
     *gaps.DECLARATIONS,
+    *placement.DECLARATIONS,
     *durations.DECLARATIONS,
     *summary_accessors.DECLARATIONS,
     *sketches.DECLARATIONS,

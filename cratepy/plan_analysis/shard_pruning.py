@@ -24,7 +24,10 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.routing import key_text, shard_of
+from cratepy.model.cluster.series_placement import find_series_placement, place_target
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import HashPartition, Phase, ShardSource, StatementContext
 from cratepy.model.plan.relations import ExchangeInput, Relation, Scan, SystemScan, children, with_children
@@ -170,7 +173,7 @@ def _find_needed_shards(
         table = state.tables.get(scan.table_uuid)
         if table is None:
             return None
-        routing_values = _find_routing_values(scan, context)
+        routing_values = _find_routing_values(scan, table.definition, context)
         uuids = remaining_partitions(state, scan, context) if scan.partition_columns else [table.definition.uuid]
         for uuid in uuids:
             for_earlier_scans = needed.get(uuid, set())
@@ -203,7 +206,7 @@ def _keep_needed_shards(
             yield replace(source, shards=kept)
 
 
-def _find_routing_values(scan: Scan, context: StatementContext | None) -> set[str] | None:
+def _find_routing_values(scan: Scan, table: TableDefinition, context: StatementContext | None) -> set[str] | None:
     """Return the routing values, as key strings, of all rows that can pass the scan's filter, or None if unknown."""
     column = next((column for column in scan.columns if column.source == scan.routing_source), None)
     if column is None:
@@ -218,6 +221,12 @@ def _find_routing_values(scan: Scan, context: StatementContext | None) -> set[st
         return None
     if len(domain.values) > limits.ROUTING_VALUES_MAX:
         return None
+    if (placement := find_series_placement(table)) is not None:
+        # "labels['instance'] = 'a:9100'" is in one shard, unless the series of that target are spread.
+        places = {place_target(target, placement.patterns) for target in domain.values}
+        return None if None in places else set(map(str, places))
+    if table.clustered_by is not None and get_key_column(table, table.clustered_by).source != column.source:
+        return None  # The column is a target, and the table has been altered since planning.
     # id IN (1, 2)
     return {key_text(value, column.type) for value in domain.values}
 

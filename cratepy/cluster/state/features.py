@@ -20,10 +20,12 @@ from cratepy.model.catalog.schema import has_missing_values
 from cratepy.model.cluster.new_types import find_new_type, has_low_precision
 from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.model.cluster.schema_shards import has_shard_limits
+from cratepy.model.cluster.series_placement import find_series_placement
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.view_dependencies import has_materialized_views, list_materialized_views
 from cratepy.model.settings.cluster_settings import (
     AUDIT_ENABLED,
+    GROUPED_TARGETS,
     INGEST_MAX_LOCAL_SIZE,
     INGEST_MAX_SIZE,
     PROMOTED_ATTRIBUTES,
@@ -193,6 +195,14 @@ FEATURES: Final = (
         lambda state: state.setting(AUDIT_ENABLED) is True or state.table(AUDIT_LOG) is not None,
     ),
     StateFeature(Capability.RETENTION_BY_SIZE, "retention by size", _limits_sizes),
+    StateFeature(
+        Capability.SERIES_PLACEMENT,
+        "series that are grouped by target",
+        lambda state: (
+            bool(state.setting(GROUPED_TARGETS))
+            or any(find_series_placement(table.definition) for table in state.tables.values())
+        ),
+    ),
 )
 
 

@@ -118,7 +118,7 @@ class Scan(msgspec.Struct, frozen=True, tag_field="$", tag="scan", kw_only=True,
     exact_indexes: tuple[tuple[str, str], ...] = ()
     #: The table's partition columns, with which the filter selects the partitions to read.
     partition_columns: tuple[PartitionColumn, ...] = ()
-    #: The source of the routing column, if the filter's conditions on it may select the shards to read.
+    #: The source of the routing column or of a series' target, if the filter's conditions on it may select shards.
     routing_source: str = ""
 
 

@@ -31,6 +31,7 @@ RECOGNIZE_RETRIES: Final = "ingest.recognize_retries"
 READ_LOG_BODIES: Final = "ingest.read_log_bodies"
 SCHEMA_ORDER: Final = "promql.schema_order"
 REPLICA_LABEL: Final = "promql.replica_label"
+GROUPED_TARGETS: Final = "ingest.grouped_targets"
 PROMOTED_ATTRIBUTES: Final = "promql.promote_resource_attributes"
 AUDIT_ENABLED: Final = "audit.enabled"
 AUDIT_SLOW_THRESHOLD: Final = "audit.slow_statement_threshold"
@@ -234,6 +235,11 @@ _DECLARATIONS: Final = (
     _declare(
         "ingest.cold_repository", "text", None,
         "The retention.cold_repository of the tables that data from agents creates.",
+    ),
+    _declare(
+        GROUPED_TARGETS, "text", None,
+        "Patterns for the label instance, such as '*:9100'. In the tables that remote write creates, all series of a "
+        "matching target share one shard.",
     ),
     _declare(
         "ingest.logs_text_index", "boolean", "true",

@@ -21,6 +21,8 @@ from cratepy.records import dataclass
 
 #: The generated column by which a table with a time column is partitioned.
 PARTITION_COLUMN: Final = "time_partition"
+#: The generated column that routes the rows of a table whose series are grouped by target.
+PLACEMENT_COLUMN: Final = "placement"
 #: The column in which every decoder of an agent's protocol puts the time of a row.
 TIME_COLUMN: Final = "time"
 #: Stands for all strings in the examples of `FlatRows`. It is no time, address or UUID.
@@ -55,6 +57,8 @@ class TableTemplate:
     key: tuple[str, ...] = ()
     #: The CLUSTERED BY column.
     routing: str | None = None
+    #: The column of objects and its key that name the target of a series, if series can be grouped by target.
+    target: tuple[str, str] | None = None
     #: The columns by which merged segments are sorted, if every node of the cluster can do that.
     sort_key: tuple[str, ...] = ()
     settings: Mapping[str, bool | int | str] = field(default_factory=dict)

@@ -22,6 +22,7 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import (
     PARTITION_COLUMN,
+    PLACEMENT_COLUMN,
     Batch,
     FlatRows,
     OnDuplicate,
@@ -86,6 +87,8 @@ class FixedTable:
     #: The primary key. Its first column decides the shard.
     key: tuple[str, ...] = ()
     sort_key: tuple[str, ...] = ()
+    #: See `TableTemplate`.
+    target: tuple[str, str] | None = None
     #: The columns that repeat what other columns say, so that a user's own table may lack them.
     derived: frozenset[str] = frozenset()
     #: In a table of time series, the columns that describe a series instead of one of its points.
@@ -95,8 +98,8 @@ class FixedTable:
     is_repeated: bool = False
 
     def find_key(self, keys: TableKeys) -> list[str]:
-        """Return the primary key that the table has or will have, without the partition column."""
-        return [name for name in keys.get(self.name, self.key) if name != PARTITION_COLUMN]
+        """Return the primary key that the table has or will have, without its generated columns."""
+        return [name for name in keys.get(self.name, self.key) if name not in (PARTITION_COLUMN, PLACEMENT_COLUMN)]
 
     def build_template(self) -> TableTemplate:
         """Return the template from which the table is created if it does not exist."""
@@ -106,6 +109,7 @@ class FixedTable:
             key=self.key,
             routing=self.key[0] if self.key else None,
             sort_key=self.sort_key,
+            target=self.target,
             settings={"mapping.keep_conflicts": True},
         )
 

@@ -85,6 +85,7 @@ class Capability(IntEnum):
     USER_QUOTAS = 18  # Keeps and applies the limits on the rows and series of users.
     LOG_RECORDS = 18  # Reads files with the option ``log_records``.
     REPLICA_LABELS = 18  # Joins the series of a selector that differ in ``promql.replica_label``.
+    SERIES_PLACEMENT = 18  # Has the function ``series_placement``.
     TERM_TESTS = 18  # Has the function ``_has_term``.
 
 

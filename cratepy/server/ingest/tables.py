@@ -30,11 +30,12 @@ from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.cluster.series_placement import SERIES_PLACEMENT
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
-from cratepy.protocols.ingest.batches import PARTITION_COLUMN, TableBatch, TableTemplate
-from cratepy.protocols.ingest.fixed_tables import LOG_TEXT, LOG_WORDS, TEXT
+from cratepy.protocols.ingest.batches import PARTITION_COLUMN, PLACEMENT_COLUMN, TableBatch, TableTemplate
+from cratepy.protocols.ingest.fixed_tables import LOG_TEXT, LOG_WORDS, OBJECT, TEXT
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.ingest.inserts import Insert, InsertPlans
 from cratepy.server.session.session import Session
@@ -173,6 +174,13 @@ def create_statement(name: RelationName, template: TableTemplate, state: Cluster
         key, partitioning = key and (*key, PARTITION_COLUMN), f" PARTITIONED BY ({PARTITION_COLUMN})"
         if policy := _read_retention_settings(state):
             settings |= {COLUMN: template.time_column, **policy}
+    if template.target is not None and (patterns := _setting(state, "grouped_targets")):
+        column, label = template.target
+        objects = f"{quoted_name(column)} {OBJECT.sql}"
+        elements[0] = elements[0].replace(objects, f"{objects} AS ({quoted_name(label)} TEXT)", 1)
+        arguments = f"series_id, {quoted_name(column)}[{quote_literal(label)}], {quote_literal(str(patterns))}"
+        elements.append(f"{PLACEMENT_COLUMN} INTEGER GENERATED ALWAYS AS pg_catalog.{SERIES_PLACEMENT}({arguments})")
+        key, template = (*key, PLACEMENT_COLUMN), replace(template, routing=PLACEMENT_COLUMN)
     if template.sort_key:
         settings["sort_key"] = ", ".join(template.sort_key)
     if key:

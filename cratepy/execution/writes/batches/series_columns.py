@@ -60,6 +60,8 @@ def divide_rows(
             fingerprints = fingerprints ^ fingerprint_column(name, series[name])
     # The partition is the same for all rows of a shard, so it need not be stored for each point either.
     series_oids = [column.oid for column in columns] + [part.oid for part in layout.partitioned_by]
+    if layout.placement is not None:
+        series_oids.append(layout.placement.oid)
     unread = {name: layout.column(name).oid for name in given if name not in unproven}
     return DividedRows(
         converted,
@@ -79,8 +81,8 @@ def _check_statement(
     rows: DecodedSeries, plan: InsertPlan, layout: TableLayout, columns: list[ColumnDefinition]
 ) -> Declined | None:
     """Return the reason why the write program needs the series columns, which are ``columns`` in the table."""
-    id_column = layout.find(SERIES_ID)
-    if layout.series_key is None or id_column is None or layout.routing != id_column.oid:
+    id_column, placement = layout.find(SERIES_ID), layout.placement
+    if layout.series_key is None or id_column is None or (layout.routing != id_column.oid and placement is None):
         return Declined("the table is not keyed by series and time, or not routed by series")
     if plan.checks or plan.returning or (plan.conflict is not None and plan.conflict.assignments):
         return Declined("a constraint or a clause of the statement reads the rows")
@@ -88,7 +90,11 @@ def _check_statement(
         return Declined("an analyzer may refuse a row")
     others = {column.oid for column in columns} - {id_column.oid}
     read = {*layout.key, *(part.oid for part in layout.partitioned_by)}
-    read.update(*(column_ids(item.expression) for item in plan.generated))
+    if placement is not None and placement.target.oid not in others:
+        return Declined("the target is not one of the labels")
+    # The placement reads its one label by itself.
+    generated = [item for item in plan.generated if placement is None or item.id != placement.oid]
+    read.update(*(column_ids(item.expression) for item in generated))
     if others & read:
         return Declined("the key, the partition or a generated column depends on the labels")
     computed = {split_path(item.name)[0] for item in (*plan.defaults, *plan.generated)}

@@ -13,6 +13,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, Subcolumn, get_key_column
 from cratepy.model.cluster.partitions import partition_columns
 from cratepy.model.cluster.routing import clustered_position, routing_column, shard_router
+from cratepy.model.cluster.series_placement import SeriesPlacement, find_series_placement
 from cratepy.model.settings.access_paths import AccessPath, PathScope, may_try
 from cratepy.records import dataclass
 from cratepy.storage.head.series_keys import SeriesKey, find_series_key
@@ -49,6 +50,8 @@ class TableLayout:
     routing: int | None
     #: The sub-column that routes rows, if that column is an object.
     routing_leaf: Subcolumn | None
+    #: How that column is generated, if it groups series by their target.
+    placement: SeriesPlacement | None
     #: The PARTITIONED BY columns.
     partitioned_by: tuple[KeyColumn, ...]
     required: tuple[ColumnDefinition, ...]
@@ -111,6 +114,7 @@ def make_layout(definition: TableDefinition) -> TableLayout:
         series_key=find_series_key(definition),
         routing=None if clustered is None else clustered.oid,
         routing_leaf=None if clustered is None else clustered.subcolumn,
+        placement=find_series_placement(definition),
         partitioned_by=partition_columns(definition),
         required=tuple(c for c in columns if not c.is_nullable and c.name not in definition.primary_key),
         has_costly_analyzers=bool(costly_fields(definition)),

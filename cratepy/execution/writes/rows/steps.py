@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Container, Iterable, Mapping, Sequence, Set
 from typing import Any, Final, TypeAlias
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import CheckViolation, CrateError, Fault, NotNullViolation, NotUtf8, SQLParseError
@@ -35,6 +36,7 @@ from cratepy.functions.scalar.json.json_documents import to_document
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.stored_compatibility import without_mark
 from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.cluster.series_placement import SeriesPlacement, place_all_series
 from cratepy.model.plan.expressions import Column, Expression, Literal, SubqueryValue
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
@@ -42,12 +44,13 @@ from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
 from cratepy.plan_analysis.generated_partitions import GeneratedPartition, describe_expression
 from cratepy.storage.rows.missing_values import repeat_value
+from cratepy.storage.segment.shredding import shred
 from cratepy.storage.text.fields import refused_rows
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, stored_type
 from cratepy.types.casts import format_for_message, to_json_value
 from cratepy.types.data_types import BOOLEAN, JSON, DataType, innermost
-from cratepy.types.fixed_width import view_numbers
+from cratepy.types.fixed_width import from_numpy, view_numbers
 from cratepy.types.utf8 import escape_invalid_utf8, find_invalid_utf8
 
 #: A single-row step. It modifies the row's values, which are in table column order, and raises ValueError or CrateError
@@ -265,7 +268,13 @@ def add_generated(
     """
     layout = block.layout
     wanted = [item for item in items if item.name not in given or is_deterministic(item.expression)]
-    found = [_compute_common_partition(block, item, context) for item in wanted]
+    placement = None if block.series is None else layout.placement
+    found = [
+        _place_series(block, placement)
+        if placement is not None and item.id == placement.oid
+        else _compute_common_partition(block, item, context)
+        for item in wanted
+    ]
     others = tuple(item for item, array in zip(wanted, found, strict=True) if array is None)
     arrays = iter(evaluate(engine, others, block.columns, block.count, context, block.errors))
     for item, common in zip(wanted, found, strict=True):
@@ -274,6 +283,17 @@ def add_generated(
         if item.name in given:
             _compare_generated(block, column, block.columns[column.oid], computed)
         block.columns[column.oid] = computed
+
+
+def _place_series(block: RowBlock, placement: SeriesPlacement) -> pa.Array:
+    """Return the routing column for rows of series, whose labels need not be among the block's columns."""
+    series, target = block.series, placement.target
+    assert series is not None
+    assert target.subcolumn is not None
+    columns = block.columns if target.oid in block.columns else series.read(np.arange(block.count))
+    labels = columns[target.oid] if target.oid in columns else pa.nulls(block.count, pa.string())
+    (targets,) = shred(labels, [target.subcolumn])
+    return from_numpy(place_all_series(series.series_ids, targets, placement.patterns), pa.int32())
 
 
 def _compute_common_partition(block: RowBlock, item: Item, context: StatementContext) -> pa.Array | None:

@@ -28,6 +28,7 @@ SAMPLES: Final = FixedTable(
     columns={**_SERIES, "value": DOUBLE, "is_stale": BOOLEAN, "start_time": TIME},
     key=("series_id", "time"),
     sort_key=("metric", "series_id", "time"),
+    target=("labels", "instance"),
     derived=frozenset({"series_id", "is_stale", "start_time"}),
     series_columns=frozenset({"metric", "labels", "series_id"}),
 )
@@ -51,6 +52,7 @@ HISTOGRAMS: Final = FixedTable(
     },
     key=SAMPLES.key,
     sort_key=SAMPLES.sort_key,
+    target=SAMPLES.target,
     derived=SAMPLES.derived,
 )
 EXEMPLARS: Final = FixedTable(
@@ -58,6 +60,7 @@ EXEMPLARS: Final = FixedTable(
     columns={**_SERIES, "value": DOUBLE, "exemplar_labels": OBJECT, "exemplar_id": BIGINT},
     key=("series_id", "time", "exemplar_id"),  # One series can have several exemplars in one millisecond.
     sort_key=SAMPLES.sort_key,
+    target=SAMPLES.target,
     derived=frozenset({"series_id", "exemplar_id"}),
 )
 METADATA: Final = FixedTable(

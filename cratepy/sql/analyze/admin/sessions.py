@@ -11,6 +11,7 @@ from typing import Any, Final, assert_never
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.cluster.commands import SetClusterSettings
+from cratepy.model.cluster.series_placement import check_patterns
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.plans import (
     ClosePlan,
@@ -29,6 +30,7 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.settings.cluster_settings import (
     AUDIT_SETTINGS,
+    GROUPED_TARGETS,
     PROMOTED_ATTRIBUTES,
     REPLICA_LABEL,
     SCHEMA_ORDER,
@@ -172,6 +174,9 @@ def _set_global(context: Context, node: statement_tree.SetStatement) -> SetClust
         context.require(Capability.POSTGRES_COMPATIBILITY, f"The cluster setting {COMPATIBILITY}")
     if settings.get(REPLICA_LABEL) is not None:
         context.require(Capability.REPLICA_LABELS, f"The cluster setting {REPLICA_LABEL}")
+    if (patterns := settings.get(GROUPED_TARGETS)) is not None:
+        context.require(Capability.SERIES_PLACEMENT, f"The cluster setting {GROUPED_TARGETS}")
+        check_patterns(str(patterns))
     if settings.get(PROMOTED_ATTRIBUTES) is not None:
         context.require(Capability.PROMOTED_ATTRIBUTES, f"The cluster setting {PROMOTED_ATTRIBUTES}")
     for name, value in settings.items():

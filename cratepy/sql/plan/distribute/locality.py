@@ -37,7 +37,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.renumbering import renumber_columns
 from cratepy.model.plan.walk import column_ids, map_relations, operators
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, Partitioning, ShardLayout
-from cratepy.sql.plan.distribute.routing_columns import find_key_columns, find_routing_columns
+from cratepy.sql.plan.distribute.routing_columns import find_key_columns, find_pruning_columns, find_routing_columns
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.filters import rejects_nulls
 from cratepy.types.data_types import BOOLEAN
@@ -51,7 +51,7 @@ def mark_routing_filter(scan: Scan, table: TableDefinition) -> Scan:
     A vector search is left alone, because the neighbours are chosen before the filter applies.
     """
     if scan.filter is not None and not any(match.kind == NEAREST for match in scan.matches):
-        match find_routing_columns(scan, table):
+        match find_pruning_columns(scan, table):
             case [column] if column.id in column_ids(scan.filter):
                 return msgspec.structs.replace(scan, routing_source=column.source)
     return scan

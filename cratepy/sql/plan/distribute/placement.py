@@ -32,7 +32,7 @@ from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_t
 from cratepy.plan_analysis.partition_pruning import remaining_partitions
 from cratepy.sql.plan.cost.cardinality import is_lookup
 from cratepy.sql.plan.cost.estimates import Estimates
-from cratepy.sql.plan.distribute.routing_columns import find_routing_columns
+from cratepy.sql.plan.distribute.routing_columns import find_series_routing
 
 
 class Placement:
@@ -153,7 +153,7 @@ def _find_key_ids(step: Relation) -> frozenset[int]:
 
 def _is_routed_by(scan: Scan, ids: Set[int], state: ClusterState) -> bool:
     """Return True if the scan's rows are routed by columns among ``ids``."""
-    columns = find_routing_columns(scan, state.tables[scan.table_uuid].definition)
+    columns = find_series_routing(scan, state.tables[scan.table_uuid].definition)
     return bool(columns) and all(column.id in ids for column in columns)
 
 

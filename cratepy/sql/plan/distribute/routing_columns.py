@@ -11,6 +11,7 @@ from typing import Final
 
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
+from cratepy.model.cluster.series_placement import find_series_placement
 from cratepy.model.plan.relations import Scan, ScanColumn
 from cratepy.types.data_types import IDENTICAL_KINDS, TypeKind
 
@@ -26,6 +27,18 @@ def find_routing_columns(scan: Scan, table: TableDefinition) -> list[ScanColumn]
     if any(column.generated_sql is not None for column in table.columns if column.oid in oids):
         return []
     return find_key_columns(scan, keys)
+
+
+def find_pruning_columns(scan: Scan, table: TableDefinition) -> list[ScanColumn]:
+    """Return the scan's columns whose values can rule out shards: the routing columns, or the target of a series."""
+    placement = find_series_placement(table)
+    return find_routing_columns(scan, table) if placement is None else find_key_columns(scan, [placement.target])
+
+
+def find_series_routing(scan: Scan, table: TableDefinition) -> list[ScanColumn]:
+    """Return the routing columns for PromQL, which may assume that the rows with one id have the same labels."""
+    placement = find_series_placement(table)
+    return find_routing_columns(scan, table) if placement is None else find_key_columns(scan, [placement.series])
 
 
 def find_key_columns(scan: Scan, keys: Sequence[KeyColumn]) -> list[ScanColumn]:

@@ -26,7 +26,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import operators
 from cratepy.plan_analysis.time_buckets import as_time_bucket
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, merge_shard_sources
-from cratepy.sql.plan.distribute.routing_columns import find_routing_columns
+from cratepy.sql.plan.distribute.routing_columns import find_series_routing
 from cratepy.sql.plan.rules.filters import is_empty_relation
 from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, TEXT, array_of
 
@@ -80,7 +80,7 @@ def _find_partitions(
     if len(scans) != 1 or not isinstance(given.time, Column):
         return None
     scan, table = scans[0], builder.state.tables[scans[0].table_uuid].definition
-    routing = {column.id for column in find_routing_columns(scan, table)}
+    routing = {column.id for column in find_series_routing(scan, table)}
     if not table.primary_key or not routing or not routing <= keys:
         return None
     time_source = next((column.source for column in scan.columns if column.id == given.time.id), None)

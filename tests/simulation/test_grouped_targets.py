@@ -1,0 +1,185 @@
+"""Tests that series which are grouped by target need few nodes, and give the same answers as series that are spread."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Iterator
+from contextlib import closing, contextmanager
+from typing import Any
+from unittest import mock
+from urllib.parse import urlencode
+
+import pytest
+
+from cratepy.cluster.transport.transport import Transport
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.series_placement import find_series_placement
+from cratepy.storage.head.series_head import SeriesHead
+from harness import prometheus
+from tests.simulation import test_repeated_requests as logs
+from tests.simulation.database.cluster import REPOSITORY_PATH, Cluster
+from tests.simulation.database.layouts import DAY_MS
+from tests.simulation.nodes.protocol_clients import HttpClient, Refused
+from tests.simulation.nodes.scenarios import wait_all_started
+from tests.simulation.nodes.world import FIRST_WALL_MS
+from tests.simulation.test_repeated_requests import WAIT, run
+
+_GROUP = "SET GLOBAL ingest.grouped_targets = '*, !*:8080'"
+_LARGE = "state:8080"
+_FORM = {"Content-Type": "application/x-www-form-urlencoded"}
+_MIDNIGHT_MS = FIRST_WALL_MS // DAY_MS * DAY_MS
+
+
+def encode_scrape(targets: Iterable[str], series: int, time_ms: int) -> bytes:
+    return prometheus.compress(
+        b"".join(
+            prometheus.encode_series(
+                {"__name__": f"cpu_{number % 2}", "instance": target, "n": str(number // 2)},
+                [(time_ms, float(number + len(target) + time_ms // 1000 % 1000))],
+            )
+            for target in targets
+            for number in range(series)
+        )
+    )
+
+
+async def write(client: Cluster | HttpClient, body: bytes, schema: str = "prometheus") -> None:
+    await client.post(f"/api/v1/write?schema={schema}", body, prometheus.HEADERS)
+
+
+async def ask(client: Cluster | HttpClient, query: str, schema: str = "prometheus") -> list[Any]:
+    """Return the series of a panel that reaches across midnight, and so across two partitions."""
+    form = {"query": query, "start": _MIDNIGHT_MS // 1000 - 30, "end": _MIDNIGHT_MS // 1000 + 60, "step": 15}
+    reply = await client.post(f"/schemas/{schema}/api/v1/query_range", urlencode(form).encode(), _FORM)
+    return sorted(json.loads(reply)["data"]["result"], key=lambda series: sorted(series["metric"].items()))
+
+
+@contextmanager
+def watch_messages() -> Iterator[list[str]]:
+    """Yield a list that gets the receiving node of each request that carries rows or asks for them."""
+    nodes: list[str] = []
+
+    def watch(name: str) -> Any:
+        inner = getattr(Transport, name)
+
+        def send(transport: Transport, node: str, action: str, request: Any, **options: Any) -> Any:
+            if action.startswith(("job/", "shard/write")) or getattr(request, "frame", None) is not None:
+                nodes.append(node)
+            return inner(transport, node, action, request, **options)
+
+        return mock.patch.object(Transport, name, send)
+
+    with watch("request"), watch("request_nowait"):
+        yield nodes
+
+
+@pytest.mark.parametrize("nodes", [3, pytest.param(30, marks=pytest.mark.long)])
+def test_small_requests_need_the_same_messages_in_a_cluster_of_any_size(nodes: int) -> None:
+    targets = [f"host{number}:9100" for number in range(12 * nodes)]
+
+    async def script(cluster: Cluster) -> None:
+        await cluster.sql(f"{_GROUP}, ingest.number_of_shards = {nodes}, ingest.number_of_replicas = 1")
+        await write(cluster, encode_scrape(targets, 8, _MIDNIGHT_MS))
+        await write(cluster, encode_scrape([_LARGE], 8 * len(targets), _MIDNIGHT_MS))
+        await logs.send(cluster, logs.encode([(logs.FINE_NS, "first")]))
+        await wait_all_started(cluster.world)
+        await cluster.sql("REFRESH TABLE prometheus.samples")
+        # The target with half of all series is spread.
+        sizes = await cluster.sql("""SELECT num_docs FROM sys.shards WHERE table_name = 'samples' AND "primary" """)
+        assert sum(size for (size,) in sizes) == 16 * len(targets)
+        assert max(sizes)[0] < 1.5 * 16 * len(targets) / nodes
+        client = HttpClient(cluster.processes[0], "crate")
+        with closing(client.connection):
+            panels, scrapes, lines = zip(*[await count(client, target) for target in targets[:8]], strict=True)
+            with watch_messages() as asked:
+                assert await ask(client, f'sum(cpu_0{{instance="{_LARGE}"}})')
+        assert len(set(asked)) >= nodes // 3
+        # A panel asks one copy. A request goes to one primary, and from there to its replica.
+        assert (max(panels), max(scrapes), max(lines)) == (1, 2, 2)
+        assert nodes > 3 or min(panels) == 0
+
+    async def count(client: HttpClient, target: str) -> tuple[int, int, int]:
+        panel = f'sum(cpu_0{{instance="{target}"}} - cpu_1{{instance="{target}"}})'
+        for step in (1, 2, 3):  # The last round counts, in which the nodes know the series and the query.
+            with watch_messages() as written:
+                await write(client, encode_scrape([target], 100, _MIDNIGHT_MS + 1000 * step))
+            with watch_messages() as asked:
+                assert await ask(client, panel)
+        with watch_messages() as logged:
+            await client.post("/v1/logs", logs.encode([(logs.FINE_NS + n, target) for n in range(50)]), logs.JSON)
+        return len(asked), len(written), len(logged)
+
+    run(script, nodes=nodes)
+
+
+@pytest.mark.parametrize("nodes", [pytest.param(1, marks=pytest.mark.long), 3])
+def test_a_grouped_table_answers_like_one_shard_however_its_rows_came(nodes: int) -> None:
+    targets = ["a:9100", 'b "é\\', "5", _LARGE, ""]
+    columns = "time, metric, labels, series_id, value"
+
+    async def change_both(cluster: Cluster, statement: str) -> None:
+        counts = []
+        for table in ("plain.samples", "grouped.samples"):
+            await cluster.sql(f"REFRESH TABLE {table}")
+            counts.append((await cluster.ask(statement.replace("@", table)))["rowcount"])
+        assert counts[0] == counts[1], statement
+
+    async def compare(cluster: Cluster, schema: str = "grouped") -> None:
+        await cluster.wait_until_settled()
+        await cluster.sql(f"REFRESH TABLE plain.samples, {schema}.samples")
+        assert find_series_placement(cluster.state.table(RelationName(schema, "samples")).definition)
+        selectors = [f"instance={json.dumps(target)}" for target in targets] + ['instance=~"a:9100|5"', 'n="1"']
+        for query in (f"sum_over_time(cpu_0{{{selector}}}[1m])" for selector in selectors):
+            assert await ask(cluster, query, schema) == await ask(cluster, query, "plain") != [], query
+        for condition in ("= '5'", f"IN ('a:9100', '{_LARGE}')", "= 'a:9100' OR series_id = 8", "IS NULL"):
+            query = f"SELECT {columns} FROM @.samples WHERE labels['instance'] {condition} ORDER BY series_id, time"
+            assert await cluster.sql(query.replace("@", schema)) == await cluster.sql(query.replace("@", "plain")) != []
+
+    async def scrape(cluster: Cluster, schema: str) -> None:
+        # Each request repeats some samples of the one before, which has taken another path because of its size.
+        for time_ms in (_MIDNIGHT_MS - 15_000, _MIDNIGHT_MS):
+            for series in (2, 20, 1):
+                await write(cluster, encode_scrape(targets, series, time_ms), schema)
+
+    async def script(cluster: Cluster) -> None:
+        await cluster.sql("SET GLOBAL ingest.number_of_shards = 1")
+        await scrape(cluster, "plain")
+        await cluster.sql(f"{_GROUP}, ingest.number_of_shards = 3")
+        await scrape(cluster, "plain")
+        with mock.patch.object(SeriesHead, "append", autospec=True, side_effect=SeriesHead.append) as append:
+            await scrape(cluster, "grouped")
+        assert append.called
+        await compare(cluster)
+
+        insert = f"INSERT INTO @ ({columns})"
+        await change_both(cluster, f"{insert} SELECT {columns} FROM @ ON CONFLICT DO NOTHING")
+        await change_both(cluster, f"{insert} SELECT time + INTERVAL '1 second', metric, labels, series_id, 1 FROM @")
+        for series_id, labels in enumerate(["{instance='a:9100'}", "{instance=5}", "NULL"], 7):
+            await change_both(cluster, f"{insert} VALUES ({_MIDNIGHT_MS}, 'cpu_0', {labels}, {series_id}, 2)")
+        await change_both(cluster, "UPDATE @ SET labels['dc'] = 'x', series_id = 70 WHERE series_id = 7")
+        await change_both(cluster, "UPDATE @ SET value = 3 WHERE labels['instance'] = '5'")
+        for assignment in ("labels['instance'] = 'c'", "labels = {n='0'}", "placement = 1"):
+            with pytest.raises(Refused, match="generated column"):
+                await cluster.sql(f"UPDATE grouped.samples SET {assignment} WHERE series_id = 70")
+        await cluster.sql(
+            f"ALTER TABLE grouped.samples PARTITION (time_partition = {_MIDNIGHT_MS}) SET (number_of_shards = 6)"
+        )
+        await cluster.sql("OPTIMIZE TABLE grouped.samples")
+        await scrape(cluster, "grouped")
+        await compare(cluster)
+
+        await cluster.sql(f"CREATE REPOSITORY backups TYPE fs WITH (location = '{REPOSITORY_PATH}')")
+        await cluster.sql(f"CREATE SNAPSHOT backups.one TABLE grouped.samples {WAIT}")
+        await cluster.sql("DROP TABLE grouped.samples")
+        await cluster.sql(f"RESTORE SNAPSHOT backups.one ALL {WAIT}")
+        await scrape(cluster, "grouped")
+        await change_both(cluster, "DELETE FROM @ WHERE labels['instance'] = 'a:9100' AND labels['n'] = '2'")
+        await compare(cluster)
+
+        # This is what a dump does, and how the rows of an older table are grouped.
+        [[create]] = await cluster.sql("SHOW CREATE TABLE grouped.samples")
+        await cluster.sql(create.replace('"grouped"', "copied"))
+        await cluster.sql(f"INSERT INTO copied.samples ({columns}) SELECT {columns} FROM plain.samples")
+        await compare(cluster, "copied")
+
+    run(script, nodes=nodes)
