@@ -872,6 +872,10 @@ class StaleRouting(Condition):
     """The receiving node does not hold the shard, or no longer does. Wait for a newer cluster state and route again."""
 
 
+class UnknownSeries(StaleRouting):
+    """Rows refer to series that the receiving copy lacks. Nothing was written; send them again with their labels."""
+
+
 def upgrade_needed(what: str) -> UnsupportedFeature:
     """Return the error for a feature that an older node of the cluster lacks. ``what`` is the message's subject."""
     message = f"{what} cannot be used until all nodes of the cluster are upgraded"

@@ -705,6 +705,9 @@ UPDATE_FIRST_ROWS: Final = 1024
 WRITE_INLINE_ROWS: Final = 16
 #: The same for the rows of one message from another node, which arrive complete.
 WRITE_REMOTE_INLINE_ROWS: Final = 250
+#: The most batches that a shard is sent with labels after it has refused references, and the most such shards.
+REFERENCE_PAUSE_BATCHES_MAX: Final = 31
+REFERENCE_PAUSES_MAX: Final = 1_024
 #: The rows, and the values, of an INSERT that is written as tuples on the event loop, at 15 to 30 µs a row.
 FEW_ROWS_MAX: Final = 64
 FEW_ROWS_VALUES_MAX: Final = 1_024

@@ -86,6 +86,7 @@ class Capability(IntEnum):
     LOG_RECORDS = 18  # Reads files with the option ``log_records``.
     REPLICA_LABELS = 18  # Joins the series of a selector that differ in ``promql.replica_label``.
     SERIES_PLACEMENT = 18  # Has the function ``series_placement``.
+    SERIES_REFERENCES = 18  # Takes rows of series without their labels, as a primary and as a replica.
     TERM_TESTS = 18  # Has the function ``_has_term``.
 
 

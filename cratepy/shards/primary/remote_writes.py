@@ -24,7 +24,7 @@ import trio
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, OutcomeUnknown, StaleRouting, error_to_wire
+from cratepy.errors import CrateError, OutcomeUnknown, StaleRouting, UnknownSeries, error_to_wire
 from cratepy.future import Future
 from cratepy.model.cluster.partitions import full_definition
 from cratepy.model.series_rows import SeriesRows
@@ -47,10 +47,13 @@ from cratepy.storage.operations import WriteBatch, WriteResult
 from cratepy.storage.rows.tuple_rows import TupleRow, decode_tuple_row
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
+from cratepy.storage.translog.series_references import decode_references
 
 logger = logging.getLogger(__name__)
 
 _Reply = TypeVar("_Reply")
+#: A batch of references to series takes as long as this many ordinary rows, and one more for so many references.
+_BATCH_ROWS, _REFERENCES_PER_ROW = 50, 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,7 +95,7 @@ class RemoteWrites:
         schema = None if request.schema is None else self._schemas.decode(request.schema)
         # Everything is decoded first, so that a malformed message leaves no request id without an outcome.
         batches = [
-            _decode_shared(write, id_array, schema)
+            _decode_shared(write, id_array, schema) if write.references_schema is None else self._decode_alone(write)
             for write, id_array in zip(request.writes, request.id_arrays, strict=True)
         ]
         outcomes, writes = [], []
@@ -109,9 +112,12 @@ class RemoteWrites:
         return self._write_in_task(writes, reply) if writes else reply
 
     def _decode_alone(self, request: ShardWrite) -> WriteBatch:
-        """Return the batch of a write that has a message of its own."""
+        """Return the batch of a write that has a message or a schema of its own."""
         if request.rows is None:
             return _make_batch(request, request.ids, None)
+        if request.references_schema is not None:
+            ids = decode_references(request.rows, self._schemas.decode(request.references_schema))
+            return _make_batch(request, ids, ids.rows)
         if request.series is not None:
             return _decode_series(request)
         if request.schema is None:
@@ -122,7 +128,8 @@ class RemoteWrites:
         """Return True if the writes together are so small that a worker thread would cost more than they do."""
         rows = size = 0
         for write in writes:
-            rows += len(write.batch.ids)
+            count = len(write.batch.ids)
+            rows += count if write.request.references_schema is None else _BATCH_ROWS + count // _REFERENCES_PER_ROW
             size += len(write.request.rows or b"") + len(write.request.series or b"")
         if rows > limits.WRITE_REMOTE_INLINE_ROWS or size > limits.WRITE_INLINE_BYTES:
             return False
@@ -231,11 +238,11 @@ class RemoteWrites:
             await self._write_together([(copy, write)])
 
     def _fail(self, write: _Write, error: CrateError | StaleRouting) -> None:
-        """Complete a write's outcome after an error: with the status ``stale`` or ``moved``, or with the error."""
+        """Complete a write's outcome after an error: with a status that asks for a retry, or with the error."""
         if isinstance(error, StaleRouting):
             # Nothing was executed, so a retry may try again.
             self._operations.pop(write.request.op_id, None)
-            write.outcome.complete(ShardWritten(status="stale"))
+            write.outcome.complete(ShardWritten(status="labels" if isinstance(error, UnknownSeries) else "stale"))
         elif isinstance(error, OutcomeUnknown):
             # The write is in the local translog but another copy is now the primary. That copy knows whether it
             # survived.

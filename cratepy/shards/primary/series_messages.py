@@ -18,6 +18,9 @@ import pyarrow as pa
 
 from cratepy.model.series_rows import SeriesRows
 from cratepy.shards.primary.write_requests import decode_rows, encode_rows
+from cratepy.storage.head.series_keys import SeriesIds, find_series_schema
+from cratepy.storage.translog.series_records import RecordLayout
+from cratepy.storage.translog.series_references import encode_references
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
 _ID, _FINGERPRINT, _SERIES = "_id", "_fingerprint", "_series"
@@ -29,6 +32,19 @@ class EncodedSeries(NamedTuple):
 
     series: bytes
     points: bytes
+
+
+class EncodedReferences(NamedTuple):
+    """The fields ``references_schema`` and ``rows`` of a `ShardWrite`."""
+
+    schema: bytes
+    body: bytes
+
+
+def refer_to_series(ids: SeriesIds) -> EncodedReferences:
+    """Encode rows for a primary that probably has their series (:mod:`cratepy.storage.translog.series_references`)."""
+    layout = RecordLayout.join(ids.key, find_series_schema(ids.rows), ids.rows.points.schema)
+    return EncodedReferences(layout.schema.serialize().to_pybytes(), encode_references(ids.rows))
 
 
 def encode_series_rows(rows: SeriesRows) -> EncodedSeries:

@@ -8,6 +8,7 @@ such as stale routing need no error class on the wire:
 
   done      the shard processed every row; ``failures`` are the rows that it rejected
   stale     this node does not hold the primary (yet, or any more): wait for a newer state and route again
+  labels    the primary lacks series that the rows refer to, and has written nothing: send their labels
   moved     written here, but perhaps not on the new primary: resend to that copy with the same request id
   unknown   a retry of a request that this node may have forgotten, so its outcome cannot be determined
 """
@@ -56,6 +57,8 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     schema: bytes | None = None
     series: bytes | None = None
     series_key: SeriesKey | None = None
+    #: If this is set, ``rows`` holds references to series with this schema.
+    references_schema: bytes | None = None
 
 
 class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):

@@ -159,14 +159,14 @@ class ReplicaLink:
             while complete_at is None or self.group.get_local_checkpoint(self.allocation_id) < complete_at:
                 frame = await self._read_next_batch(reader)
                 if frame is not None:
-                    await self._send(frame)
+                    await self._send(frame, reader)
                 elif complete_at is None:
                     complete_at = self.group.start_tracking(self.allocation_id)
                 elif (pauses := pauses + 1) <= _LAST_OPERATION_PAUSES:
                     await trio.sleep(limits.REPLICA_RETRY_FIRST_S)  # The last operation is still being logged.
                 else:
                     raise _Interrupted(f"the replica lacks operations up to {complete_at} that are not in the translog")
-            await self._send(None, ends_recovery=True)  # The replica serves queries from now on.
+            await self._send(None, reader, ends_recovery=True)  # The replica serves queries from now on.
         self._pause_s = limits.REPLICA_RETRY_FIRST_S
         on_caught_up()
         self._on_complete(self)
@@ -179,6 +179,8 @@ class ReplicaLink:
         and a checkpoint update after the last.
         """
         self._sent_checkpoint, self._is_sending, self._failure = -1, False, None
+        if self._transport.message_version(self.node_id) >= Capability.SERIES_REFERENCES:
+            reader.references_after = reader.after
         while True:
             self._wakeup = trio.Event()
             if self._failure is not None:
@@ -186,14 +188,14 @@ class ReplicaLink:
             if not self._is_sending:
                 frame = await self._read_next_batch(reader)
                 if (frame is not None or self._is_visibility_behind) and not self._send_nowait(frame, reader):
-                    self._sent_checkpoint = await self._send(frame)
+                    await self._send(frame, reader)
                     continue
             # Usually the next operations carry the new global checkpoint, so no separate message is needed.
             has_update = self._is_sending or self._sent_checkpoint < self.group.global_checkpoint
             with trio.move_on_at(_next_update_time() if has_update else math.inf) as pause:
                 await self._wakeup.wait()
             if pause.cancelled_caught and not self._is_sending and self._sent_checkpoint < self.group.global_checkpoint:
-                self._sent_checkpoint = await self._send(None)
+                await self._send(None, reader)
 
     @property
     def _is_visibility_behind(self) -> bool:
@@ -218,14 +220,14 @@ class ReplicaLink:
             try:
                 if error is not None:
                     raise error
-                self._sent_checkpoint = self._handle_acknowledgement(request, _check_reply(answer))
+                self._handle_reply(request, _check_reply(answer), reader)
                 frame = reader.read_nowait(limits.REPLICA_FRAME_BYTES)
                 if frame is not None or self._is_visibility_behind:
                     is_sending = self._send_nowait(frame, reader)
                     if not is_sending:
                         raise _Interrupted(f"the send queue to node [{self.node_id}] is full")
             except HistoryTrimmed:
-                self._wakeup.set()  # The task will read the operations from disk.
+                self._wakeup.set()  # The task will read the operations on a thread.
             except Exception as failure:  # the task raises it
                 self._failure = failure
                 self._wakeup.set()
@@ -245,13 +247,10 @@ class ReplicaLink:
         except HistoryTrimmed as error:
             raise _Interrupted(f"the replica is too far behind: {error}") from error
 
-    async def _send(self, frame: LogBatch | None, *, ends_recovery: bool = False) -> int:
-        """Send operations (or only a checkpoint update, for None) and wait for the reply.
-
-        Return the global checkpoint that was sent.
-        """
+    async def _send(self, frame: LogBatch | None, reader: LogReader, *, ends_recovery: bool = False) -> None:
+        """Send operations (or only a checkpoint update, for None) and wait for the reply."""
         request = self._make_replicate_request(frame, ends_recovery=ends_recovery)
-        return self._handle_acknowledgement(request, await self._request(REPLICATE_OPERATIONS, request))
+        self._handle_reply(request, await self._request(REPLICATE_OPERATIONS, request), reader)
 
     def _make_replicate_request(self, frame: LogBatch | None, *, ends_recovery: bool = False) -> ReplicateOperations:
         """Build a request with the log batch and current checkpoints. None sends the checkpoints alone."""
@@ -260,8 +259,12 @@ class ReplicaLink:
             self._make_replica_id(), confirmed, frame, min(self.group.shard.visible_seq_no, confirmed), ends_recovery
         )
 
-    def _handle_acknowledgement(self, request: ReplicateOperations, reply: Reply) -> int:
-        """Record the progress that a reply acknowledges. Return the global checkpoint that the request carried."""
+    def _handle_reply(self, request: ReplicateOperations, reply: Reply, reader: LogReader) -> None:
+        """Record the progress that a reply acknowledges, or have the reader repeat what the replica has refused."""
+        if reply.status == "labels":
+            assert request.frame is not None
+            reader.repeat_with_labels(request.frame)
+            return
         self.group.update_local_checkpoint(self.allocation_id, reply.last_seq_no)
         if reply.is_searched:
             self.group.shard.record_search()
@@ -269,7 +272,7 @@ class ReplicaLink:
             self.visible_seq_no = request.shown
             self.visible_advanced.set()
             self.visible_advanced = trio.Event()
-        return request.confirmed
+        self._sent_checkpoint = request.confirmed
 
     async def _request(self, action: str, request: msgspec.Struct) -> Reply:
         """Send a request to the replica's node and return the reply, raising if it reports a failure."""
@@ -376,12 +379,12 @@ def _next_update_time() -> float:
 
 
 def _check_reply(reply: Reply) -> Reply:
-    """Return the reply if its status is ``done`` or ``files``.
+    """Return the reply if its status is ``done``, ``files`` or ``labels``.
 
     Raise _Failed for ``failed`` and _Interrupted otherwise.
     """
     if reply.status == "failed":
         raise _Failed(reply.reason)
-    if reply.status not in ("done", "files"):
+    if reply.status not in ("done", "files", "labels"):
         raise _Interrupted(f"{reply.status}: {reply.reason}")
     return reply

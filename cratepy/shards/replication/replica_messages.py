@@ -13,6 +13,7 @@ Each is answered with a :class:`Reply`, whose ``status`` determines the primary'
       done     all operations up to ``last_seq_no`` are on the replica's disk
       lost     the copy is not open, or lacks earlier operations: restart with ``replica/follow``
       files    the copy has diverged or is too far behind: it needs a file-based recovery
+      labels   the copy lacks series that the operations refer to: send those again with their labels
       stale    according to the replica's node, the sender is not the primary
       failed   the copy cannot be written, for the given ``reason``
 """
@@ -98,7 +99,7 @@ class Reply(msgspec.Struct, frozen=True, array_like=True):
     the primary has to keep refreshing.
     """
 
-    status: Literal["done", "lost", "files", "stale", "failed"]
+    status: Literal["done", "lost", "files", "labels", "stale", "failed"]
     last_seq_no: int = -1
     reason: str = ""
     wanted: list[str] = []

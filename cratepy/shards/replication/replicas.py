@@ -19,7 +19,7 @@ import trio
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.errors import CrateError, RequestTimeout, StaleRouting
+from cratepy.errors import CrateError, RequestTimeout, StaleRouting, UnknownSeries
 from cratepy.future import Future
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import full_definition
@@ -61,6 +61,8 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 _LOST = Reply("lost")
+#: A large record holds arrays. It takes as long to log as this many bytes of single rows, and little more for its size.
+_RECORD_BYTES, _ARRAY_BYTES_PER_BYTE = 4 * limits.KIB, 12
 #: The errors that applying operations to a replica can raise.
 _REPLICATION_ERRORS = (OutOfOrder, StaleRouting, CrateError, OSError)
 
@@ -448,7 +450,9 @@ def _is_quick(copy: Shard, frame: LogBatch | None) -> bool:
     """Return True if the batch can be logged on the event loop, because it is small and wakes no idle copy."""
     if frame is None:
         return True
-    return not copy.is_idle and sum(map(uncompressed_record_size, frame.records)) <= limits.REPLICA_INLINE_BYTES
+    sizes = map(uncompressed_record_size, frame.records)
+    weight = sum(min(size, _RECORD_BYTES + size // _ARRAY_BYTES_PER_BYTE) for size in sizes)
+    return not copy.is_idle and weight <= limits.REPLICA_INLINE_BYTES
 
 
 def _log_operations(copy: Shard, request: ReplicateOperations) -> int:
@@ -472,6 +476,8 @@ def _make_error_reply(replica: ReplicaId, error: Exception) -> Reply:
     """Convert an error to a reply that reports lost operations, stale routing or a failed replica."""
     if isinstance(error, OutOfOrder):
         return _LOST
+    if isinstance(error, UnknownSeries):
+        return Reply("labels")
     if isinstance(error, StaleRouting):
         return Reply("stale", reason=str(error))
     return _make_failure_reply(replica, error)

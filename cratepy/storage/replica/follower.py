@@ -13,10 +13,13 @@ from __future__ import annotations
 from collections import deque
 from functools import partial
 
+import msgspec
+
 from cratepy import limits
-from cratepy.errors import StaleRouting
+from cratepy.errors import StaleRouting, UnknownSeries
 from cratepy.records import dataclass
 from cratepy.storage.core.shard_core import ShardCore
+from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.term_history import TermHistory
 from cratepy.storage.translog.log_batches import LogBatch, LogBatchDecoder, LoggedOperation
@@ -129,8 +132,8 @@ class ShardFollower:
         Return the translog position that must be durable before acknowledging. ``visible_seq_no`` is the last operation
         visible to searches on the primary, which searches here must see too.
 
-        Raises StaleRouting if the sender is no longer the primary, or OutOfOrder; in both cases nothing is logged. Also
-        raises ShardFailed and DiskFull.
+        Raises StaleRouting if the sender is no longer the primary, OutOfOrder or UnknownSeries, and logs nothing then.
+        Also raises ShardFailed and DiskFull.
         """
         taken = [] if frame is None else self._decoder.parse(frame)
         core = self._core
@@ -142,6 +145,7 @@ class ShardFollower:
             if taken and core.is_buffer_full and core.state.active.buffered_bytes > limits.STUCK_REPLICA_BYTES_MAX:
                 raise core.health.fail_with(f"its primary sends more rows than it can buffer: {core.health.last_error}")
             if taken:
+                taken = list(map(self._resolve_references, taken))
                 core.wake()  # An idle copy gets no background work, and these operations will need a flush.
             for operation in taken:
                 self._writer.log_replicated(operation)
@@ -150,6 +154,17 @@ class ShardFollower:
             self._record_checkpoint(global_checkpoint)
             core.visibility.required_seq_no = max(core.visibility.required_seq_no, visible_seq_no)
             return core.log.position
+
+    def _resolve_references(self, operation: LoggedOperation) -> LoggedOperation:
+        """Return an operation that can read its series, even after the head that has them has been written."""
+        ids, head = operation.series, self._core.state.active.head
+        if ids is None or operation.header.kind != "references":
+            return operation
+        if head is None or not head.accepts(ids.rows, ids.key):
+            raise UnknownSeries(f"{self._core} has no head for operation {operation.header.first_seq_no}")
+        header = msgspec.structs.replace(operation.header, kind="series")
+        series = SeriesIds(head.prepare(ids.rows).rows, ids.key)
+        return LoggedOperation(header, operation.last_seq_no, operation.schema, operation.body, series)
 
     def _begin_term(self, primary_term: int) -> None:
         """Adopt the sender's primary term. Raise StaleRouting if it is outdated or this copy is the primary."""

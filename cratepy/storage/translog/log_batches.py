@@ -1,7 +1,8 @@
 """Defines the self-contained batches of translog records that a primary sends to its replicas.
 
-A batch carries the schemas that its records refer to. The receiver parses the headers and does not decode the rows
-until it applies them. Each record of series defines all its series, although the sender's translog has them only once.
+A batch carries the schemas that its records refer to. The receiver does not decode ordinary rows until it applies them.
+A record of series either defines all its series, or only refers to them
+(:mod:`cratepy.storage.translog.series_references`).
 
 :class:`LogFeed` keeps the tail of the translog in memory, so that replicas that are caught up can log an operation
 while the primary is still syncing it.
@@ -11,13 +12,14 @@ from __future__ import annotations
 
 import bisect
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import msgspec
 import pyarrow as pa
 
 from cratepy import limits
 from cratepy.records import dataclass
+from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.rows.tuple_rows import TupleRow, decode_tuple_row
 from cratepy.storage.translog.records import (
@@ -36,6 +38,10 @@ from cratepy.storage.translog.records import (
     uncompressed_record_size,
 )
 from cratepy.storage.translog.series_records import SeriesDecoder
+from cratepy.storage.translog.series_references import decode_references
+
+#: Encodes the record that defines the series of a record of references. It reads labels, so it needs a worker thread.
+CompleteRecord = Callable[[], bytes]
 
 
 class LogBatch(msgspec.Struct, frozen=True, array_like=True):
@@ -65,6 +71,8 @@ class LoggedOperation:
     last_seq_no: int
     schema: pa.Schema | None
     body: bytes | memoryview
+    #: The rows of a record of series, which a replica needs both to log it and to apply it.
+    series: SeriesIds | None = None
 
     def decode(self) -> tuple[Sequence[str], LoggedRows]:
         """Decode the record into its ids and its rows. The rows are None for a delete."""
@@ -73,9 +81,8 @@ class LoggedOperation:
             return ids, None
         if self.header.kind == "row":
             return ids, decode_tuple_row(self.body, self.schema)
-        if self.header.kind == "series":
-            series_ids = SeriesDecoder().decode(self.body, self.schema)
-            return series_ids, series_ids.rows
+        if self.series is not None:
+            return self.series, self.series.rows
         rows = decode_rows(self.body, self.schema)
         return (ids, rows) if self.header.kind == "index" else split_ids(rows)[::-1]
 
@@ -87,14 +94,19 @@ class LogBatchDecoder:
         self._schemas = SchemaCache()
 
     def parse(self, frame: LogBatch) -> list[LoggedOperation]:
-        """Parse the records of a log batch, leaving their rows encoded."""
+        """Parse the records of a log batch, leaving ordinary rows encoded."""
         schemas = {
             ordinal: self._schemas.decode(bytes(decode_record(record)[1])) for ordinal, record in frame.schemas.items()
         }
         found = []
         for record, last_seq_no in zip(frame.records, frame.ends, strict=True):
             header, body = decode_record(record)
-            found.append(LoggedOperation(header, last_seq_no, schemas.get(header.schema), body))
+            schema, series = schemas.get(header.schema), None
+            if header.kind == "series":
+                series = SeriesDecoder().decode(body, schema)
+            elif header.kind == "references":
+                series = decode_references(body, schema)
+            found.append(LoggedOperation(header, last_seq_no, schema, body, series))
         return found
 
 
@@ -103,8 +115,8 @@ def convert_to_format_2(batch: LogBatch) -> LogBatch:
     records, schemas = list(batch.records), dict(batch.schemas)
     for index, operation in enumerate(LogBatchDecoder().parse(batch)):
         header = operation.header
-        if header.kind == "series":
-            ids, rows = SeriesDecoder().decode(operation.body, operation.schema).expand()
+        if operation.series is not None:
+            ids, rows = operation.series.expand()
             rows = batch_with_ids(rows, ids, schema_with_ids(rows.schema))
             # No record of another kind has this schema, so its ordinal can stay.
             schemas[header.schema] = encode_schema(header.schema, rows.schema)
@@ -136,19 +148,26 @@ class LogFeed:
         #: The feed holds the operations after this seq_no.
         self._after = after
         self._ends: list[int] = []
-        self._records: list[tuple[int, pa.Schema | None, bytes]] = []
+        self._records: list[tuple[int, pa.Schema | None, bytes, CompleteRecord | None]] = []
         self._bytes = 0
         self._schemas: dict[int, tuple[pa.Schema, bytes]] = {}
 
-    def add(self, last_seq_no: int, ordinal: int, schema: pa.Schema | None, record: bytes) -> None:
+    def add(
+        self,
+        last_seq_no: int,
+        ordinal: int,
+        schema: pa.Schema | None,
+        record: bytes,
+        complete: CompleteRecord | None = None,
+    ) -> None:
         """Append the next translog record to the in-memory feed for replicas.
 
         If the feed then exceeds ``LOG_FEED_BYTES_MAX``, the older half of its records is dropped. ``ordinal`` is the
-        number of ``schema`` in the translog.
+        number of ``schema`` in the translog. A record of references comes with ``complete``.
         """
         with self._lock:
             self._ends.append(last_seq_no)
-            self._records.append((ordinal, schema, record))
+            self._records.append((ordinal, schema, record, complete))
             self._bytes += len(record)
             if self._bytes > limits.LOG_FEED_BYTES_MAX:
                 self._drop_oldest(max(1, len(self._ends) // 2))
@@ -162,14 +181,14 @@ class LogFeed:
         """Drop the oldest ``count`` records. The caller holds the lock."""
         if count:
             self._after = self._ends[count - 1]
-            self._bytes -= sum(len(record) for _, _, record in self._records[:count])
+            self._bytes -= sum(len(record) for _, _, record, _ in self._records[:count])
             del self._ends[:count], self._records[:count]
 
-    def read(self, after: int, bytes_max: int) -> LogBatch | None:
+    def read(self, after: int, bytes_max: int, *, with_references: bool) -> LogBatch | None:
         """Return the operations after seq_no ``after``, or None if there are none. Returns at least one record, however
         large.
 
-        Raises HistoryTrimmed if they were already dropped.
+        Raises HistoryTrimmed if they were already dropped, or if the first needs :meth:`read_complete`.
         """
         with self._lock:
             if after < self._after:
@@ -179,7 +198,11 @@ class LogFeed:
             used: dict[int, pa.Schema] = {}
             size = 0
             while end < len(self._ends) and size < bytes_max:
-                ordinal, schema, record = self._records[end]
+                ordinal, schema, record, complete = self._records[end]
+                if complete is not None and not with_references:
+                    if end == first:
+                        raise HistoryTrimmed(f"the log feed lacks the labels of operation {after + 1}")
+                    break
                 if schema is not None and used.setdefault(ordinal, schema) is not schema:
                     break  # Schema ordinals restart in each translog generation.
                 if schema is not None and ordinal not in schemas:
@@ -189,8 +212,25 @@ class LogFeed:
             if end == first:
                 return None
             return LogBatch(
-                after + 1, self._ends[first:end], schemas, [record for _, _, record in self._records[first:end]]
+                after + 1, self._ends[first:end], schemas, [record for _, _, record, _ in self._records[first:end]]
             )
+
+    def read_complete(self, after: int, bytes_max: int) -> LogBatch | None:
+        """Return the records of references that follow ``after`` with their labels, or None if none follows."""
+        with self._lock:
+            first = bisect.bisect_right(self._ends, after)
+            ends, entries = self._ends[first:], self._records[first:]
+            if after < self._after or not entries or entries[0][3] is None:
+                return None
+            first_ordinal, first_schema, _, _ = entries[0]
+            schemas = {first_ordinal: self._schema_record(first_ordinal, first_schema)}
+        records, size = [], 0
+        for ordinal, schema, _, complete in entries:
+            if complete is None or ordinal != first_ordinal or schema is not first_schema or size >= bytes_max:
+                break
+            records.append(complete())
+            size += uncompressed_record_size(records[-1])
+        return LogBatch(after + 1, ends[: len(records)], schemas, records)
 
     def _schema_record(self, ordinal: int, schema: pa.Schema) -> bytes:
         """Return the encoded translog record for a schema, cached by ordinal."""

@@ -139,23 +139,33 @@ class LogReader:
         self.after = after
         #: The newest format of the translog that the replica's version reads.
         self.format = FORMAT
+        #: The operations after this seq_no may be read as references to series. None means that none may.
+        self.references_after: int | None = None
+
+    def repeat_with_labels(self, frame: LogBatch) -> None:
+        """Go back to the start of the last batch, whose references the replica has refused."""
+        self.after, self.references_after, self._cursor = frame.first_seq_no - 1, frame.last_seq_no, None
 
     def read_nowait(self, bytes_max: int) -> LogBatch | None:
         """Return the next operations from memory, or None if there are none.
 
-        Raises HistoryTrimmed if they are no longer in memory; call :meth:`read` on a worker thread then.
+        Raises HistoryTrimmed if they are not ready in memory; call :meth:`read` on a worker thread then.
         """
-        frame = self._feed.read(self.after, bytes_max)
+        with_references = self.references_after is not None and self.after >= self.references_after
+        frame = self._feed.read(self.after, bytes_max, with_references=with_references)
         if frame is not None:
             self._cursor = None
         return self._advance(frame)
 
     def read(self, bytes_max: int) -> LogBatch | None:
-        """Return the next operations from the translog files and move past them, or None if there are none.
+        """Return the next operations that :meth:`read_nowait` cannot, and move past them, or None if there are none.
 
-        Only durable operations are read, so the translog is synced if none of those are left. Raises HistoryTrimmed if
+        Files yield only durable ones, so the translog is synced if none of those are left. Raises HistoryTrimmed if
         they are gone and the replica needs file-based recovery. May raise OSError.
         """
+        if (frame := self._feed.read_complete(self.after, bytes_max)) is not None:
+            self._cursor = None
+            return self._advance(frame)
         if self._cursor is None:
             self._cursor = LogCursor(self._files, self._directory, self._log, after=self.after)
         frame = self._cursor.read(bytes_max)

@@ -11,7 +11,7 @@ single row may be a msgpack array of its SQL values (kind ``row``, see :mod:`cra
 
 An IPC message of wide rows is compressed: ``LZ4B`` | uncompressed length (u32) | LZ4 block. No other body starts with
 these bytes. Compressed bodies, and objects in a ``row``, came with format 2 of the translog. Format 3 added the kind
-``series`` (:mod:`cratepy.storage.translog.series_records`).
+``series`` (:mod:`cratepy.storage.translog.series_records`). The kind ``references`` is only sent to replicas.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _COMPRESSED_WORTH: Final = 3 / 4
 class RecordHeader(msgspec.Struct, frozen=True, array_like=True):
     """The header of a translog record. ``schema`` is the schema ordinal that the record defines or refers to."""
 
-    kind: Literal["index", "rows", "row", "series", "delete", "schema", "mark", "birth"]
+    kind: Literal["index", "rows", "row", "series", "references", "delete", "schema", "mark", "birth"]
     schema: int = NO_SCHEMA
     first_seq_no: int = -1
     primary_term: int = 0

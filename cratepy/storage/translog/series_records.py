@@ -5,7 +5,7 @@
 
 A record defines the series that the file has not seen, with consecutive numbers from the *first number* on. If that is
 0, the record forgets all earlier series and so is complete in itself. A writer may begin again like this at any time.
-Only complete records are sent to another copy, which therefore need not know anything about this one's files.
+Another copy is sent complete records or references, and so need not know anything about this one's files.
 
 The record's schema has the series columns, ``_series_id``, ``_fingerprint`` and the point columns. Its metadata has the
 table's key, from which the ids of the rows follow.
@@ -21,6 +21,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.decoders import make_json_decoder
 from cratepy.model.series_rows import SeriesRows
 from cratepy.storage.head.growing_columns import ArrowPieces, with_room
@@ -61,6 +62,14 @@ class RecordLayout(msgspec.Struct, frozen=True):
         end = count + len(_IDENTITY)
         key = _decode_key(schema.metadata[_KEY])
         return RecordLayout(schema, key, pa.schema(fields[:count]), pa.schema(fields[:end]), pa.schema(fields[end:]))
+
+
+_LAYOUTS: Final = Cache[int, RecordLayout](CacheName.ARROW_SCHEMAS, limits.PLAN_CACHE_ENTRIES_MAX)
+
+
+def find_layout(schema: pa.Schema) -> RecordLayout:
+    """Return :meth:`RecordLayout.split`, cached by the identity of the schema, which the layout keeps alive."""
+    return _LAYOUTS.get(id(schema)) or _LAYOUTS.put(id(schema), RecordLayout.split(schema))
 
 
 class HeadNumbering(msgspec.Struct, frozen=True):
@@ -157,10 +166,9 @@ def _encode(rows: SeriesRows, layout: RecordLayout, numbering: Numbering, number
 class SeriesDecoder:
     """Decodes the records of one translog file. It has to be given all of them, in their order."""
 
-    __slots__ = ("_definitions", "_fingerprints", "_ids", "_layout")
+    __slots__ = ("_definitions", "_fingerprints", "_ids")
 
     def __init__(self) -> None:
-        self._layout: RecordLayout | None = None
         self._definitions = ArrowPieces(pa.concat_batches)
         self._ids: np.ndarray = np.zeros(0, np.int64)
         self._fingerprints: np.ndarray = np.zeros(0, np.int64)
@@ -170,9 +178,7 @@ class SeriesDecoder:
 
         Raises ArrowException, MsgspecError, IndexError or struct.error if the record is malformed.
         """
-        if self._layout is None or self._layout.schema is not schema:
-            self._layout = RecordLayout.split(schema)
-        layout, data = self._layout, expand_body(body)
+        layout, data = find_layout(schema), expand_body(body)
         first_number, row_count, definition_bytes, point_bytes = _SIZES.unpack_from(data)
         numbers_at = _SIZES.size + definition_bytes + point_bytes
         if first_number == 0:

@@ -21,12 +21,13 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadRequest
+from cratepy.model.series_rows import SeriesRows
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.filesystem import AppendFile, FileSystem, is_disk_full
 from cratepy.storage.operations import Refusal
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
-from cratepy.storage.translog.log_batches import LogFeed, LoggedOperation
+from cratepy.storage.translog.log_batches import CompleteRecord, LogFeed, LoggedOperation
 from cratepy.storage.translog.records import (
     MARK,
     NO_SCHEMA,
@@ -42,7 +43,13 @@ from cratepy.storage.translog.records import (
     uncompressed_size,
 )
 from cratepy.storage.translog.replay import Replay
-from cratepy.storage.translog.series_records import HeadNumbering, SeriesDecoder, SeriesEncoder, encode_for_replica
+from cratepy.storage.translog.series_records import (
+    EncodedSeries,
+    HeadNumbering,
+    SeriesEncoder,
+    encode_for_replica,
+)
+from cratepy.storage.translog.series_references import encode_references
 from cratepy.storage.translog.translog_file import create_translog, translog_name
 
 
@@ -166,21 +173,27 @@ class ShardLog:
         The header's schema ordinal is ignored. The caller has checked that the rows fit into a record.
         """
         encoded = self._series.encode(ids, in_head)
-        for_replicas = None if self.feed is None else encode_for_replica(encoded, ids.rows)
         header = msgspec.structs.replace(header, schema=self._schema_ordinal(encoded.layout.schema))
-        payload = encode_record(header, encoded.body)
+        payload = sent = encode_record(header, encoded.body)
+        complete = None
+        if self.feed is not None:
+            complete = partial(_encode_complete, header, encoded, ids.rows)
+            if in_head is None or len(in_head.numbering.new_rows):
+                sent, complete = complete(), None
+            else:
+                # This copy's head had all the series, so those of the replicas probably have them too.
+                sent = encode_record(msgspec.structs.replace(header, kind="references"), encode_references(ids.rows))
         end = self._writer.append(payload, is_awaited=is_awaited)
         self._series.remember(encoded, ids.rows)
         self._saved_bytes += encoded.uncompressed_bytes - len(encoded.body)
-        if for_replicas is not None:
-            payload = encode_record(header, for_replicas)
-        self._after_append(end, header.first_seq_no, len(ids), header.schema, payload)
+        self._after_append(end, header.first_seq_no, len(ids), header.schema, sent, complete)
 
     def append_replicated(self, operation: LoggedOperation, *, is_awaited: bool) -> None:
         """Append a record that came from another copy's translog."""
         header, schema = operation.header, operation.schema
-        if header.kind == "series":
-            self.append_series(header, SeriesDecoder().decode(operation.body, schema), None, is_awaited=is_awaited)
+        assert header.kind != "references", "the follower has resolved them"
+        if operation.series is not None:
+            self.append_series(header, operation.series, None, is_awaited=is_awaited)
             return
         ordinal = NO_SCHEMA if schema is None else self._schema_ordinal(schema)
         payload = encode_record(msgspec.structs.replace(header, schema=ordinal), operation.body)
@@ -189,7 +202,15 @@ class ShardLog:
         count = operation.last_seq_no - header.first_seq_no + 1
         self._after_append(end, header.first_seq_no, count, ordinal, payload)
 
-    def _after_append(self, end: int, first_seq_no: int, count: int, ordinal: int, record: bytes) -> None:
+    def _after_append(
+        self,
+        end: int,
+        first_seq_no: int,
+        count: int,
+        ordinal: int,
+        record: bytes,
+        complete: CompleteRecord | None = None,
+    ) -> None:
         """Advance the tail and the operation count for a record just appended, and pass the record to
         the replica feed.
         """
@@ -197,7 +218,9 @@ class ShardLog:
         self.tail = (self._base + end, last_seq_no)
         self.operations += count
         if self.feed is not None:
-            self.feed.add(last_seq_no, ordinal, None if ordinal == NO_SCHEMA else self._schemas[ordinal], record)
+            self.feed.add(
+                last_seq_no, ordinal, None if ordinal == NO_SCHEMA else self._schemas[ordinal], record, complete
+            )
 
     def append_row(
         self,
@@ -341,6 +364,10 @@ class ShardLog:
         finally:
             with self._lock:
                 self._writer.close()
+
+
+def _encode_complete(header: RecordHeader, encoded: EncodedSeries, rows: SeriesRows) -> bytes:
+    return encode_record(header, encode_for_replica(encoded, rows))
 
 
 def _reopen_file(files: FileSystem, directory: Path, generation: int, end: int) -> AppendFile:

@@ -46,11 +46,14 @@ from cratepy.storage.write.decisions import Decision, decide, decide_all_new, de
 from cratepy.storage.write.sealed_times import check_sealed_times
 from cratepy.storage.write.series_writes import find_head, find_uncertain_rows
 from cratepy.types.utf8 import find_invalid_utf8, is_utf8
+from cratepy.work_budget import spend_work
 
 #: A larger batch is split in two, so that each translog record stays below its size limit.
 _SPLIT_BYTES: Final = limits.TRANSLOG_RECORD_BYTES_MAX // 2
 #: The most bytes that a row of series takes in any record beyond its columns, which is mostly its id.
 _SERIES_ROW_BYTES: Final = 256
+#: The time for giving a row of series its id and its labels.
+_EXPAND_ROW_NS: Final = 1_000
 #: From this many rows on, the ids of updates and deletes are handled as one Arrow array.
 _ARRAY_IDS_MIN: Final = 128
 #: From this many ids on, they are checked for being new in bulk: 0.3 µs per id instead of 0.7 plus 0.5 per segment.
@@ -186,6 +189,7 @@ class ShardWriter:
         uncertain = find_uncertain_rows(core.state, core.layout, head, prepared)
         if not len(uncertain):
             return []
+        spend_work(_EXPAND_ROW_NS * len(uncertain))
         ids, rows = SeriesIds(prepared.rows.take(uncertain), head.key).expand()
         looked_up = WriteBatch(kind="insert", ids=ids, rows=rows, primary_term=batch.primary_term)
         decision = self._decide_many(looked_up, ids, core.history.max_seq_no + 1)

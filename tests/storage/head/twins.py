@@ -22,7 +22,7 @@ import pyarrow as pa
 from msgspec.structs import replace as replace_fields
 
 from cratepy import limits
-from cratepy.errors import DiskFull
+from cratepy.errors import DiskFull, UnknownSeries
 from cratepy.model.catalog.mirrors import HashRange
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
@@ -39,6 +39,7 @@ from cratepy.storage.segment.row_order import find_order
 from cratepy.storage.shard import Shard
 from cratepy.storage.term_history import TermHistory
 from cratepy.storage.translog.log_batches import HistoryTrimmed
+from cratepy.storage.translog.log_reader import LogReader
 from cratepy.storage.translog.records import decode_record
 from cratepy.storage.translog.translog_file import TranslogWriter
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, SMALLINT, TEXT, TIMESTAMPTZ, array_of
@@ -388,6 +389,10 @@ class Twins:
         """Send one batch, from memory or else from the files, and leave some of its operations unapplied."""
         reader = self.primary.replication.log_reader(after=replica.replication.logged_seq_no)
         reader.format = 2 if replica is self.old_replica else 3
+        reader.references_after = None if replica is self.old_replica else reader.after
+        self._send_from(reader, replica, size)
+
+    def _send_from(self, reader: LogReader, replica: Shard, size: int) -> None:
         try:
             frame = reader.read_nowait(size)
         except HistoryTrimmed:
@@ -397,7 +402,16 @@ class Twins:
         if frame is not None:
             assert reader.format == 3 or all(decode_record(record)[0].kind != "series" for record in frame.records)
             checkpoint = self.chance.choice((checkpoint, *frame.ends))
-        replica.replication.replicate(frame, primary_term=self._term, global_checkpoint=checkpoint)
+        try:
+            replica.replication.replicate(frame, primary_term=self._term, global_checkpoint=checkpoint)
+        except UnknownSeries:
+            assert frame is not None
+            self.seen["refused references"] += 1
+            reader.repeat_with_labels(frame)
+            self._send_from(reader, replica, size)
+        else:
+            kinds = [decode_record(record)[0].kind for record in frame.records] if frame else []
+            self.seen["resolved references"] += kinds.count("references")
 
     def _catch_up(self) -> None:
         for replica in (self.replica, self.old_replica):

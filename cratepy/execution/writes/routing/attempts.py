@@ -29,6 +29,7 @@ from cratepy.errors import (
     ShardFailed,
     ShardUnavailable,
     StaleRouting,
+    UnknownSeries,
 )
 from cratepy.execution.writes.routing.shard_batches import ShardBatch, encode_series, expand_series, lacks_encoding
 from cratepy.model.catalog.schema import TableDefinition
@@ -197,7 +198,8 @@ class RetryingWrite:
         """
         if failed is not None:
             self._record_failure(failed.error, failed.sent_at)
-            await self._wait_before_retry(failed.state)
+            if not isinstance(failed.error, UnknownSeries):
+                await self._wait_before_retry(failed.state)
         while True:
             state = self._cluster.state
             routing = self._routing(state)
@@ -343,6 +345,8 @@ def check_write_reply(reply: ShardWritten, shard_batch: ShardBatch, node_id: str
             raise PeerUnavailable(node_id, sent=True)
         case "stale":
             raise StaleRouting(f"[{shard_batch.writes.definition.name}][{shard_batch.shard}] is not at {node_id}")
+        case "labels":
+            raise UnknownSeries(f"[{shard_batch.writes.definition.name}][{shard_batch.shard}] lacks some series")
         case "unknown":
             raise unknown_outcome(shard_batch)
         case other:

@@ -7,24 +7,28 @@ on alone with that id (:mod:`cratepy.execution.writes.routing.attempts`), as if 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 
+import msgspec
 import pyarrow as pa
 
 from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, PeerUnavailable, error_from_wire
+from cratepy.errors import CrateError, PeerUnavailable, UnknownSeries, error_from_wire
 from cratepy.execution.writes.routing.attempts import (
     ATTEMPT_ERRORS,
     FailedAttempt,
+    PrimaryTarget,
     check_write_reply,
     find_remote_primary,
     make_series_write,
     make_shard_write,
-    takes_series,
 )
-from cratepy.execution.writes.routing.shard_batches import ShardBatch
+from cratepy.execution.writes.routing.reference_backoff import ReferenceBackoff
+from cratepy.execution.writes.routing.shard_batches import ShardBatch, encode_series, lacks_encoding
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.shards.primary.series_messages import refer_to_series
 from cratepy.shards.primary.write_requests import (
     WRITE_BATCHES,
     NodeWrite,
@@ -33,6 +37,7 @@ from cratepy.shards.primary.write_requests import (
     ShardWritten,
     encode_ids,
 )
+from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.rows.ids import IdArray
 
 
@@ -42,6 +47,16 @@ class NodeWriter:
     def __init__(self, *, cluster: ClusterService, clock: Clock) -> None:
         self._cluster = cluster
         self._clock = clock
+        self._backoff = ReferenceBackoff()
+
+    def encode(self, batch: ShardBatch) -> ShardBatch:
+        """Return a batch that is ready for its first attempt. This may read labels, so it needs a worker thread."""
+        if not lacks_first_encoding(batch):
+            return batch
+        if self._cluster.state.all_nodes_have(Capability.SERIES_REFERENCES) and self._backoff.may_try(_name(batch)):
+            assert isinstance(batch.writes.ids, SeriesIds)
+            return replace(batch, references=refer_to_series(batch.writes.ids))
+        return encode_series(batch)
 
     def group(self, batches: Sequence[ShardBatch]) -> tuple[list[tuple[str, list[ShardBatch]]], list[ShardBatch]]:
         """Return the node and the batches of each message, and the batches that have to be sent alone.
@@ -84,7 +99,11 @@ class NodeWriter:
                 if isinstance(reply, Exception):
                     raise reply
                 outcomes.append((batch, check_write_reply(reply, batch, node_id)))
+                if batch.references is not None:
+                    self._backoff.record_success(_name(batch))
             except ATTEMPT_ERRORS as error:
+                if isinstance(error, UnknownSeries):
+                    self._backoff.record_refusal(_name(batch))
                 outcomes.append((batch, FailedAttempt(op_id=write.op_id, state=state, sent_at=sent_at, error=error)))
         return outcomes
 
@@ -103,16 +122,17 @@ class NodeWriter:
             if target is None or target.node_id != node_id or size >= limits.WRITE_MESSAGE_BYTES:
                 unsent.append(batch)
                 continue
-            if batch.encoded_series is not None:
-                batch_bytes = sum(map(len, batch.encoded_series))
-                if not takes_series(self._cluster, node_id) or (
+            if (series := batch.references or batch.encoded_series) is not None:
+                batch_bytes = sum(map(len, series))
+                needed = Capability.SERIES_ROWS if batch.references is None else Capability.SERIES_REFERENCES
+                if self._cluster.transport.message_version(node_id) < needed or (
                     sent and size + batch_bytes > limits.WRITE_MESSAGE_BYTES
                 ):
                     unsent.append(batch)
                     continue
                 size += batch_bytes
                 id_arrays.append(None)
-                shard_writes.append(make_series_write(batch, target, self._clock.new_id()))
+                shard_writes.append(_make_first_series_write(batch, target, self._clock.new_id()))
                 sent.append(batch)
                 continue
             encoded = None
@@ -144,3 +164,19 @@ class NodeWriter:
         except ATTEMPT_ERRORS as error:
             return [error] * len(request.writes)
         return [reply if isinstance(reply, ShardWritten) else error_from_wire(*reply) for reply in written.replies]
+
+
+def lacks_first_encoding(batch: ShardBatch) -> bool:
+    """Return True if a batch needs :meth:`NodeWriter.encode`."""
+    return batch.references is None and lacks_encoding(batch)
+
+
+def _name(batch: ShardBatch) -> tuple[str, int]:
+    return batch.writes.definition.uuid, batch.shard
+
+
+def _make_first_series_write(batch: ShardBatch, target: PrimaryTarget, op_id: str) -> ShardWrite:
+    if batch.references is None:
+        return make_series_write(batch, target, op_id)
+    request = make_shard_write(batch, target, op_id, ids=[], rows=batch.references.body)
+    return msgspec.structs.replace(request, references_schema=batch.references.schema)

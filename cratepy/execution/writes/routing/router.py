@@ -28,7 +28,7 @@ from cratepy.execution.writes.routing.attempts import (
     has_enough_copies,
 )
 from cratepy.execution.writes.routing.first_writer import may_be_dropped_by_another
-from cratepy.execution.writes.routing.node_writes import NodeWriter
+from cratepy.execution.writes.routing.node_writes import NodeWriter, lacks_first_encoding
 from cratepy.execution.writes.routing.pending import (
     OutcomeOf,
     PendingWrite,
@@ -40,8 +40,6 @@ from cratepy.execution.writes.routing.shard_batches import (
     Kind,
     RowWrites,
     ShardBatch,
-    encode_series,
-    lacks_encoding,
     reroute_after_resize,
     resolve_partition,
     split_by_shard,
@@ -147,7 +145,7 @@ class WriteRouter:
                 local_batch.primary_term, local_batch.op_id, has_new_ids=has_new_ids, checked_at=checked_at
             )
             batches.append((local_batch.copy, batch))
-        remote = list(map(encode_series, remote))
+        remote = list(map(self._nodes.encode, remote))
         return StartedWrite(writes, local, self._primary.write_on_current_thread(batches), remote)
 
     async def write(
@@ -186,8 +184,8 @@ class WriteRouter:
         if not remote:
             await self._finish_local(logged, report)
             return report
-        if any(map(lacks_encoding, remote)):
-            remote = await trio.to_thread.run_sync(list, map(encode_series, remote))
+        if any(map(lacks_first_encoding, remote)):
+            remote = await trio.to_thread.run_sync(list, map(self._nodes.encode, remote))
         messages, alone = self._nodes.group(remote)
         in_flight = trio.Semaphore(limits.WRITE_BATCHES_IN_FLIGHT_MAX)
         if len(messages) == 1 and not alone and not logged:

@@ -18,7 +18,7 @@ from cratepy.model.cluster.routing import possible_shards, shards_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.series_rows import SeriesRows
 from cratepy.records import dataclass
-from cratepy.shards.primary.series_messages import EncodedSeries, encode_series_rows
+from cratepy.shards.primary.series_messages import EncodedReferences, EncodedSeries, encode_series_rows
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.row_routing import routing_texts
@@ -57,6 +57,8 @@ class ShardBatch:
     writes: RowWrites
     #: Rows of series as they are sent to another node. See :func:`encode_series`.
     encoded_series: EncodedSeries | None = None
+    #: The same without their labels, which only a first attempt may send.
+    references: EncodedReferences | None = None
 
     def batch(
         self, primary_term: int, operation: str, *, has_new_ids: bool = False, checked_at: int | None = None
