@@ -5,14 +5,12 @@ single node, and counts the bytes exchanged.
 from __future__ import annotations
 
 import re
-import tempfile
-from pathlib import Path
 
 import psutil
 
 from benchmarks import clicks, engines, hits
 from benchmarks.common import Claim
-from harness.installs import InstalledCluster
+from benchmarks.scale.options import Options
 from harness.processes import Node
 
 RUNS = 5
@@ -25,8 +23,8 @@ QUERIES = {
 }
 
 
-def run() -> list[Claim]:
-    alone, spread = _measure_cpu(1), _measure_cpu(3)
+def run(options: Options | None = None) -> list[Claim]:
+    alone, spread = (_measure_cpu(size, options or Options()) for size in (1, 3))
     return [
         Claim(f"{name}, CPU of the busiest", spread[name], alone[name], "ms", "one node", 0.5, True) for name in QUERIES
     ]
@@ -39,16 +37,13 @@ def load(node: Node, rows: int) -> None:
     node.sql("OPTIMIZE TABLE hits, regions", timeout_s=3600)
 
 
-def _measure_cpu(size: int) -> dict[str, float]:
-    with (
-        tempfile.TemporaryDirectory(prefix="bench-") as directory,
-        InstalledCluster(Path(directory), size=size) as cluster,
-    ):
-        first, found = cluster.nodes[0], {}
-        load(first, clicks.ROWS)
+def _measure_cpu(size: int, options: Options) -> dict[str, float]:
+    with options.running(size) as nodes:
+        first, found = nodes[0], {}
+        load(first, options.exchange_rows)
         ours, processes = (
             engines.cratepy(first),
-            [psutil.Process(node.process.pid) for node in cluster.nodes if node.process],
+            [psutil.Process(node.process.pid) for node in nodes if node.process],
         )
         for name, sql in QUERIES.items():
             engines.milliseconds(ours, sql)

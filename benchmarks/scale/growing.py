@@ -19,7 +19,7 @@ from harness.processes import Node
 
 LOADS: Final = Options().loads
 _SHARDS_PER_NODE: Final = 2
-_AIMS: Final = {"ingest": 2, "dashboards": 1.5, "tpch": 1.5}
+_AIMS: Final = {"ingest": 1.3, "dashboards": 1.5, "tpch": 3}
 
 
 def compare_cluster_sizes(options: Options) -> list[Claim]:

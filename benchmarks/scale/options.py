@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
+from benchmarks import clicks
 from benchmarks.machine_data.workload import ROWS_PER_HOUR
 from harness.installs import InstalledCluster
 from harness.processes import Cluster, Node
@@ -21,6 +22,10 @@ class Options:
     queries: int = 120
     #: Below 0.03, the generator of TPC-H repeats primary keys at some factors.
     node_factor: float = 0.03
+    hosts: int = 50
+    past_scrapes: int = 20
+    scrapes: int = 2
+    exchange_rows: int = clicks.ROWS
     ingest_rows: int = 400_000
     spill_rows: int = 30_000_000
     start_nodes: int = 30

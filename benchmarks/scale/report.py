@@ -13,6 +13,7 @@ from benchmarks import engines, exchange, growth, large_clusters, tpch
 from benchmarks.common import Claim, cratepy_node
 from benchmarks.machine_data.servers import cpu_seconds
 from benchmarks.scale import metrics
+from benchmarks.scale.day import compare_days
 from benchmarks.scale.growing import compare_cluster_sizes
 from benchmarks.scale.one_host import compare_one_host
 from benchmarks.scale.options import Options
@@ -62,8 +63,8 @@ def _measure_cores(options: Options) -> list[Claim]:
     return [Claim("cores of two processes under ingest", used, left, "cores", "left by the clients", 0.85, False)]
 
 
-def _measure_exchanges(_: Options) -> list[Claim]:
-    return [replace(claim, aim=0.45) for claim in exchange.run()]
+def _measure_exchanges(options: Options) -> list[Claim]:
+    return [replace(claim, aim=0.45) for claim in exchange.run(options)]
 
 
 def _measure_spill(options: Options) -> list[Claim]:
@@ -99,5 +100,6 @@ PARTS: Final[dict[str, Callable[[Options], list[Claim]]]] = {
     "start": _measure_start,
     "shards": _measure_shards,
     "tpch": _measure_tpch,
+    "day": compare_days,
     "clusters": compare_cluster_sizes,
 }
