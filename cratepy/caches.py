@@ -44,6 +44,7 @@ class CacheName(StrEnum):
     OBJECTS = auto()
     PASSWORDS = auto()
     SERIES = auto()
+    SERIES_REFUSALS = auto()
     PROMQL_QUERIES = auto()
     PROMQL_LABELS = auto()
     PROMQL_SELECTIONS = auto()

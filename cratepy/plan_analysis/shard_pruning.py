@@ -30,7 +30,15 @@ from cratepy.model.cluster.routing import key_text, shard_of
 from cratepy.model.cluster.series_placement import find_series_placement, place_target
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import HashPartition, Phase, ShardSource, StatementContext
-from cratepy.model.plan.relations import ExchangeInput, Relation, Scan, SystemScan, children, with_children
+from cratepy.model.plan.relations import (
+    ExchangeInput,
+    Relation,
+    Scan,
+    SeriesEvaluation,
+    SystemScan,
+    children,
+    with_children,
+)
 from cratepy.model.plan.walk import has_subquery_or_recursion, operators
 from cratepy.model.settings.access_paths import AccessPath, PathScope, note_path
 from cratepy.plan_analysis.bounds import compute_bounds
@@ -65,7 +73,7 @@ class _Analysis(msgspec.Struct, frozen=True, kw_only=True):
     #: The ids of the phases that it reads from.
     senders: list[int]
     reads_system_table: bool
-    #: True if no operator has several inputs.
+    #: True if no operator has several inputs, apart from the first stage of a PromQL query that only scans.
     is_chain: bool
     #: The variants so far, by their input's phase id or identity. Executions that merge phases in the same way get the
     #: same object, and so share its bound program.
@@ -122,14 +130,17 @@ def _analyze(relation: Relation) -> _Analysis:
     steps = list(operators(relation))
     scans = [step for step in steps if isinstance(step, Scan)]
     filters = [scan.filter for scan in scans if scan.filter is not None and _may_rule_out_shards(scan)]
+    senders = [step.phase for step in steps if isinstance(step, ExchangeInput)]
+    is_first_stage = isinstance(relation, SeriesEvaluation) and relation.is_partial
     return _Analysis(
         relation=relation,
         scans=scans,
         may_prune=bool(filters),
         has_only_literals=all(map(is_foldable, filters)),
-        senders=[step.phase for step in steps if isinstance(step, ExchangeInput)],
+        senders=senders,
         reads_system_table=any(isinstance(step, SystemScan) for step in steps),
-        is_chain=not has_subquery_or_recursion(relation) and all(len(children(step)) <= 1 for step in steps),
+        is_chain=not has_subquery_or_recursion(relation)
+        and ((is_first_stage and not senders) or all(len(children(step)) <= 1 for step in steps)),
         variants={},
     )
 
@@ -303,4 +314,9 @@ def _replace_input(relation: Relation, source: _Input) -> Relation:
     """Return a chain of operators with its exchange input replaced: by a relation, or by the rows of another phase."""
     if isinstance(relation, ExchangeInput):
         return ExchangeInput(source, relation.columns) if isinstance(source, int) else source
-    return with_children(relation, [_replace_input(child, source) for child in children(relation)])
+    inputs = [_replace_input(child, source) for child in children(relation)]
+    match relation, inputs:
+        case SeriesEvaluation(columns=columns), [SeriesEvaluation(is_partial=True) as first_stage]:
+            # A second stage reads only from an exchange. With all samples on its node, the query needs no stages.
+            return replace(first_stage, spreads=(), columns=columns)
+    return with_children(relation, inputs)

@@ -88,25 +88,29 @@ def test_small_requests_need_the_same_messages_in_a_cluster_of_any_size(nodes: i
         sizes = await cluster.sql("""SELECT num_docs FROM sys.shards WHERE table_name = 'samples' AND "primary" """)
         assert sum(size for (size,) in sizes) == 16 * len(targets)
         assert max(sizes)[0] < 1.5 * 16 * len(targets) / nodes
-        client = HttpClient(cluster.processes[0], "crate")
-        with closing(client.connection):
-            panels, scrapes, lines = zip(*[await count(client, target) for target in targets[:8]], strict=True)
-            with watch_messages() as asked:
-                assert await ask(client, f'sum(cpu_0{{instance="{_LARGE}"}})')
+        counts = []
+        for process in cluster.processes[:3]:
+            with closing((client := HttpClient(process, "crate")).connection):
+                counts.append(await count(client, targets[0], _MIDNIGHT_MS + 10_000 * len(counts)))
+        panels, scrapes, lines = zip(*counts, strict=True)
+        with watch_messages() as asked:
+            assert await ask(cluster, f'sum(cpu_0{{instance="{_LARGE}"}})')
         assert len(set(asked)) >= nodes // 3
         # A panel asks one copy. A request goes to one primary, and from there to its replica.
         assert (max(panels), max(scrapes), max(lines)) == (1, 2, 2)
         assert nodes > 3 or min(panels) == 0
 
-    async def count(client: HttpClient, target: str) -> tuple[int, int, int]:
+    async def count(client: HttpClient, target: str, start_ms: int) -> tuple[int, int, int]:
         panel = f'sum(cpu_0{{instance="{target}"}} - cpu_1{{instance="{target}"}})'
         for step in (1, 2, 3):  # The last round counts, in which the nodes know the series and the query.
             with watch_messages() as written:
-                await write(client, encode_scrape([target], 100, _MIDNIGHT_MS + 1000 * step))
+                await write(client, encode_scrape([target], 100, start_ms + 1000 * step))
             with watch_messages() as asked:
                 assert await ask(client, panel)
         with watch_messages() as logged:
-            await client.post("/v1/logs", logs.encode([(logs.FINE_NS + n, target) for n in range(50)]), logs.JSON)
+            await client.post(
+                "/v1/logs", logs.encode([(logs.FINE_NS + n, str(start_ms)) for n in range(50)]), logs.JSON
+            )
         return len(asked), len(written), len(logged)
 
     run(script, nodes=nodes)
@@ -154,10 +158,13 @@ def test_a_grouped_table_answers_like_one_shard_however_its_rows_came(nodes: int
         insert = f"INSERT INTO @ ({columns})"
         await change_both(cluster, f"{insert} SELECT {columns} FROM @ ON CONFLICT DO NOTHING")
         await change_both(cluster, f"{insert} SELECT time + INTERVAL '1 second', metric, labels, series_id, 1 FROM @")
-        for series_id, labels in enumerate(["{instance='a:9100'}", "{instance=5}", "NULL"], 7):
+        for series_id, labels in enumerate(["{instance='a:9100'}", "{instance='5'}", "NULL"], 7):
             await change_both(cluster, f"{insert} VALUES ({_MIDNIGHT_MS}, 'cpu_0', {labels}, {series_id}, 2)")
-        await change_both(cluster, "UPDATE @ SET labels['dc'] = 'x', series_id = 70 WHERE series_id = 7")
+        await change_both(cluster, "UPDATE @ SET labels['dc'] = 'x' WHERE series_id = 7")
+        await change_both(cluster, "UPDATE @ SET series_id = 70 WHERE series_id = 7")
         await change_both(cluster, "UPDATE @ SET value = 3 WHERE labels['instance'] = '5'")
+        with pytest.raises(Refused, match="generated column"):
+            await cluster.sql("UPDATE grouped.samples SET series_id = 90 WHERE series_id = 9")
         for assignment in ("labels['instance'] = 'c'", "labels = {n='0'}", "placement = 1"):
             with pytest.raises(Refused, match="generated column"):
                 await cluster.sql(f"UPDATE grouped.samples SET {assignment} WHERE series_id = 70")
@@ -181,5 +188,25 @@ def test_a_grouped_table_answers_like_one_shard_however_its_rows_came(nodes: int
         await cluster.sql(create.replace('"grouped"', "copied"))
         await cluster.sql(f"INSERT INTO copied.samples ({columns}) SELECT {columns} FROM plain.samples")
         await compare(cluster, "copied")
+        # A number becomes the text that places its row.
+        await cluster.sql(
+            f"INSERT INTO copied.samples ({columns}) SELECT 0, 'm', {{instance=n}}, n, 0 FROM generate_series(1, 4) n"
+        )
+        await cluster.sql("REFRESH TABLE copied.samples")
+        for n in range(1, 5):
+            assert await cluster.sql(f"SELECT series_id FROM copied.samples WHERE labels['instance'] = '{n}'") == [[n]]
 
     run(script, nodes=nodes)
+
+
+def test_a_panel_whose_only_partition_is_on_its_handler_keeps_its_answer() -> None:
+    async def script(cluster: Cluster) -> None:
+        await cluster.sql("SET GLOBAL ingest.number_of_shards = 1, ingest.number_of_replicas = 0")
+        for day in (0, 3):
+            await write(cluster, encode_scrape(["a"], 2, _MIDNIGHT_MS - day * DAY_MS))
+        await cluster.sql("REFRESH TABLE prometheus.samples")
+        for process in cluster.processes:
+            with closing((client := HttpClient(process, "crate")).connection):
+                assert [len(await ask(client, "cpu_0")) for _ in range(4)] == [1] * 4
+
+    run(script, nodes=2)

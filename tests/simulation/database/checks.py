@@ -43,6 +43,11 @@ async def check_table(cluster: Cluster, database: Database, name: str) -> None:
         _compare_row("a read by key", table, key, found.get(key), [table.rows.get(key)])
     found = _read_rows(table, await cluster.ask(select))
     _compare_rows("a scan", table, found)
+    if table.layout.placements:
+        by_target = {}
+        for target in sorted({tags["instance"] for tags in table.layout.tags.values()}):
+            by_target |= _read_rows(table, await cluster.ask(f"{select} WHERE labels['instance'] = ?", args=[target]))
+        _compare_rows("the scans by target", table, by_target)
     if database.nodes == 1 and all(
         found.get(key) == describe_row(table, table.rows.get(key)) for key in table.unrefreshed
     ):

@@ -59,7 +59,8 @@ class Choices:
 
     def pick_column(self, table: str, *, of_object: bool | None = None, types: Sequence[str] = ()) -> str:
         """Return a column or key that the table has, of one of the types if any are given."""
-        columns = self.database.tables[table].columns.items()
+        # The target of a grouped series can be neither changed nor dropped.
+        columns = [pair for pair in self.database.tables[table].columns.items() if pair[0] != ".instance"]
         return self.pick_name(
             [name for name, one in columns if of_object in (None, is_key(name)) and (not types or one.type in types)]
         )

@@ -7,7 +7,7 @@ its time. Besides those, it has one dynamic object and any number of other colum
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from tests.simulation.nodes.world import FIRST_WALL_MS
@@ -42,6 +42,8 @@ class Layout:
     keeps_conflicts: bool = False
     #: Whether the agent chooses the keys of the object for each row, and creates the table without a primary key.
     is_log: bool = False
+    #: If series are grouped by their key ``instance``, the routing value of each, which must never change either.
+    placements: Mapping[str, int] = field(default_factory=dict)
 
     def list_key_values(self, key: RowKey) -> dict[str, Any]:
         """Return the columns that a statement gives to identify a row."""
@@ -76,6 +78,14 @@ REMOTE_WRITE: Final = Layout(
     tags=_TAGS,
     has_value=True,
     keeps_conflicts=True,
+)
+GROUPED_TARGETS: Final = "*:9100"
+_TARGETS: Final = _name_series("one:9100", "two:9100", "one:9100", "large:8080")
+GROUPED: Final = replace(
+    REMOTE_WRITE,
+    series_values=_name_series(-908067819213225902, 602432680433140019, -9221133721485373634, 7557407835415786037),
+    tags={series: {**tags, "instance": _TARGETS[series]} for series, tags in _TAGS.items()},
+    placements=_name_series(500413, 21680, 500413, 406069),
 )
 OTLP: Final = Layout(
     series_column="series_id",

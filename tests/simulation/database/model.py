@@ -80,7 +80,8 @@ class Table:
     def list_primary_key(self, key: RowKey) -> dict[str, Any]:
         """Return the columns that identify a row, including the partition's."""
         partition = {PARTITION_COLUMN: key[1] // DAY_MS * DAY_MS} if self.is_partitioned else {}
-        return self.layout.list_key_values(key) | partition
+        placement = {"placement": self.layout.placements[key[0]]} if self.layout.placements else {}
+        return self.layout.list_key_values(key) | partition | placement
 
     def read(self, row: Row, name: str) -> Any:
         return row.get(self.columns[name].id)

@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from harness import prometheus, shippers
 from tests.simulation.database.cluster import Cluster
-from tests.simulation.database.layouts import PARTITION_COLUMN, Layout, RowKey
+from tests.simulation.database.layouts import GROUPED_TARGETS, PARTITION_COLUMN, Layout, RowKey
 from tests.simulation.database.model import is_key
 from tests.simulation.database.values import format_literal
 from tests.simulation.nodes.protocol_clients import Refused
@@ -74,7 +74,8 @@ async def send_select(cluster: Cluster, batch: Batch) -> None:
 
 
 async def send_upsert(cluster: Cluster, batch: Batch) -> None:
-    target = ", ".join(batch.key_columns + [PARTITION_COLUMN] * batch.is_partitioned)
+    generated = [PARTITION_COLUMN] * batch.is_partitioned + ["placement"] * bool(batch.layout.placements)
+    target = ", ".join(batch.key_columns + generated)
     changes = ", ".join(f"{name} = excluded.{name}" for name in batch.columns if name not in batch.key_columns)
     conflict = f"ON CONFLICT ({target}) DO UPDATE SET {changes}"
     await cluster.sql(batch.format_insert(f"{batch.format_values()} {conflict}"), user=batch.user)
@@ -135,6 +136,9 @@ async def send_lines(cluster: Cluster, batch: Batch) -> None:
 
 
 async def send_remote_write(cluster: Cluster, batch: Batch) -> None:
+    patterns = GROUPED_TARGETS if batch.layout.placements else ""
+    if (cluster.state.setting("ingest.grouped_targets") or "") != patterns:
+        await cluster.sql(f"SET GLOBAL PERSISTENT ingest.grouped_targets = '{patterns}'")
     series = (
         prometheus.encode_series({"__name__": _METRIC, **batch.layout.tags[name]}, [(time_ms, values["value"])])
         for (name, time_ms), values in batch.rows

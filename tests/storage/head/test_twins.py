@@ -26,3 +26,16 @@ def test_the_twins_detect_a_missing_rule(mutant: str) -> None:
 
     with small_heads(), MUTANTS[mutant](), pytest.raises((AssertionError, IndexError, ShardFailed)):
         run_histories()
+
+
+def test_a_replica_resolves_references_and_is_sent_labels_after_it_has_written_its_head() -> None:
+    with small_heads():
+        twins = Twins(1)
+        for step in range(40):
+            twins.samples()
+            twins._send(twins.replica, 10**6)
+            if step % 10 == 9:
+                twins.replica.flush()
+        twins.run(0)
+    assert twins.seen["resolved references"]
+    assert twins.seen["refused references"]

@@ -53,7 +53,9 @@ class NodeWriter:
         """Return a batch that is ready for its first attempt. This may read labels, so it needs a worker thread."""
         if not lacks_first_encoding(batch):
             return batch
-        if self._cluster.state.all_nodes_have(Capability.SERIES_REFERENCES) and self._backoff.may_try(_name(batch)):
+        target = find_remote_primary(self._cluster, batch.writes.definition, batch.shard)
+        level = 0 if target is None else self._cluster.transport.message_version(target.node_id)
+        if level >= Capability.SERIES_REFERENCES and self._backoff.may_try(_name(batch)):
             assert isinstance(batch.writes.ids, SeriesIds)
             return replace(batch, references=refer_to_series(batch.writes.ids))
         return encode_series(batch)

@@ -26,7 +26,7 @@ class ReferenceBackoff:
     """Sends labels for more batches after each refusal in a row. A race between threads only miscounts a pause."""
 
     def __init__(self) -> None:
-        self._pauses = Cache[_Shard, _Pause](CacheName.TABLE_LAYOUTS, limits.REFERENCE_PAUSES_MAX)
+        self._pauses = Cache[_Shard, _Pause](CacheName.SERIES_REFUSALS, limits.REFERENCE_PAUSES_MAX)
 
     def may_try(self, shard: _Shard) -> bool:
         """Count a batch for the shard, and return True if it should have references."""

@@ -55,6 +55,14 @@ async def _write(cluster: Cluster, rows: list[tuple[int, str, int]]) -> WriteRep
     return await cluster.first.writes.blocks._router.write(writes)
 
 
+def _take_messages(cluster: Cluster) -> tuple[list[str], int]:
+    """Return the actions of the messages since the last call, and how many series had their labels in them."""
+    sent = cluster.first.transport.requests
+    found = [action for _, action, _ in sent], msgspec.msgpack.encode(sent).count(b"metric <")
+    sent.clear()
+    return found
+
+
 def _run(path: Path, check: Callable[[Cluster], Awaitable[None]], *, times: range) -> None:
     """Run a check on two nodes, of which the second has all shards. It has to leave the rows of these times."""
 
@@ -70,29 +78,45 @@ def _run(path: Path, check: Callable[[Cluster], Awaitable[None]], *, times: rang
 
 
 @pytest.mark.parametrize("inline_rows", [0, 250])
-def test_a_message_has_each_series_once_and_reports_the_repeated_rows(tmp_path, monkeypatch, inline_rows: int) -> None:
+def test_the_labels_of_a_series_are_sent_once_and_repeated_rows_are_reported(
+    tmp_path, monkeypatch, inline_rows: int
+) -> None:
     async def check(cluster: Cluster) -> None:
         assert not (await _write(cluster, _list_rows(range(4)))).failed
-        ((_, action, request),) = cluster.first.transport.requests
-        assert (action, msgspec.msgpack.encode(request).count(b"metric <")) == (WRITE_BATCHES, 21)
+        assert _take_messages(cluster) == ([WRITE_BATCHES] + [WRITE] * 4, 21)
         report = await _write(cluster, _list_rows(range(3, 5)))
         assert (report.refused, report.errors) == (dict.fromkeys(range(20), "duplicate"), {})
+        assert _take_messages(cluster) == ([WRITE_BATCHES], 0)
 
     monkeypatch.setattr(limits, "WRITE_REMOTE_INLINE_ROWS", inline_rows)
     _run(tmp_path, check, times=range(5))
 
 
 @pytest.mark.parametrize("fault", ["no_reply", "late", "lost"])
-def test_a_retry_has_the_same_form_and_finds_no_duplicates(tmp_path: Path, fault: str) -> None:
+@pytest.mark.parametrize("known_times", [1, 3], ids=["a series has changed", "all series are known"])
+def test_a_retry_has_labels_and_finds_no_duplicates(tmp_path: Path, fault: str, known_times: int) -> None:
     async def check(cluster: Cluster) -> None:
+        await _write(cluster, _list_rows(range(known_times)))
+        _take_messages(cluster)
         cluster.first.transport.faults = [fault]
-        assert not (await _write(cluster, _list_rows(range(4)))).failed
+        assert not (await _write(cluster, _list_rows(range(known_times, 4)))).failed
         first, *retries = (request for _, _, request in cluster.first.transport.requests)
-        assert {(retry.op_id, retry.series) for retry in retries} == {
-            (write.op_id, write.series) for write in first.writes
-        }
+        assert {retry.op_id for retry in retries} == {write.op_id for write in first.writes}
+        assert all(retry.series for retry in retries)
 
     _run(tmp_path, check, times=range(4))
+
+
+def test_a_shard_whose_series_are_always_new_is_rarely_sent_references(tmp_path: Path) -> None:
+    async def main() -> None:
+        async with open_cluster(tmp_path, DEFINITION, nodes=2, owners=("n2",)) as cluster:
+            for first in range(0, 800, 40):
+                assert not (await _write(cluster, [(first + n, "metric <>", 0) for n in range(40)])).failed
+            actions, labels = _take_messages(cluster)
+            # Each of the four shards refuses the requests 1, 2, 4, 8 and 16.
+            assert (actions.count(WRITE), labels, len(cluster.rows(("_id",)))) == (4 * 5, 800, 800)
+
+    trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.1))
 
 
 def test_a_node_of_an_earlier_version_gets_ordinary_rows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -18,6 +18,7 @@ from tests.simulation.database.values import (
     BIGINTS,
     DOUBLE,
     DOUBLES,
+    TEXT,
     WIDER,
     Fit,
     cast,
@@ -104,8 +105,9 @@ class Write(Step):
         return database.tables[self.table].layout
 
     def list_rows(self, layout: Layout) -> list[tuple[RowKey, dict[str, Any]]]:
+        targets = {series: {".instance": layout.tags[series]["instance"]} for series in layout.placements}
         return [
-            ((series, find_start_ms(day) + time_ms + copy), values)
+            ((series, find_start_ms(day) + time_ms + copy), values | targets.get(series, {}))
             for series, day, time_ms, values in self.points
             for copy in range(self.copies)
         ]
@@ -333,7 +335,9 @@ class AgentWrite(Write):
         if self.table not in database.tables:
             require(self.table == self.own_table and self.user == SUPERUSER and not database.is_disk_full)
             require(len(database.tables) < TABLES_MAX)
-            table = database.tables[self.table] = Table(layout=self.layout, id=database.make_id())
+            table = database.tables[self.table] = Table(layout=self.get_layout(database), id=database.make_id())
+            if table.layout.placements:
+                table.columns[".instance"] = Column(id=database.make_id(), type=TEXT, is_inferred=False)
             table.has_primary_key = not self.layout.is_log
             if self.layout.has_value:
                 table.columns["value"] = Column(id=database.make_id(), type=DOUBLE, is_inferred=False)
@@ -387,7 +391,8 @@ class SampleWrite(AgentWrite):
 
     def apply(self, database: Database) -> None:
         if (table := database.tables.get(self.table)) is not None:
-            require(table.layout is self.layout and "value" in table.columns and table.columns["value"].type == DOUBLE)
+            require(table.layout.has_value and table.layout.object_column == self.layout.object_column)
+            require("value" in table.columns and table.columns["value"].type == DOUBLE)
         super().apply(database)
 
 
@@ -397,6 +402,12 @@ class RemoteWrite(SampleWrite):
     send = routes.send_remote_write
     layout = layouts.REMOTE_WRITE
     own_table = "samples"
+
+    def get_layout(self, database: Database) -> Layout:
+        """Return the table's layout. A new one groups series by target if the first point is of series c or d."""
+        if self.table not in database.tables and self.points[0][0] in "cd":
+            return layouts.GROUPED
+        return super().get_layout(database)
 
 
 class Otlp(SampleWrite):
