@@ -183,7 +183,7 @@ def test_a_grouped_table_answers_like_one_shard_however_its_rows_came(nodes: int
         await change_both(cluster, "DELETE FROM @ WHERE labels['instance'] = 'a:9100' AND labels['n'] = '2'")
         await compare(cluster)
 
-        # This is what a dump does, and how the rows of an older table are grouped.
+        # The rows of a table that is not grouped can be copied into one that is.
         [[create]] = await cluster.sql("SHOW CREATE TABLE grouped.samples")
         await cluster.sql(create.replace('"grouped"', "copied"))
         await cluster.sql(f"INSERT INTO copied.samples ({columns}) SELECT {columns} FROM plain.samples")

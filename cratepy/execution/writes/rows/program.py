@@ -124,8 +124,8 @@ class Changes:
     def select_generated(self, layout: TableLayout) -> tuple[list[Item], set[str]]:
         """Return the generated columns to compute, and the names of the columns whose values must not change by that.
 
-        A row cannot move, so a generated primary key or partition column keeps its value. It is computed only if one
-        of its source columns is assigned, and the row fails if the result differs.
+        A row cannot move, so a generated primary key or partition column keeps its value. It is computed only if it or
+        one of its source columns is assigned, and the row fails if the result differs.
         """
         table, given = layout.definition, {item.name for item in self.assignments}
         fixed = {*table.primary_key, *table.partitioned_by}
@@ -133,7 +133,9 @@ class Changes:
             return list(self.generated), given
         columns = (layout.find(name) or layout.find(name.partition("[")[0]) for name in given)
         assigned = {column.oid for column in columns if column is not None}
-        items = [item for item in self.generated if item.name not in fixed or assigned & column_ids(item.expression)]
+        items = [
+            item for item in self.generated if item.name not in fixed - given or assigned & column_ids(item.expression)
+        ]
         return items, given | fixed
 
 
