@@ -26,7 +26,7 @@ SHARED_KEYS = (
     "took",
     "first name",
     "größe",
-    "resource_schema_url",
+    "dropped_attributes",
     "event_name",
 )
 _WORDS = ("ok", "Timeout", "req-7f3a", "502", "0.5", "two words", 'say "hi"', "a\\b", "Müller", "x.Y: z\n\tat Pool")

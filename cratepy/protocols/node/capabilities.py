@@ -87,7 +87,7 @@ class Capability(IntEnum):
     REPLICA_LABELS = 18  # Joins the series of a selector that differ in ``promql.replica_label``.
     SERIES_PLACEMENT = 18  # Has the function ``series_placement``.
     SERIES_REFERENCES = 18  # Takes rows of series without their labels, as a primary and as a replica.
-    TERM_TESTS = 18  # Has the function ``_has_term``.
+    TERM_TESTS = 18  # Has ``_has_term``, ``_compare_field``, ``field_text`` and ``search_record``.
 
 
 #: The protocol level of this node.

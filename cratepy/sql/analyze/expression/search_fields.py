@@ -148,6 +148,7 @@ class Fields:
         return isinstance(name, str) and bool(self._find_declared(name) or self._find_below_objects(name))
 
     def __iter__(self) -> Iterator[str]:
+        spend_steps(len(self._names))
         return iter(self._names)
 
     def __len__(self) -> int:
