@@ -16,19 +16,10 @@ from typing import Any, NamedTuple
 
 from tests.search.generated_logs import has_term, make_line, quote
 
-#: These keys have values of every type. The last ones are also the names of columns.
-SHARED_KEYS = (
-    "status",
-    "http.code",
-    "http",
-    "user",
-    "user.name",
-    "took",
-    "first name",
-    "größe",
-    "dropped_attributes",
-    "event_name",
-)
+#: These keys are also the names of columns.
+_COLUMN_KEYS = ("dropped_attributes", "event_name")
+#: These keys have values of every type.
+SHARED_KEYS = ("status", "http.code", "http", "user", "user.name", "took", "first name", "größe", *_COLUMN_KEYS)
 _WORDS = ("ok", "Timeout", "req-7f3a", "502", "0.5", "two words", 'say "hi"', "a\\b", "Müller", "x.Y: z\n\tat Pool")
 
 
@@ -41,6 +32,7 @@ class Record:
     attributes: dict[str, Any]
     resource: dict[str, str]
     scope: dict[str, Any]
+    route: str
 
     @cached_property
     def fields(self) -> dict[str, list[str]]:
@@ -52,6 +44,20 @@ class Record:
         return found
 
     @cached_property
+    def _values(self) -> list[tuple[str, Any]]:
+        """Every value of any depth with its name. Shippers flatten objects, unless two keys would then be equal."""
+        flat = list(_flatten(self.attributes, ""))
+        is_flattened = self.route in ("jsonlines", "bulk", "upload") and len(dict(flat)) == len(flat)
+        return list(_list_members([dict(flat) if is_flattened else self.attributes, self.scope], ""))
+
+    def read(self, name: str, *, with_longer_names: bool) -> list[str]:
+        """Return the texts of the scalars at or within a field."""
+        if with_longer_names and name not in _COLUMN_KEYS:
+            return [text for key, texts in self.fields.items() if f"{key}.".startswith(f"{name}.") for text in texts]
+        within = [text for key, value in self._values if key == name for _, text in _list_scalars(value, "")]
+        return within or self.fields.get(name, [])
+
+    @cached_property
     def texts(self) -> list[str]:
         return [text for texts in self.fields.values() for text in texts]
 
@@ -59,8 +65,6 @@ class Record:
 class Search(NamedTuple):
     text: str
     holds: Callable[[Record], bool]
-    #: False if ``search`` has to find the same.
-    needs_record: bool = False
 
 
 def _list_scalars(value: Any, name: str) -> Iterator[tuple[str, str]]:
@@ -72,6 +76,19 @@ def _list_scalars(value: Any, name: str) -> Iterator[tuple[str, str]]:
             yield from _list_scalars(inner, name)
     elif value is not None:
         yield name, value if isinstance(value, str) else json.dumps(value)
+
+
+def _flatten(fields: dict[str, Any], prefix: str) -> Iterator[tuple[str, Any]]:
+    for key, value in fields.items():
+        yield from _flatten(value, f"{prefix}{key}.") if isinstance(value, dict) else [(prefix + key, value)]
+
+
+def _list_members(value: Any, prefix: str) -> Iterator[tuple[str, Any]]:
+    for inner in value if isinstance(value, list) else ():
+        yield from _list_members(inner, prefix)
+    for key, inner in value.items() if isinstance(value, dict) else ():
+        yield prefix + key, inner
+        yield from _list_members(inner, f"{prefix}{key}.")
 
 
 def make_value(chance: random.Random, depth: int = 2) -> Any:
@@ -99,6 +116,7 @@ def make_record(chance: random.Random, number: int, route: str) -> Record:
     ]
     return Record(
         number=number,
+        route=route,
         message=f"step {make_line(chance)}".replace("=", " "),
         level=chance.choice(["error", "ERROR", "Info", "warn"]),
         trace_id=f"{chance.getrandbits(128):032x}",
@@ -116,19 +134,26 @@ def _has_word(text: str, word: str) -> bool:
     return word.lower() in text.lower() and has_term(text, word)
 
 
-def list_searches(record: Record) -> Iterator[Search]:
-    """Yield searches for every word and every field of a record, each of which finds it."""
-    for word in dict.fromkeys(re.findall(r"[^\W_]+", " ".join(record.texts))):
-        yield Search(quote(word), lambda other, word=word: any(_has_word(text, word) for text in other.texts), True)
+def list_searches(record: Record, *, is_record: bool) -> Iterator[Search]:
+    """Yield searches for every word and every field of a record, for ``search_record`` or for ``search``."""
+
+    def read(other: Record) -> list[str]:
+        return other.texts if is_record else [other.message]
+
+    for word in dict.fromkeys(re.findall(r"[^\W_]+", " ".join(read(record)))):
+        if word == "0" and is_record:
+            continue  # A key that holds fractions stores 5 as 5.0, which then has this word.
+        yield Search(quote(word), lambda other, word=word: any(_has_word(text, word) for text in read(other)))
     for name, texts in record.fields.items():
         for text in texts:
-            yield from _list_field_searches(name, text)
+            yield from _list_field_searches(name, text, is_record=is_record)
 
 
-def _list_field_searches(name: str, value: str) -> Iterator[Search]:
-    def search(operation: str, test: Callable[[str], bool], needs_record: bool = False) -> Search:
+def _list_field_searches(name: str, value: str, *, is_record: bool) -> Iterator[Search]:
+    def search(operation: str, test: Callable[[str], bool]) -> Search:
         written = quote(name) if " " in name else name
-        return Search(written + operation, lambda other: any(map(test, other.fields.get(name, ()))), needs_record)
+        is_wide = is_record and operation[0] == ":" and operation[1] != "="
+        return Search(written + operation, lambda other: any(map(test, other.read(name, with_longer_names=is_wide))))
 
     yield search(f":={quote(value)}", value.__eq__)
     yield search(":*", lambda _: True)
@@ -141,8 +166,8 @@ def _list_field_searches(name: str, value: str) -> Iterator[Search]:
         both = search(f":[{value} TO {number + 9}}}", bool).text
         yield from (low, high, Search(both, lambda other: low.holds(other) and high.holds(other)))
     else:
-        for word in re.findall(r"[^\W_]+", value)[:4]:
-            yield search(f":{quote(word)}", lambda text, word=word: _has_word(text, word), True)
+        for word in re.findall(r"[^\W_]+", value)[:4] if is_record or name == "message" else ():
+            yield search(f":{quote(word)}", lambda text, word=word: _has_word(text, word))
         if value[:2].isalpha():
             yield search(f":={value[:2]}*", lambda text: fnmatch.fnmatchcase(text, f"{value[:2]}*"))
 
@@ -158,4 +183,4 @@ def combine(chance: random.Random, searches: Sequence[Search]) -> Search:
             ("NOT ({} OR {})", lambda record: not (one.holds(record) or other.holds(record))),
         ]
     )
-    return Search(form.format(one.text, other.text), holds, one.needs_record or other.needs_record)
+    return Search(form.format(one.text, other.text), holds)

@@ -17,6 +17,7 @@ from tests.search.test_searches import run
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
 
 _KEYS = (*SHARED_KEYS, 'a"b', "it's", "a/b", "name", "")
+_NAMES = (*_KEYS, "http.*", "user.*", "user.name.*", "took.*")
 _ODD_VALUES = (None, [], {}, "", 1e-7, 1e22, -0.0, 5.0, '{"name":1}', ',"took":1,')
 
 
@@ -31,7 +32,7 @@ def test_the_kernel_reads_what_a_decoder_reads() -> None:
     chance = random.Random(effort.seed(1))
     objects = make_objects(chance, _KEYS)
     texts = [json.dumps(one, separators=chance.choice([(",", ":"), None]), ensure_ascii=False) for one in objects]
-    for name in _KEYS:
+    for name in _NAMES:
         found = extract_field_texts(pa.array([None, *texts]), name).to_pylist()
         assert found == [None, *(read_field_text(one, name) for one in objects)], name
     assert read_field_text({"a.b": 1, "a": [{"b": {"c": "x"}}, {"b": None}]}, "a.b") == "1\fx"
@@ -60,7 +61,7 @@ def test_a_scan_reads_what_the_stored_object_has_without_reading_it(tmp_path: Pa
             await node.sql(step)
             await node.sql("REFRESH TABLE t")
             stored = await run(node, "SELECT o FROM t ORDER BY id")
-            for name in _KEYS:
+            for name in _NAMES:
                 found = await run(node, f"SELECT field_text(o, {quote_literal(name)}) FROM t ORDER BY id")
                 assert found == [read_field_text(one, name) for one in stored], (step, name)
         plan = await run(node, "EXPLAIN ANALYZE SELECT count(*) FROM t WHERE search(body, 'status:502 OR took>1')")

@@ -8,6 +8,8 @@ on it is tested once for each distinct value of a block (decision 0128).
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
+from itertools import accumulate
 from typing import Any, Final
 
 import msgspec
@@ -20,6 +22,8 @@ from cratepy.types import lazy_compute as pc
 
 FIELD_TEXT: Final = "field_text"
 SEPARATOR: Final = "\f"
+#: With this ending, ``err`` also names keys like ``err.stack``, which is how shipped objects are stored.
+AND_BELOW: Final = ".*"
 #: The JSON values whose text is the same after they have been decoded.
 _PLAIN_VALUE: Final = r'"[^"\\]*"|true|false|0|-?[1-9][0-9]{0,17}|-?[0-9]{1,11}\.(?:0|[0-9]{0,3}[1-9])'
 #: The characters that no encoder of JSON escapes.
@@ -31,7 +35,7 @@ def read_field_text(document: Any, name: str) -> str | None:
     texts: list[str] = []
     is_present = False
     # Each value comes with the rest of the name, which is None once all of it has been found.
-    pending: list[tuple[Any, str | None]] = [(document, name)]
+    pending: list[tuple[Any, str | None]] = [(document, name.removesuffix(AND_BELOW))]
     while pending:
         value, rest = pending.pop()
         is_present = is_present or (rest is None and value is not None)
@@ -40,6 +44,9 @@ def read_field_text(document: Any, name: str) -> str | None:
         elif isinstance(value, dict) and rest is None:
             pending += [(value[key], None) for key in sorted(value, reverse=True)]
         elif isinstance(value, dict) and rest is not None:
+            if name.endswith(AND_BELOW):
+                below = [key for key in value if key.startswith(f"{rest}.")]
+                pending += [(value[key], None) for key in sorted(below, reverse=True)]
             dot = -1
             while (dot := rest.find(".", dot + 1)) >= 0:
                 if rest[:dot] in value:
@@ -50,11 +57,18 @@ def read_field_text(document: Any, name: str) -> str | None:
     return SEPARATOR.join(texts) if is_present else None
 
 
+def is_within_field(path: Sequence[str], name: str) -> bool:
+    """Return True if the value at a path of keys is a part of the text for a name."""
+    if name.endswith(AND_BELOW):
+        return ".".join([*path, ""]).startswith(name.removesuffix("*"))
+    return name in accumulate(path, "{}.{}".format)
+
+
 def extract_field_texts(objects: pa.Array, name: str) -> pa.Array:
     """Return :func:`read_field_text` for each JSON text. Python decodes only those with nested or unusual values."""
-    last_key = name.rpartition(".")[2]
+    last_key = name.removesuffix(AND_BELOW).rpartition(".")[2]
     ending = max(_PLAIN_KEY.findall(last_key), key=len)
-    may_have = pc.match_substring_regex(objects, ending + '"' * last_key.endswith(ending))
+    may_have = pc.match_substring_regex(objects, ending + '[".]' * last_key.endswith(ending))
     rows = np.flatnonzero(to_mask(may_have))
     if not len(rows):
         return pa.nulls(len(objects), objects.type)
@@ -72,11 +86,11 @@ def extract_field_texts(objects: pa.Array, name: str) -> pa.Array:
 
 def _find_plain_values(objects: pa.Array, name: str) -> pa.Array:
     """Return the text of a key in the flat objects that have a plain value there, and NULL for the other objects."""
-    if not _PLAIN_KEY.fullmatch(name):
+    if not _PLAIN_KEY.fullmatch(key := name.removesuffix(AND_BELOW)):
         return pa.nulls(len(objects), objects.type)
-    key = name.replace(".", r"\.")
+    key = key.replace(".", r"\.")
     found = pc.struct_field(pc.extract_regex(objects, f'[{{,]"{key}":(?P<value>{_PLAIN_VALUE})[,}}]'), [0])
-    is_nested = pc.match_substring_regex(objects, r'(?s).\{\s*"')
+    is_nested = pc.match_substring_regex(objects, r'(?s).\{\s*"' + rf'|"{key}\.' * name.endswith(AND_BELOW))
     return pc.if_else(is_nested, pa.scalar(None, found.type), pc.ascii_trim(found, '"'))
 
 

@@ -220,6 +220,9 @@ class _Parser(BasicParser):
         if name not in self._names:
             return self._parse_unknown_field(name, found)
         may_be_text = found.re is _SPACED_COLON or self._names.may_be_text(name, follows_word=follows_word)
+        # The basic syntax takes only one value after `"user agent":` or `status=`.
+        takes_one = found[0] in ("=", "==") or (written.re is QUOTED and found[0] == ":")
+        may_be_text |= takes_one and bool(text.startswith("(", found.end()) or _RANGE.match(text, found.end()))
         if found.re is not _FIELD_OPERATOR and not may_be_text and (test := super()._parse_field_test()) is not None:
             return test
         test = self._parse_operation(name, found)

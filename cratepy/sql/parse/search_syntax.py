@@ -218,7 +218,7 @@ class BasicParser:
                 # What follows the operator is not one whole value, as in "status=", so the piece is only text.
                 self._at = end
                 return pasted
-            return AnyOf((replace(self._parse_term(name, ":"), is_tentative=True, is_whole=True), pasted))
+            return AnyOf((replace(self._parse_term(name, ":"), is_tentative=True, is_whole=found[0] != ":"), pasted))
         # "status:500", "status>=500" or "status != 500"
         self._at = found.end()
         return self._parse_operand(name, operator)

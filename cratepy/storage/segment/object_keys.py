@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Callable, Sequence
-from itertools import accumulate
 from typing import Any, Final, Protocol, TypeVar
 
 import numpy as np
 import pyarrow as pa
 
+from cratepy.functions.analysis.field_texts import is_within_field
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.subcolumns import Subcolumn, split_path
 from cratepy.records import dataclass
@@ -193,7 +193,7 @@ def _list_field_chunks(block: ObjectBlock, field: Subcolumn) -> list[str]:
         return []
     assert isinstance(block, StoredBlock), "only segments have shapes"
     sources = (source for source in block.schema.names if source.startswith(f"{field.base}["))
-    return [source for source in sources if field.path[0] in accumulate(split_path(source)[1], "{}.{}".format)]
+    return [source for source in sources if is_within_field(split_path(source)[1], field.path[0])]
 
 
 def _add_chunk_values(block: ObjectBlock, field: Subcolumn, in_shapes: pa.Array, sources: Sequence[str]) -> pa.Array:

@@ -77,17 +77,25 @@ def compare_with_scan(node, chance, records, stage):
     """Compare all searches of some records, and in the short form a sample of them, with a scan of all records."""
     node.sql("REFRESH TABLE otel.logs")
     assert node.sql("SELECT count(*) FROM otel.logs")["rows"] == [[len(records)]]
+    for form in ("search", "search_record"):
+        compare_form(node, chance, records, stage, form)
+
+
+def compare_form(node, chance, records, stage, form):
     searches = []
-    for record in chance.sample(records, effort.choose(short=12, long=6)):
-        own = list(list_searches(record))
+    for record in chance.sample(records, effort.choose(short=6, long=3)):
+        own = list(list_searches(record, is_record=form == "search_record"))
         assert all(search.holds(record) for search in own)
         searches += own if effort.is_long else chance.sample(own, 2)
     for search in [*searches, *(combine(chance, searches) for _ in range(len(searches) // 6))]:
-        form = "search_record" if search.needs_record or chance.random() < 0.3 else "search"
         rows = node.sql(f"SELECT time FROM otel.logs WHERE {form}(body, ?)", [search.text])["rows"]
         found, expected = {time - START_MS for (time,) in rows}, {one.number for one in records if search.holds(one)}
         differing = [one for one in records if one.number in found ^ expected]
-        assert not differing, (stage, form, search.text, len(found), len(expected), differing[0])
+        assert not differing, f"{stage}, {form}: {search.text} misjudges {read_row(node, differing[0])}"
+
+
+def read_row(node, record):
+    return node.sql("SELECT _doc FROM otel.logs WHERE time = ?", [START_MS + record.number])["rows"]
 
 
 @pytest.mark.parametrize("has_index", [True, False])

@@ -142,10 +142,14 @@ class Fields:
             return False
         return follows_word or _SENT_NAMES[name] not in (BODY, SEVERITY_TEXT)
 
+    def is_column(self, name: str) -> bool:
+        """Return True if a column answers to the name."""
+        return name in self.columns or name in self._sent
+
     def __contains__(self, name: object) -> bool:
-        if name in self.columns or name in self._sent:
-            return True
-        return isinstance(name, str) and bool(self._find_declared(name) or self._find_below_objects(name))
+        return isinstance(name, str) and bool(
+            self.is_column(name) or self._find_declared(name) or self._find_below_objects(name)
+        )
 
     def __iter__(self) -> Iterator[str]:
         spend_steps(len(self._names))

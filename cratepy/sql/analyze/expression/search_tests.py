@@ -10,7 +10,7 @@ from typing import Final, assert_never
 from cratepy.errors import CrateError, InvalidSearch
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS, LOGS_ANALYZER
 from cratepy.functions.analysis.field_comparisons import COMPARE_FIELD, INTEGER, NUMBER
-from cratepy.functions.analysis.field_texts import FIELD_TEXT, SEPARATOR
+from cratepy.functions.analysis.field_texts import AND_BELOW, FIELD_TEXT, SEPARATOR
 from cratepy.functions.analysis.search_terms import HAS_TERM, analyze_term
 from cratepy.functions.analysis.tokenizers import COLORS, ESCAPE
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
@@ -216,7 +216,7 @@ class RowTests:
         typed = self._test_typed(field, term, is_wanted=is_wanted) if self._needs_type(field, term) else None
         if typed is not None and term.operator in ORDERINGS and innermost(field.type).kind in _OTHER_ORDERS:
             return [typed]
-        texts = [self._test_text(text, term, is_level=fields.is_level(field)) for text in self._read_texts(field)]
+        texts = [self._test_text(text, term, is_level=fields.is_level(field)) for text in self._read_texts(field, term)]
         return list(filter(None, [typed, *texts]))
 
     def _needs_type(self, field: Field, term: Term) -> bool:
@@ -232,9 +232,11 @@ class RowTests:
         usual = "true|false" if kind == BOOLEAN else r"0|-?[1-9][0-9]{0,14}"
         return re.fullmatch(usual, term.value) is None
 
-    def _read_texts(self, field: Field) -> list[Expression]:
+    def _read_texts(self, field: Field, term: Term) -> list[Expression]:
         """Return a key's value as text. Older nodes have to decode each object for that, and leave arrays as JSON."""
         name = ".".join(field.keys)
+        if self._fields.is_record and term.operator == ":" and not term.is_whole and not self._fields.is_column(name):
+            name += AND_BELOW
         if self._is_upgraded:
             return [self._call(FIELD_TEXT, self._a.analyze(tree.Name(field.column)), name)]
         document = tree.CastNode(tree.Name(field.column), tree.TypeName("jsonb"))
