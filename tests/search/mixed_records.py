@@ -160,7 +160,8 @@ def _list_field_searches(name: str, value: str, *, is_record: bool) -> Iterator[
     if name == "level":
         yield search(f":{value.swapcase()}", lambda text: text.lower() == value.lower())
     elif (number := _read_number(value)) is not None:
-        yield search(f":{value}", value.__eq__)
+        # Without quotes, 0 is also the false of a key whose type is boolean.
+        yield search(f":{value if number else quote(value)}", value.__eq__)
         low = search(f">={value}", lambda text: _read_number(text) is not None and _read_number(text) >= number)
         high = search(f"<{number + 9}", lambda text: _read_number(text) is not None and _read_number(text) < number + 9)
         both = search(f":[{value} TO {number + 9}}}", bool).text

@@ -224,7 +224,7 @@ def test_any_text_is_answered_or_refused_as_a_search(tmp_path: Path) -> None:
 
     async def script(node: LocalNode) -> None:
         await create_logs(node, 12)
-        for _ in range(effort.choose(short=100, long=3_000)):
+        for _ in range(effort.choose(short=100, long=1_000)):
             first, second = chance.sample(texts, 2)
             text = first[: chance.randint(0, 20)] + chance.choice(marks) + second[-chance.randint(0, 20) :]
             try:

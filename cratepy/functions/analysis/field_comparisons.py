@@ -5,7 +5,7 @@ The text is one of :mod:`cratepy.functions.analysis.field_texts`. The operators 
   <  <=  >  >=    compares numbers if the operand is one, and otherwise texts
   =               the value is the operand, or 5.0 for 5
   like, ilike     ``*`` in the operand stands for any characters, and ``ilike`` ignores the case of ASCII letters
-  words           the value is no number, whatever the operand
+  words           the value is no number, but has the operand as a term, which is a number and perhaps a ``*``
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.functions.analysis.field_texts import SEPARATOR
+from cratepy.functions.analysis.term_tests import get_term, has_term, match_values
 from cratepy.functions.kernel_utils import as_large_string, constant_value_of, null_mask, to_mask, to_numbers
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
@@ -51,7 +52,9 @@ def _test_value(value: str, symbol: str, operand: str) -> bool:
         return _is_like(value, operand)
     if symbol == "ilike":
         return _is_like(_lower(value), _lower(operand))
-    return NUMBER.fullmatch(value) is None if symbol == "words" else value in _list_spellings(operand)
+    if symbol == "words" and NUMBER.fullmatch(operand.rstrip("*")):
+        return NUMBER.fullmatch(value) is None and has_term(value, operand, "*" in operand)
+    return value in _list_spellings(operand)
 
 
 def _read_number(text: str) -> float:
@@ -101,8 +104,10 @@ def _test_values(values: pa.Array, symbol: str, operand: str) -> np.ndarray:
         pieces = (piece.replace("\\", r"\E\\\Q") for piece in operand.split("*"))
         regex = r"(?s)^\Q" + r"\E.*\Q".join(pieces) + r"\E$"
         return to_mask(values.is_valid() if operand == "*" else pc.match_substring_regex(values, regex))
-    if symbol == "words":
-        return to_mask(pc.invert(_are_numbers(values)))
+    if symbol == "words" and NUMBER.fullmatch(operand.rstrip("*")):
+        passes = match_values(values, get_term(operand, "*" in operand), is_json=False)
+        passes[passes] = ~to_mask(_are_numbers(values.filter(pa.array(passes))))
+        return passes
     return to_mask(pc.is_in(values, pa.array(_list_spellings(operand), values.type)))
 
 

@@ -58,6 +58,8 @@ _OTHER_ORDERS: Final = DATETIME_KINDS | {TypeKind.IP}
 _BOOKKEEPING: Final = frozenset({SEVERITY_NUMBER, "flags", "dropped_attributes", "resource_dropped_attributes"})
 #: OpenTelemetry has this many numbers for each level, such as ERROR to ERROR4.
 _NUMBERS_PER_LEVEL: Final = 4
+#: A number that JSON spells in the same way.
+_PLAIN_NUMBER: Final = re.compile(r"0|-?[1-9][0-9]{0,14}|-?(?:0|[1-9][0-9]{0,8})\.[0-9]{0,3}[1-9]")
 #: A number that is too small to be meant as a time.
 _DURATION: Final = re.compile(r"[0-9]{1,9}(?:\.[0-9]+)?")
 #: What programs tend to log in a field: ids, addresses, codes and the classes of exceptions.
@@ -228,9 +230,12 @@ class RowTests:
             return True
         if term.operator in ORDERINGS or term.has_wildcards or kind == TEXT:
             return False
-        # 1e3 is also 1000, and TRUE is true.
-        usual = "true|false" if kind == BOOLEAN else r"0|-?[1-9][0-9]{0,14}"
-        return re.fullmatch(usual, term.value) is None
+        if kind == BOOLEAN:
+            # TRUE and yes are true too, but that says nothing about words or about a text in quotes.
+            return term.value not in ("true", "false") and not (term.is_quoted or self._wants_words(term))
+        if INTEGER.fullmatch(term.value) and float(term.value) != int(term.value):
+            return False  # A comparison with doubles would round it.
+        return _PLAIN_NUMBER.fullmatch(term.value) is None  # 1e3 is also 1000.
 
     def _read_texts(self, field: Field, term: Term) -> list[Expression]:
         """Return a key's value as text. Older nodes have to decode each object for that, and leave arrays as JSON."""
@@ -258,9 +263,10 @@ class RowTests:
             # The test of words decides nothing here, but the filters of blocks can answer it.
             has_words = self._is_upgraded and symbol == "=" and term.value.isprintable() and not is_blank(term)
             return _all_of([is_equal, self._has_term(text, term)]) if has_words else is_equal
-        if NUMBER.fullmatch(term.value.rstrip("*")):
+        if NUMBER.fullmatch(term.value.rstrip("*") if term.has_wildcards else term.value):
             # A number has no words: 5 finds "try 5", but neither 0.5 nor -5.
-            return _all_of([_any_of([is_equal, self._compare_text(text, "words", "")]), self._has_term(text, term)])
+            is_word = self._compare_text(text, "words", term.value)
+            return _all_of([_any_of([is_equal, is_word]), self._has_term(text, term)])
         # Within a whole value, a wildcard may also stand for blanks.
         has_inner_wildcard = term.has_wildcards and "*" in term.value.strip("*")
         return _any_of([is_equal, self._has_term(text, term)]) if has_inner_wildcard else self._has_term(text, term)
