@@ -22,6 +22,7 @@ from tests.functions.edge_values import VALUES, values_of
 
 CONTEXT = StatementContext(job_id="", handler_id="", user="crate", text="", now_ms=1_700_000_000_000)
 KINDS = tuple(TYPE_NAMES[kind] for kind in VALUES)
+OBJECT = TYPE_NAMES["object"]
 #: The most rows that a call is tried with. More than two arguments would give too many combinations.
 ROWS_MAX = 400
 
@@ -29,11 +30,13 @@ ROWS_MAX = 400
 def edge_values(data_type: DataType) -> list[Any]:
     if data_type.element is not None:
         return [[], values_of(data_type.element), None]
+    if data_type == OBJECT:
+        return [{}, {"": None, "a": [1.5, {"b": True}, []]}, None]
     return values_of(data_type)
 
 
 def is_known(data_type: DataType) -> bool:
-    return (data_type.element or data_type).kind in VALUES
+    return data_type == OBJECT or (data_type.element or data_type).kind in VALUES
 
 
 def calls() -> Iterator[Call]:

@@ -20,7 +20,7 @@ _FOR_TERMS: Final = (
     (r'(?:.*[\w")])?\^[0-9.]++', "A search has no boosts, so leave out the ^ and its number"),
     (r"/[^/]++/i?|/(?=.*[\\|*+\[]).*/|[!=]?~(?!/).*|re\(.*|.*\.[*+].*|\^\w.*|\w++\$|[\w*-]++\?[\w*?-]*+", _PATTERNS),
     (r"['`\u2018\u2019\u201c\u201d\u201e\u00ab].*", 'Only double quotes make a phrase, as in "two words"'),
-    (r"(?:in|contains_any)\(.*|[\w-]++(?:\|\|?[\w-]++)++", _ALTERNATIVES),
+    (r"(?:in|contains_any)\(.*|[\w-]++(?>\|\|?[\w-]++)++", _ALTERNATIVES),
     (r"(?:\w+_)?range[(\[].*", _RANGES),
     (r'exact\(.*|=".*', 'For a whole value, write field:="value"'),
     (
@@ -47,7 +47,7 @@ _FOR_WORDS: Final = (
 _FOR_VALUES: Final = (
     (r'"?now(?:[-+/(].*)?"?', _TIMES),
     (r"[0-9]xx|[0-9]++\.\.[0-9]++|\[.*", _RANGES),
-    (r"[\w-]++(?:,[\w-]++)++", _ALTERNATIVES),
+    (r"[\w-]++(?>,[\w-]++)++", _ALTERNATIVES),
     (r"\{.*", "For a key of a nested object, write outer.inner:value"),
     (r"null|NULL", "For the records without a field, write -field:*"),
     (r"\w++\\", 'Put a value with blanks in double quotes, as in name:"Ann Lee"'),
