@@ -108,6 +108,11 @@ class Task(Enum):
     COLD_SCHEDULE = "Starts and stops the uploads and downloads of cold partitions"
     COLD_SCRUB = "Verifies the checksums of cold files"
     COLD_TRANSFER = "Uploads shards that become cold, and downloads those that are brought back"
+    # Rules
+    ALERT_DELIVERY = "Sends alerts to their receivers"
+    RULE_EVALUATION = "Evaluates the node's share of the groups of rules"
+    RULE_SCHEDULE = "Starts and stops the work for groups of rules"
+    RULE_STATES = "Saves the state of alerts on the node's disk"
     # Retention and materialized views
     RETENTION = "Removes expired rows and partitions"
     VIEW_CLAIMS = "Cleans up after interrupted refreshes of materialized views"

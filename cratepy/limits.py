@@ -337,6 +337,60 @@ RESULT_ROW_BYTES_MAX: Final = 512 * MIB
 #: Result bytes encoded before a write to the client's socket.
 RESULT_CHUNK_BYTES: Final = 64 * KIB
 
+# --- rules and alerts ------------------------------------------------------------------------------------------------
+#: The rules and receivers of a schema, and the rules and the encoded size of a group. They are in the cluster state.
+SCHEMA_RULES_MAX: Final = 5_000
+SCHEMA_RECEIVERS_MAX: Final = 16
+GROUP_RULES_MAX: Final = 1_000
+RULE_GROUP_BYTES_MAX: Final = 1 * MIB
+#: The schemas or receivers that one option lists.
+RULE_OPTION_NAMES_MAX: Final = 32
+RULE_INTERVAL_MS_MIN: Final = 1_000
+RULE_DURATION_MS_MAX: Final = 366 * 86_400_000
+#: The alerts of an alerting rule, the series of a recording rule, and the size of either's result.
+RULE_ALERTS_MAX: Final = 5_000
+RULE_SERIES_MAX: Final = 100_000
+RULE_RESULT_BYTES_MAX: Final = 32 * MIB
+#: The active alerts of a group, and likewise its resolved ones. Every node has them in memory, and the history too.
+GROUP_ALERT_BYTES_MAX: Final = 4 * MIB
+GROUP_HISTORY_BYTES_MAX: Final = 128 * KIB
+#: A group that has read more tables shows its alerts only to users who may read all that its owner may.
+GROUP_TABLES_MAX: Final = 256
+#: The groups of one owner that a node evaluates at once.
+OWNER_EVALUATIONS_MAX: Final = 4
+#: The plans in the cache that a node has for rules.
+RULE_PLANS_MAX: Final = 8_192
+#: The rows of a rule that are converted on the event loop, and the series in one write.
+RULE_INLINE_ROWS: Final = 128
+RULE_WRITE_SERIES_MAX: Final = 10_000
+#: The queries in the templates of one rule, and how deeply they may depend on each other.
+RULE_TEMPLATE_QUERIES_MAX: Final = 256
+RULE_TEMPLATE_ROUNDS_MAX: Final = 8
+#: The time for a query, and for writing a group's series.
+RULE_QUERY_TIMEOUT_S: Final = 120
+RULE_WRITE_TIMEOUT_S: Final = 15.0
+#: A rule whose result is this late has seen an outage. Agents then get RULE_HOLD_MS to catch up before alerts end.
+RULE_GAP_MS: Final = 60_000
+RULE_HOLD_MS: Final = 60_000
+#: The failures in a row after which a rule shows in sys.checks.
+RULE_FAILURES_REPORTED: Final = 2
+#: The waits for another node's state of a group, and for all nodes and the disk to have a new one.
+RULE_STATE_TIMEOUT_S: Final = 5.0
+RULE_COMMIT_WAIT_S: Final = 1.0
+#: The first and the longest wait before a takeover, a delivery or the saving of a state is tried again.
+RULE_RETRY_FIRST_S: Final = 1.0
+RULE_RETRY_MAX_S: Final = 15.0
+#: As in Prometheus, Alertmanager gets each alert once a minute, and ends one after four that are missing.
+ALERT_RESEND_S: Final = 60
+ALERT_VALID_RESENDS: Final = 4
+RESOLVED_ALERT_RESENT_MS: Final = 15 * 60_000
+#: A node without a master stops resending after an hour, because the others may have resolved the alerts.
+ALERT_RESENDS_WITHOUT_MASTER_MAX: Final = 60
+#: The alerts in one request, a node's concurrent requests to one receiver, and the wait for each step of one.
+ALERT_BATCH_MAX: Final = 256
+RECEIVER_REQUESTS_MAX: Final = 2
+RECEIVER_TIMEOUT_S: Final = 10.0
+
 # --- transport -------------------------------------------------------------------------------------------------------
 TRANSPORT_FRAME_BYTES_MAX: Final = 128 * MIB
 #: A frame before the handshake is done.

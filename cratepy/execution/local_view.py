@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 from cratepy.background import Task, TaskStatus
 from cratepy.execution.ingest_counts import IngestCount
 from cratepy.execution.job_metrics import PathOutcomes
+from cratepy.model.cluster.rule_states import GroupState
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.plan.plans import PreparePlan
 from cratepy.records import dataclass
@@ -186,6 +187,8 @@ class LocalView:
     ignored_settings: Callable[[], Sequence[str]] = field(default_factory=lambda: tuple)
     #: Describes the problems that the nodes of the whole cluster have with the audit log.
     audit_problems: Callable[[], Sequence[str]] = field(default_factory=lambda: tuple)
+    #: The state of each group of rules by its id. It changes, so it must not be iterated.
+    rule_states: Mapping[str, GroupState] = field(default_factory=dict)
     #: The reader of cold partitions, for its counters and its cache.
     cold_reader: ColdReader | None = None
     #: The files of shards that are deleted, but still open or mapped.

@@ -66,6 +66,7 @@ from cratepy.execution.writes.inserts import StaleInBulk
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.rule_states import GroupState
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import FileCall, FileTable
@@ -131,6 +132,7 @@ class ExecutionService:
         self.ignored_settings: Callable[[], Sequence[str]] = tuple
         #: Describes the problems that the nodes have with the audit log. The server sets it.
         self.audit_problems: Callable[[], Sequence[str]] = tuple
+        self.rule_states: dict[str, GroupState] = {}
         self._jobs = JobRegistry(clock=clock)
         self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state, jobs=self._jobs)
         self._running_queries = running_queries
@@ -559,6 +561,7 @@ class ExecutionService:
             jobs_log=self._jobs.jobs_log,
             recent_jobs=self._jobs.log.recent_entries,
             audit_problems=self.audit_problems,
+            rule_states=self.rule_states,
             ignored_settings=self.ignored_settings,
             load_samples=self.load_history.list_samples,
             task_statuses=self._cluster.tasks.list_statuses,

@@ -217,6 +217,12 @@ def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Spa
     # The names in a GRANT are no options, even if one is ``server`` and the next ends in ``key``.
     is_grant = not _GRANT_WORDS.isdisjoint(words[:1]) and "create" not in words and "alter" not in words
     is_definition = subject in _OBJECTS_WITH_SECRETS and not is_grant
+    is_receiver = words[:2] in (["create", "receiver"], ["alter", "receiver"]) or words[1:4] == [
+        "or",
+        "replace",
+        "receiver",
+    ]
+    is_definition |= is_receiver
     is_copy = "copy" in words[:4]
     takes_options = is_definition or is_copy or any(word.startswith("read_") for word in words)
     literals = [token for token in tokens if token.kind in ("string", "quoted", "address")]
@@ -241,6 +247,7 @@ def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Spa
             continue
         is_assigned = following.kind in ("sign", "word") and following.text in _ASSIGNMENTS
         is_secret = _SECRET_NAME.search(name.text[-40:]) or (is_definition and name.text in _SECRET_OPTIONS)
+        is_secret = is_secret or (is_receiver and name.text == "url")  # The path of a webhook is often its secret.
         if subject in ("user", "role") and depth == 1 and following.text == "=":
             # An unknown option of a user is probably a mistyped password.
             is_secret = name.text not in ("jwt", *USER_CEILINGS) and name.text not in DEFINITIONS

@@ -30,6 +30,32 @@ def send_get(
     The policy ``outside`` must allow the host, given who named it (``named_by``). Credentials in the URL are sent as
     Basic authentication. Raises CrateError, OSError, ValueError and HTTPException.
     """
+    return _send(url, headers, None, outside=outside, named_by=named_by, timeout_s=timeout_s)
+
+
+def send_post(
+    url: str,
+    headers: dict[str, str],
+    body: bytes,
+    *,
+    outside: ExternalAccessPolicy,
+    named_by: Authority,
+    timeout_s: float,
+) -> int:
+    """Send one POST request in the way of :func:`send_get`, and return the status of the response."""
+    with _send(url, headers, body, outside=outside, named_by=named_by, timeout_s=timeout_s) as response:
+        return response.status
+
+
+def _send(
+    url: str,
+    headers: dict[str, str],
+    body: bytes | None,
+    *,
+    outside: ExternalAccessPolicy,
+    named_by: Authority,
+    timeout_s: float,
+) -> http.client.HTTPResponse:
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
         raise BadRequest(f"{mask_secrets(url)} is not an http or https address")
@@ -46,7 +72,7 @@ def send_get(
     with connection.sock:
         target = quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), safe=string.punctuation)
         fixed = {"Host": parts.netloc.rpartition("@")[2], "Connection": "close", "User-Agent": "cratepy"}
-        connection.request("GET", target, headers=fixed | headers)
+        connection.request("GET" if body is None else "POST", target, body, headers=fixed | headers)
         return connection.getresponse()
 
 

@@ -445,6 +445,7 @@ class _Node:
         nursery.start_soon(RetentionSchedule(self._cluster, services, self._statements.views).run)
         nursery.start_soon(self._statements.dump_holds.run)
         nursery.start_soon(self._statements.backups.run)
+        nursery.start_soon(self._statements.rules.run)
         nursery.start_soon(RefreshSchedule(self._cluster, self._statements.views, services).run)
         nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)
         await nursery.start(self._cluster.run)
@@ -503,6 +504,7 @@ class _Node:
             services,
             node_name=self._node_name,
             metrics=render_metrics,
+            ingest_load=self._statements.ingest_load,
             ingest_counts=self._execution.ingest_counts,
             body_bytes_max=self._config.http_max_content_length,
             authenticator=authenticator,

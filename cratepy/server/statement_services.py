@@ -47,7 +47,9 @@ from cratepy.server.audit.recorder import AuditRecorder
 from cratepy.server.audit.saved_entries import SavedEntries
 from cratepy.server.audit_writer import AuditWriter
 from cratepy.server.backups.schedule import BackupSchedule
+from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.jobs_log_settings import JobsLogSettings
+from cratepy.server.rules.service import RuleService
 from cratepy.server.session.added_columns import hide_added_columns
 from cratepy.server.session.compiling import Compiler, run_compiler
 from cratepy.server.session.created_tables import hide_created, keep_created
@@ -87,8 +89,8 @@ def engine_memory_bytes(memory: int) -> int:
 class StatementServices:
     """A node's statement services.
 
-    The caller must run ``execution``, ``row_counts``, ``statistics``, ``backups``, ``jobs_log_settings`` and ``audit``,
-    and close ``audit`` and ``store``.
+    The caller must run ``execution``, ``row_counts``, ``statistics``, ``backups``, ``rules``, ``jobs_log_settings``
+    and ``audit``, and close ``audit`` and ``store``.
     """
 
     def __init__(
@@ -181,9 +183,13 @@ class StatementServices:
             uploads=outside.uploads,
             sequences=sequences,
             dump_holds=self.dump_holds,
+            rule_states=self.execution.rule_states,
             audit=AuditRecorder(clock),
         )
-        saved_entries = SavedEntries(RealFileSystem() if files is None else files, path)
+        files = RealFileSystem() if files is None else files
+        self.ingest_load = IngestLoad(self.for_sessions.client_memory)
+        self.rules = RuleService(cluster, self.for_sessions, self.ingest_load, outside, files=files, path=path)
+        saved_entries = SavedEntries(files, path)
         self.audit = AuditWriter(cluster, self.for_sessions, self.execution.jobs, saved_entries)
         self.execution.audit_problems = self.audit.problems.list_all
         self.execution.sessions = self.for_sessions.sessions.entries

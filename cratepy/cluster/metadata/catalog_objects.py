@@ -13,20 +13,43 @@ from cratepy.errors import (
     DuplicateObject,
     ObjectInUse,
     RelationAlreadyExists,
+    RoleUnknown,
     ServerAlreadyExists,
     SQLParseError,
+    VersionConflict,
 )
 from cratepy.model.catalog.catalog_objects import (
     CatalogObject,
     ForeignServer,
     ForeignTable,
+    Receiver,
+    RuleGroup,
     UserMapping,
     UserType,
     user_types_in,
 )
+from cratepy.model.catalog.roles import has_owner
+from cratepy.model.cluster.commands import PutObjects
 from cratepy.model.cluster.dependencies import find_dependents
 from cratepy.model.cluster.state import ClusterState
 from cratepy.types.data_types import DataType, Field, array_of
+
+
+def check_new_objects(state: ClusterState, command: PutObjects) -> None:
+    """Raise a CrateError if a change is outdated, or if a rule or receiver lacks its owner or exceeds a limit."""
+    if (expected := command.expected) is not None and state.objects.get(expected.key) != expected:
+        raise VersionConflict(f"The {expected.key} was changed by another statement. Try again.")
+    for new in command.objects:
+        if not isinstance(new, RuleGroup | Receiver) or expected is not None:
+            continue
+        if not has_owner(state.roles, new.owner):
+            raise RoleUnknown(f"The owner '{new.owner}' of the {new.key} does not exist any more")
+        others = [o for o in state.objects.values() if o.name.schema == new.name.schema and o.name != new.name]
+        if isinstance(new, Receiver):
+            if sum(isinstance(other, Receiver) for other in others) >= limits.SCHEMA_RECEIVERS_MAX:
+                raise SQLParseError(f"A schema has at most {limits.SCHEMA_RECEIVERS_MAX} receivers")
+        elif sum(len(o.rules) for o in (new, *others) if isinstance(o, RuleGroup)) > limits.SCHEMA_RULES_MAX:
+            raise SQLParseError(f"A schema has at most {limits.SCHEMA_RULES_MAX} rules")
 
 
 def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists: str) -> ClusterState:
@@ -50,7 +73,7 @@ def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists
         if new.key not in made or if_exists == "replace":
             made[new.key] = new
     if len(made) > limits.CATALOG_OBJECTS_MAX:
-        raise SQLParseError(f"A cluster has at most {limits.CATALOG_OBJECTS_MAX} types, functions and foreign objects")
+        raise SQLParseError(f"A cluster has at most {limits.CATALOG_OBJECTS_MAX} types, functions and other objects")
     labels = _collect_enum_labels(state, objects)
     for key, known in made.items():
         if isinstance(known, UserType):

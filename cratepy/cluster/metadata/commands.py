@@ -27,7 +27,7 @@ from cratepy.cluster.metadata import (
     snapshots,
     table_commands,
 )
-from cratepy.cluster.metadata.catalog_objects import drop_objects, put_objects
+from cratepy.cluster.metadata.catalog_objects import check_new_objects, drop_objects, put_objects
 from cratepy.cluster.metadata.publications import change_publications, publish_new_tables
 from cratepy.cluster.metadata.schema_limits import check_schema_limits
 from cratepy.cluster.metadata.sequences import change_sequences
@@ -321,6 +321,7 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case CreateSequence() | DropSequences() | ReserveNumbers() | SetCounter():
             return change_sequences(state, command)
         case PutObjects():
+            check_new_objects(state, command)
             return put_objects(state, command.objects, command.if_exists)
         case DropObjects():
             names = [known.name for known in command.objects if isinstance(known, ForeignTable)]

@@ -15,7 +15,7 @@ from cratepy import limits
 from cratepy.cluster.metadata import roles
 from cratepy.cluster.metadata.table_commands import with_definitions
 from cratepy.errors import DependentObjects
-from cratepy.model.catalog.catalog_objects import ForeignServer, UserMapping
+from cratepy.model.catalog.catalog_objects import ForeignServer, Receiver, RuleGroup, UserMapping
 from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Privilege, Role, Securable
@@ -66,6 +66,9 @@ def _describe_owned(state: ClusterState, user: str) -> Iterator[str]:
         f"Snapshot policy '{policy.name}'" for policy in state.snapshot_policies.values() if policy.owner == user
     )
     yield from (f"The {mapping.key}" for mapping in state.objects_of_kind(UserMapping) if mapping.name.name == user)
+    for key, known in state.objects.items():
+        if isinstance(known, RuleGroup | Receiver) and known.owner == user:
+            yield f"The {key}"
 
 
 def _retire(state: ClusterState, role: Role) -> ClusterState:
@@ -76,12 +79,12 @@ def _retire(state: ClusterState, role: Role) -> ClusterState:
 
 
 def _rename_owners(state: ClusterState, names: Mapping[str, str]) -> ClusterState:
-    """Return the state in which the views, materialized views and servers of these owners have their new names."""
+    """Return the state in which the views of both kinds, servers and rules of these owners have their new names."""
     views = {key: replace(view, owner=names[view.owner]) for key, view in state.views.items() if view.owner in names}
     servers = {
         server.key: replace(server, owner=names[server.owner])
-        for server in state.objects_of_kind(ForeignServer)
-        if server.owner in names
+        for server in state.objects.values()
+        if isinstance(server, ForeignServer | RuleGroup) and server.owner in names
     }
     tables = [
         replace(table, materialized=replace(view, owner=names[view.owner]))

@@ -12,6 +12,7 @@ from typing import Final
 from cratepy.cluster.metadata.segment_formats import has_format
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.functions.analysis.analyzers import has_log_words
+from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
 from cratepy.model.catalog.names import AUDIT_LOG
 from cratepy.model.catalog.retention import MAX_LOCAL_SIZE, MAX_SIZE
 from cratepy.model.catalog.roles import has_agent_credentials
@@ -203,6 +204,11 @@ FEATURES: Final = (
             or any(find_series_placement(table.definition) for table in state.tables.values())
         ),
     ),
+    StateFeature(
+        Capability.RULES,
+        "rules or receivers",
+        lambda state: any(isinstance(known, RuleGroup | Receiver) for known in state.objects.values()),
+    ),
 )
 
 
@@ -221,6 +227,7 @@ def find_reader_level(record: ClusterState | StateDiff) -> int:
         record = ClusterState(
             tables=tables,
             roles=record.roles,
+            objects=record.objects,
             snapshot_policies=record.snapshot_policies,
             former_repositories=record.former_repositories or {},
         )

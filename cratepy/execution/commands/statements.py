@@ -39,6 +39,7 @@ from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.jobs import REPLICATION, JobRegistry
 from cratepy.execution.results import UNKNOWN_ROWS, Result
 from cratepy.execution.writes.schema_evolution import has_older_nodes
+from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
 from cratepy.model.catalog.kept_conflicts import KEEP_CONFLICTS
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.retention import COLD_AFTER, COLD_REPOSITORY, MAX_LOCAL_SIZE, MAX_SIZE
@@ -423,6 +424,11 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             return UNKNOWN_ROWS
         case CreateSequence() | DropSequences():
             return int(before.sequences != after.sequences)
+        case (
+            PutObjects(objects=[RuleGroup() | Receiver() as one])
+            | DropObjects(objects=[RuleGroup() | Receiver() as one])
+        ):
+            return int(before.objects.get(one.key) != after.objects.get(one.key))
         case PutObjects() | DropObjects():
             return 1
         case ReserveNumbers() | SetCounter():

@@ -22,7 +22,9 @@ from cratepy.execution.system.background_work import list_resizes, list_retentio
 from cratepy.execution.system.cold_checks import list_damaged_tables, list_waiting_deletions
 from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.invalid_settings import find_invalid_settings
+from cratepy.execution.system.rules import find_receiver_errors, list_failing_rules
 from cratepy.execution.system.view import Provider, Row, SystemView
+from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.machines import count_data_machines, count_machines
@@ -388,6 +390,14 @@ def _check_audit_log(view: SystemView) -> Iterator[Check]:
         yield _report(122, HIGH, rule, problems)
 
 
+def _check_rules(view: SystemView) -> Iterator[Check]:
+    """Yield the checks of rules and receivers, if the user sees any rules."""
+    if view.state.objects_of_kind(RuleGroup):
+        yield _report(130, HIGH, "Every rule should be evaluated; see sys.rules.", list(list_failing_rules(view)))
+        failing = sorted(map(str, find_receiver_errors(view)))
+        yield _report(131, HIGH, "Every receiver should exist and accept its alerts; see sys.receivers.", failing)
+
+
 def _report(check_id: int, severity: int, rule: str, failing: Sequence[str]) -> Check:
     """Build a check with the description ``rule`` that fails, and lists what is in ``failing``, if that has any."""
     return Check(check_id, severity, f"{rule} Affected: {_list_names(failing)}." if failing else rule, not failing)
@@ -419,7 +429,7 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     redundancy = redundancy_checks(view.whole_state, view.state, view.local.missing_nodes())
     background = background_checks(view.whole_state, view.state, view.context.now_ms)
     by_access = (*_check_stored_settings(view), *_check_segment_builds(view), *_check_retention_losses(view))
-    others = (*_check_audit_log(view), *_check_rollup_values(view))
+    others = (*_check_audit_log(view), *_check_rules(view), *_check_rollup_values(view))
     for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *others):
         yield {
             "id": check.id,

@@ -1,4 +1,4 @@
-"""Defines user-defined types and functions, foreign servers, user mappings and foreign tables.
+"""Defines user-defined types and functions, foreign servers, user mappings, foreign tables, rules and receivers.
 
 The cluster state keeps all of these in one mapping, by ``key``.
 """
@@ -7,10 +7,13 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Iterator
+from urllib.parse import urlsplit
 
 import msgspec
+from msgspec.structs import replace
 
-from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName, quoted_name
+from cratepy.model.catalog.rules import METRICS_SCHEMA, GroupOptions, Rule
 from cratepy.types.data_types import DataType, Field, array_of, innermost
 
 
@@ -113,7 +116,48 @@ class ForeignTable(_NamedObject, frozen=True, kw_only=True, tag="foreign table")
         return tuple(column.type for column in self.columns)
 
 
-CatalogObject = UserType | UserFunction | ForeignServer | UserMapping | ForeignTable
+class RuleGroup(_NamedObject, frozen=True, kw_only=True, tag="rule group"):
+    """Rules that are evaluated together and in order, with their owner's privileges. Their state belongs to ``id``."""
+
+    owner: str
+    id: str = ""
+    options: GroupOptions = GroupOptions()
+    rules: tuple[Rule, ...] = ()
+
+    @property
+    def sources(self) -> tuple[str, ...]:
+        """The schemas that PromQL reads, or none for those of a query that names no schema."""
+        schema = self.name.schema
+        return self.options.sources or (() if schema in (DEFAULT_SCHEMA, METRICS_SCHEMA) else (schema,))
+
+    @property
+    def series_schema(self) -> str:
+        """The schema whose table of samples gets the recorded series."""
+        schema = self.name.schema
+        return self.options.series_schema or (METRICS_SCHEMA if schema == DEFAULT_SCHEMA else schema)
+
+    def differs_only_by_pause(self, other: object) -> bool:
+        return other in (self, replace(self, options=replace(self.options, enabled=not self.options.enabled)))
+
+
+class Receiver(_NamedObject, frozen=True, kw_only=True, tag="receiver"):
+    """An Alertmanager or a webhook that gets the alerts of its schema. It connects with its owner's authority."""
+
+    owner: str
+    type: str = ""
+    url: str = ""
+    token: str = ""
+    username: str = ""
+    password: str = ""
+
+    @property
+    def origin(self) -> str:
+        """The address without its login and path, which for many webhooks is the secret."""
+        parts = urlsplit(self.url)
+        return f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}"
+
+
+CatalogObject = UserType | UserFunction | ForeignServer | UserMapping | ForeignTable | RuleGroup | Receiver
 
 
 def user_type(data_type: DataType) -> UserType:

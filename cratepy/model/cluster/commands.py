@@ -801,6 +801,8 @@ class PutObjects(msgspec.Struct, frozen=True, tag_field="$", tag="put_objects", 
 
     objects: tuple[CatalogObject, ...]
     if_exists: str = "fail"
+    #: The object from which ALTER has made the new one. The command fails if that has changed meanwhile.
+    expected: CatalogObject | None = None
 
 
 class DropObjects(msgspec.Struct, frozen=True, tag_field="$", tag="drop_objects", kw_only=True):

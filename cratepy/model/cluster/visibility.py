@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cratepy.model.catalog.catalog_objects import CatalogObject, UserType, user_types_in
+from cratepy.model.catalog.catalog_objects import CatalogObject, Receiver, RuleGroup, UserType, user_types_in
 from cratepy.model.catalog.roles import PERMISSIONS, Access
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.rule_states import may_see_definitions
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.types.registry import type_oid
 
@@ -61,6 +62,7 @@ def _filter_objects(state: ClusterState, access: Access) -> dict[str, CatalogObj
         key: known
         for key, known in state.objects.items()
         if (access.sees(known.name.schema, known.name.name) if known.name.schema else access.may("AL"))
+        if not isinstance(known, RuleGroup | Receiver) or may_see_definitions(access, known.name.schema)
     }
     used = {type_oid(kind) for known in visible.values() for outer in known.types for kind in user_types_in(outer)}
     return {

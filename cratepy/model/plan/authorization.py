@@ -18,6 +18,8 @@ from cratepy.model.catalog.catalog_objects import (
     CatalogObject,
     ForeignServer,
     ForeignTable,
+    Receiver,
+    RuleGroup,
     UserFunction,
     UserMapping,
     UserType,
@@ -197,6 +199,10 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
                 access.require("DDL", *sequence.privilege_target)
         case commands.PutObjects():
             _authorize_new_objects(command.objects, access)
+            for group in command.objects:
+                if isinstance(group, RuleGroup) and group.owner != access.user:
+                    if not group.differs_only_by_pause(state.objects.get(group.key)):
+                        _authorize_new_owner(group.owner, "rule group", access)
         case commands.DropObjects():
             _authorize_drop_objects(command.objects, state, access)
         case (
@@ -450,6 +456,8 @@ def _authorize_new_objects(objects: Collection[CatalogObject], access: Access) -
         _authorize_object(known, access)
         if isinstance(known, UserFunction) and known.language == "python":
             access.require("PYTHON")
+        if isinstance(known, Receiver) and not access.may("AL"):
+            access.require("FILES")
 
 
 def _authorize_drop_objects(objects: Collection[CatalogObject], state: ClusterState, access: Access) -> None:
@@ -462,9 +470,9 @@ def _authorize_drop_objects(objects: Collection[CatalogObject], state: ClusterSt
 
 
 def _authorize_object(known: CatalogObject, access: Access) -> None:
-    """Require DDL on the schema for a type or function, and AL for a foreign table, server or user mapping."""
+    """Require DDL on the schema for its own objects, and AL for a foreign table, server or user mapping."""
     match known:
-        case UserType() | UserFunction():
+        case UserType() | UserFunction() | RuleGroup() | Receiver():
             _require_on_all(access, "DDL", (RelationName(known.name.schema, ""),))
         case ForeignTable():
             access.require("AL")
@@ -488,7 +496,7 @@ def _refuse_hidden_dependents(objects: Iterable[CatalogObject], state: ClusterSt
 def _authorize_restore(command: commands.BeginRestore, state: ClusterState, access: Access) -> None:
     """Require the privileges for the tables, views, objects, roles and settings that a restore brings in."""
     access.require("DDL")
-    if command.roles or command.settings:
+    if command.roles or command.settings or any(isinstance(known, RuleGroup) for known in command.objects):
         access.require("AL")
     tables = [table.definition.name for table in command.tables]
     _require_on_all(access, "DDL", (*tables, *(view.name for view in command.views)))

@@ -29,6 +29,8 @@ INGEST_MAX_LOCAL_SIZE: Final = "ingest.max_local_size"
 TIME_AHEAD: Final = "ingest.max_time_ahead"
 RECOGNIZE_RETRIES: Final = "ingest.recognize_retries"
 READ_LOG_BODIES: Final = "ingest.read_log_bodies"
+EXTERNAL_LABELS: Final = "alerts.external_labels"
+EXTERNAL_URL: Final = "alerts.external_url"
 SCHEMA_ORDER: Final = "promql.schema_order"
 REPLICA_LABEL: Final = "promql.replica_label"
 GROUPED_TARGETS: Final = "ingest.grouped_targets"
@@ -302,6 +304,11 @@ _DECLARATIONS: Final = (
         "The label in which the series of a pair of Prometheus servers differ, or several separated by commas. PromQL "
         "joins such series into one, without the label.",
     ),
+    _declare(
+        EXTERNAL_LABELS, "text", None,
+        "The labels that are added to alerts when they are sent, such as `cluster=eu,env=prod`.",
+    ),
+    _declare(EXTERNAL_URL, "text", None, "The address of this cluster to which alerts link."),
     _declare(
         SCHEMA_ORDER, "text", "prometheus,otel,telegraf",
         "The schemas that come first when several have a metric and a PromQL query names none. Those of the default "

@@ -10,7 +10,13 @@ from cratepy import limits
 from cratepy.errors import SQLParseError, suggest_name
 from cratepy.model.catalog.retention import parse_age_ms, parse_size_limit
 from cratepy.model.catalog.schema import SettingValue
-from cratepy.model.settings.cluster_settings import CLUSTER_PREFIXES, CLUSTER_SETTINGS, SHARDS_OF_SCHEMA
+from cratepy.model.settings.cluster_settings import (
+    CLUSTER_PREFIXES,
+    CLUSTER_SETTINGS,
+    EXTERNAL_LABELS,
+    EXTERNAL_URL,
+    SHARDS_OF_SCHEMA,
+)
 from cratepy.model.settings.values import (
     boolean_value,
     integer_value,
@@ -66,6 +72,8 @@ def parse_cluster_value(name: str, value: Any) -> SettingValue:
         if not WILDCARD_CLUSTER_SETTINGS.match(name):
             raise SQLParseError(f"Setting '{name}' is not supported{suggest_name(name, CLUSTER_SETTINGS)}")
         return value if value is None else text_value(value)
+    if name in (EXTERNAL_LABELS, EXTERNAL_URL) and value:
+        _check_alert_setting(name, text_value(value))
     if known.keywords:
         return _parse_cluster_keyword(known, value)
     match known.type:
@@ -93,6 +101,15 @@ def parse_cluster_value(name: str, value: Any) -> SettingValue:
             return value if value is None else text_value(value)
         case _:
             return value if value is None else text_value(value)
+
+
+def _check_alert_setting(name: str, text: str) -> None:
+    """Raise SQLParseError for a value with which Alertmanager would refuse every alert."""
+    if name == EXTERNAL_URL and not re.fullmatch(r"https?://[!-~]+", text):
+        raise SQLParseError(f"Setting [{name}] must be an http or https address")
+    pairs = (pair.partition("=") for pair in text.split(",") if name == EXTERNAL_LABELS)
+    if not all(label.isascii() and label.strip().isidentifier() and value.strip() for label, _, value in pairs):
+        raise SQLParseError(f"Setting [{name}] must list labels like 'cluster=eu,env=prod'")
 
 
 def _find_declaration(name: str) -> Setting | None:

@@ -88,6 +88,7 @@ class Capability(IntEnum):
     SERIES_PLACEMENT = 18  # Has the function ``series_placement``.
     SERIES_REFERENCES = 18  # Takes rows of series without their labels, as a primary and as a replica.
     TERM_TESTS = 18  # Has ``_has_term``, ``_compare_field``, ``field_text`` and ``search_record``.
+    RULES = 18  # Knows groups of rules and receivers, evaluates its share of them, and keeps their state.
 
 
 #: The protocol level of this node.

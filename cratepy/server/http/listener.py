@@ -48,6 +48,7 @@ class HttpServer(ClientListener):
         is_ready: Callable[[], bool] | None = None,
         metrics: Callable[[str], bytes] = lambda _user: b"",
         ingest_counts: IngestCounts | None = None,
+        ingest_load: IngestLoad | None = None,
         authenticator: Authenticator | None = None,
         tls: Callable[[], ClientTls | None] = lambda: None,
         connections_max: int = limits.CONNECTIONS_MAX,
@@ -61,7 +62,7 @@ class HttpServer(ClientListener):
             body_bytes_max=body_bytes_max,
             metrics=metrics,
             ingest_counts=ingest_counts or IngestCounts(services.clock),
-            ingest_load=IngestLoad(services.client_memory, services.scheduler),
+            ingest_load=ingest_load or IngestLoad(services.client_memory, services.scheduler),
         )
         self.ingest_counts = self._settings.ingest_counts
         self._tls = tls

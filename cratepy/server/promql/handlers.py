@@ -11,7 +11,7 @@ from cratepy.protocols.promql.parameters import unescape_name
 from cratepy.protocols.promql.replies import encode_data
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Reply
-from cratepy.server.promql import cardinality, exemplars, label_lists, metadata, queries
+from cratepy.server.promql import cardinality, exemplars, label_lists, metadata, queries, rules
 from cratepy.server.promql.api_calls import ApiCall, open_call
 
 _HANDLERS: Final[Mapping[str, Callable[[ApiCall], Awaitable[Reply]]]] = {
@@ -21,15 +21,14 @@ _HANDLERS: Final[Mapping[str, Callable[[ApiCall], Awaitable[Reply]]]] = {
     "series": label_lists.list_series,
     "labels": label_lists.list_names,
     "metadata": metadata.list_metadata,
+    "rules": rules.list_rules,
+    "alerts": rules.list_alerts,
     "status/tsdb": cardinality.report_cardinality,
 }
 _CONSTANTS: Final[Mapping[str, Any]] = {
     # Clients choose their features by this version. With a key "features", Grafana would take the server for Mimir.
     "status/buildinfo": {"version": "3.16.0", "revision": f"cratepy-{cratepy.__version__}"}
     | dict.fromkeys(("branch", "buildUser", "buildDate", "goVersion"), ""),
-    # Grafana asks for the rules whenever it opens a data source. They are evaluated elsewhere.
-    "rules": {"groups": []},
-    "alerts": {"alerts": []},
 }
 
 

@@ -9,6 +9,7 @@ the event loop.
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from functools import partial
 from itertools import repeat
@@ -172,6 +173,12 @@ class Compiler:
         self._versions: _Versions = (-1, None, -1)
         #: The text that :meth:`find_cached` has missed last, which its caller may go on to compile.
         self._missed_text: str | None = None
+
+    def with_own_cache(self, entries_max: int) -> Compiler:
+        """Return a compiler like this one, whose plans neither evict those of this one nor are evicted by them."""
+        other = copy.copy(self)
+        other._plans, other._templates = Cache(CacheName.PLANS, entries_max), PlanTemplates(entries_max)
+        return other
 
     async def compile(
         self,

@@ -53,6 +53,7 @@ from cratepy.model.catalog.names import SUPERUSER, RelationName
 from cratepy.model.catalog.roles import NO_LIMITS, Role, UserLimits, find_role_id
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.temporary_schemas import belongs_to, temporary_schema
+from cratepy.model.cluster.rule_states import GroupState
 from cratepy.model.masking import split_secrets
 from cratepy.model.plan.audit_events import find_audit_event
 from cratepy.model.plan.expressions import Expression
@@ -288,6 +289,8 @@ class SessionServices:
     compiler: Compiler
     constant_values: ConstantValues | None = None
     sequences: Sequences | None = None
+    #: The state of each group of rules, by its id.
+    rule_states: dict[str, GroupState] = field(default_factory=dict)
     dump_holds: DumpHolds | None = None
     #: The bodies of the HTTP uploads in progress, shared with :class:`ExternalAccessPolicy`.
     uploads: dict[str, bytes] = field(default_factory=dict)

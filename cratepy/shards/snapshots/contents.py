@@ -12,7 +12,7 @@ from dataclasses import field
 
 import msgspec
 
-from cratepy.model.catalog.catalog_objects import UserFunction, UserType
+from cratepy.model.catalog.catalog_objects import RuleGroup, UserFunction, UserType
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.partitions import ident_of
@@ -93,6 +93,8 @@ def gather_contents(
         ]
     owners = {table.materialized.owner for table in kept.values() if table.materialized is not None}
     owners.update(view.owner for view in history.first.views.values() if snapshot.has_global_state)
+    groups = history.first.objects_of_kind(RuleGroup) if snapshot.has_global_state else []
+    owners.update(group.owner for group in groups)
     roles = {**state.roles, **history.first.roles}
     contents = SnapshotContents(
         tables=tuple(kept.values()),
@@ -109,6 +111,7 @@ def gather_contents(
         roles=tuple(first.roles.values()),
         analyzers=tuple(first.analyzers.values()),
         objects=(*first.objects_of_kind(UserType), *first.objects_of_kind(UserFunction)),
+        rule_groups=tuple(groups),
         settings=first.settings_persistent,
     )
     return contents, failures

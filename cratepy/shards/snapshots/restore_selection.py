@@ -11,8 +11,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 import msgspec
 
 from cratepy.cluster.metadata.role_identities import list_restorable_tokens
-from cratepy.errors import PartitionUnknown, ResourceUnknown, RestoreFailed, SQLParseError
+from cratepy.errors import PartitionUnknown, ResourceUnknown, RestoreFailed, SQLParseError, upgrade_needed
 from cratepy.functions.scalar.text.patterns import regexp_replace
+from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.model.catalog.expiry import TableExpiry
 from cratepy.model.catalog.names import RelationName, check_relation_name
@@ -140,6 +141,10 @@ def build_restore_command(
         relations=(),
         names=tuple(table.definition.name for table in tables if table.definition.partition is None),
     )
+    groups = [
+        _identify_group(replace(group, owner=find_owner(group.owner)), state, new_id)
+        for group in (contents.rule_groups if plan.has_settings else ())
+    ]
     command = BeginRestore(
         restore=restore,
         tables=tuple(tables),
@@ -152,12 +157,20 @@ def build_restore_command(
             for saved_role in saved_roles
         ),
         analyzers=contents.analyzers if "ANALYZERS" in plan.sections else (),
-        objects=contents.objects if "UDFS" in plan.sections else (),
+        objects=(*(contents.objects if "UDFS" in plan.sections else ()), *groups),
         settings=_select_settings(contents.settings, state, access) if plan.has_settings else {},
         is_of_this_cluster=is_of_this_cluster,
     )
     authorize_command(command, state, access)
     return command
+
+
+def _identify_group(group: RuleGroup, state: ClusterState, new_id: Callable[[], str]) -> RuleGroup:
+    """Return a restored group of rules, which continues the alerts of the one that it replaces for the same owner."""
+    if not state.all_nodes_have(Capability.RULES):
+        raise upgrade_needed("The rules of the snapshot")
+    known = state.objects.get(group.key)
+    return replace(group, id=known.id if isinstance(known, RuleGroup) and known.owner == group.owner else new_id())
 
 
 def _select_settings(saved: Mapping[str, SettingValue], state: ClusterState, access: Access) -> dict[str, SettingValue]:

@@ -51,6 +51,7 @@ from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import BYTEA, TEXT, DataType, array_of, with_micros
 from cratepy.types.registry import type_oid
+from cratepy.work_budget import leave_event_loop
 
 #: Parameters that the client sends as ``bytea`` are read as UTF-8 text if the statement fails to analyze with
 #: ``bytea``.
@@ -197,6 +198,12 @@ def _analyze_statement(
             | statement_tree.DropSnapshotPolicyNode()
         ):
             return analyze_policy_statement(context, node)
+        case statement_tree.RuleStatement():
+            leave_event_loop()
+            from cratepy.sql.analyze.ddl.rules import analyze_rule_statement
+
+            tag = node.action.upper()
+            return AnalyzedDirect(plan=analyze_rule_statement(context, node), columns=None, tag=tag), tag
         case (
             statement_tree.PublicationNode()
             | statement_tree.CreateSubscriptionNode()

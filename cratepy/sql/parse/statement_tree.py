@@ -484,6 +484,31 @@ class DropRepositoryNode(msgspec.Struct, frozen=True):
     name: str
 
 
+class RuleNode(msgspec.Struct, frozen=True, kw_only=True):
+    """A rule of a group. ``query`` is None if ``text`` is PromQL."""
+
+    name: str
+    query: Query | None
+    text: str
+    is_recording: bool = False
+    options: tuple[tuple[str, Node], ...] = ()
+
+
+class RuleStatement(msgspec.Struct, frozen=True, kw_only=True):
+    """The ``action`` ``create``, ``alter`` or ``drop`` on the ``kind`` ``rule group``, ``alert`` or ``receiver``."""
+
+    action: str
+    kind: str
+    name: tuple[str, ...]
+    #: True with IF EXISTS or IF NOT EXISTS.
+    is_optional: bool = False
+    or_replace: bool = False
+    options: tuple[tuple[str, Node], ...] = ()
+    resets: tuple[str, ...] = ()
+    rules: tuple[RuleNode, ...] = ()
+    receiver_type: str = ""
+
+
 class CreateSnapshotPolicyNode(msgspec.Struct, frozen=True, kw_only=True):
     """A CREATE SNAPSHOT POLICY statement. ``tables`` is None for ALL."""
 
@@ -763,6 +788,7 @@ Statement = (
     | SwapTablesNode
     | CreateRepositoryNode
     | AlterRepositoryNode
+    | RuleStatement
     | CreateSnapshotPolicyNode
     | AlterSnapshotPolicyNode
     | DropSnapshotPolicyNode

@@ -29,7 +29,7 @@ import msgspec
 from cratepy import limits
 from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import CrateError, RepositoryFailed, StoreUnavailable
-from cratepy.model.catalog.catalog_objects import CatalogObject
+from cratepy.model.catalog.catalog_objects import CatalogObject, RuleGroup
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Role, has_agent_credentials
@@ -120,6 +120,8 @@ class SnapshotContents(msgspec.Struct, frozen=True, kw_only=True):
     analyzers: tuple[AnalyzerDefinition, ...] = ()
     settings: dict[str, SettingValue] = {}
     objects: tuple[CatalogObject, ...] = ()
+    #: These are apart from ``objects``, so that versions without rules can read the snapshot.
+    rule_groups: tuple[RuleGroup, ...] = ()
     #: The ids of the roles that own the views and materialized views. It is None in a snapshot of an earlier version.
     owner_ids: dict[str, int] | None = None
 

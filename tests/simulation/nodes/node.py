@@ -136,6 +136,7 @@ class Process:
                     nursery.start_soon(self.statements.row_counts.run)
                     nursery.start_soon(self.statements.statistics.run)
                     nursery.start_soon(self.statements.backups.run)
+                    nursery.start_soon(self.statements.rules.run)
                     self._start_further_services(nursery)
                     await nursery.start(self.cluster.run)
                     await self.cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))

@@ -92,6 +92,7 @@ def check_statement_privileges(context: Context, node: statement_tree.Statement)
             | statement_tree.CreateTypeNode()
             | statement_tree.AddLabelNode()
             | statement_tree.CommentNode()
+            | statement_tree.RuleStatement()
         ):
             pass  # checked when their relations, or the schema of a new one, are resolved
         case statement_tree.CopyFromNode():

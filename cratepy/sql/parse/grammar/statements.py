@@ -51,6 +51,7 @@ from cratepy.sql.parse.grammar.roles import (
     parse_drop_token,
     parse_privileges,
 )
+from cratepy.sql.parse.grammar.rules import parse_rule_statement
 from cratepy.sql.parse.grammar.sequences import parse_alter_sequence, parse_create_sequence
 from cratepy.sql.parse.grammar.session_statements import (
     parse_alter_cluster,
@@ -167,6 +168,8 @@ def _parse_create(cursor: Cursor) -> Statement:
         return parse_create_analyzer(cursor)
     if not or_replace and cursor.take("repository"):
         return parse_create_repository(cursor)
+    if rules := parse_rule_statement(cursor, "create", or_replace=or_replace):
+        return rules
     if not or_replace and take_snapshot_policy(cursor):
         return parse_create_policy(cursor)
     if not or_replace and cursor.take("snapshot"):
@@ -301,6 +304,8 @@ def _parse_drop(cursor: Cursor) -> Statement:
         return parse_drop_analyzer(cursor)
     if cursor.take("repository"):
         return parse_drop_repository(cursor)
+    if rules := parse_rule_statement(cursor, "drop"):
+        return rules
     if take_snapshot_policy(cursor):
         return parse_drop_policy(cursor)
     if cursor.take("snapshot"):
@@ -347,6 +352,8 @@ def _parse_alter(cursor: Cursor) -> Statement:
         return parse_alter_role(cursor)
     if cursor.take("repository"):
         return parse_alter_repository(cursor)
+    if rules := parse_rule_statement(cursor, "alter"):
+        return rules
     if take_snapshot_policy(cursor):
         return parse_alter_policy(cursor)
     if cursor.key in ("publication", "subscription"):

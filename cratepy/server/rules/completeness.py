@@ -1,0 +1,43 @@
+"""Finds the reasons why a query that has succeeded may lack rows, so that their absence must not resolve an alert."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Final
+
+from cratepy.model.catalog.catalog_objects import RuleGroup
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.rules import Rule
+from cratepy.model.cluster.rule_states import GroupState, ShownGroup
+from cratepy.model.cluster.state import ClusterState
+
+_NAME: Final = re.compile(r"[\w:.]+")
+
+
+def is_disk_full(cluster: ClusterState, tables: Collection[RelationName]) -> bool:
+    """Return True if a full disk keeps new rows out of one of the tables."""
+    full = {node_id for node_id, level in cluster.full_disks.items() if level == "flood_stage"}
+    return bool(full) and any(
+        copy.node_id in full
+        for table in cluster.tables.values()
+        if table.definition.name in tables
+        for shard in table.routing
+        for copy in shard.copies
+    )
+
+
+def names_any(rule: Rule, metrics: Iterable[str]) -> bool:
+    """Return True if the query of a rule has the name of one of the metrics."""
+    return not set(_NAME.findall(rule.query)).isdisjoint(metrics)
+
+
+def list_failed_recordings(cluster: ClusterState, states: Mapping[str, GroupState], reader: RuleGroup) -> Iterator[str]:
+    """Yield the metrics that the other groups of a group's schema have failed to record."""
+    for group in cluster.objects_of_kind(RuleGroup):
+        state = states.get(group.id)
+        if state is None or group.id == reader.id or group.name.schema != reader.name.schema:
+            continue
+        if any(rule.error for rule in state.rules.values()):
+            rules = ShownGroup(group, state).list_rules()
+            yield from (rule.name for rule, outcome in rules if outcome.error and rule.kind == "recording")

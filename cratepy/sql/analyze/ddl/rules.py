@@ -1,0 +1,193 @@
+"""Analyzes the statements for groups of rules and for receivers. A single alert is a group of one rule."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.errors import CrateError, ResourceUnknown, SQLParseError, UnsupportedFeature
+from cratepy.functions.templates.template import parse_template
+from cratepy.model.catalog.catalog_objects import CatalogObject, Receiver, RuleGroup
+from cratepy.model.catalog.names import RelationName, check_relation_name
+from cratepy.model.catalog.rules import VALUE_COLUMN, GroupOptions, Rule
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql
+from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
+from cratepy.model.cluster.commands import DropObjects, PutObjects
+from cratepy.model.cluster.rule_states import reads_all_of_owner
+from cratepy.model.plan.plans import CommandPlan, Plan
+from cratepy.model.plan.promql import type_of
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl.rule_options import ALERT_FIELDS, GROUP_FIELDS, RECEIVER_FIELDS, find_field, read_options
+from cratepy.sql.analyze.expression.stored_expressions import to_stored_query
+from cratepy.sql.analyze.query.queries import analyze_query
+from cratepy.sql.parse import tree
+from cratepy.sql.parse.statement_tree import RuleNode, RuleStatement
+from cratepy.sql.promql.parser import parse_query
+from cratepy.sql.promql.sources import check_may_read
+
+_AGGREGATES: Final = ("count", "sum", "avg", "min", "max")
+
+
+def analyze_rule_statement(context: Context, node: RuleStatement) -> Plan:
+    """Return the plan of CREATE, ALTER or DROP for a group, an alert or a receiver."""
+    context.is_cacheable = False
+    context.require(Capability.RULES, "Rules and receivers")
+    name, user = context.catalog.new_name(node.name), context.session.user
+    context.catalog.access.require("DDL", name.schema)
+    blank = Receiver(name=name, owner=user) if node.kind == "receiver" else RuleGroup(name=name, owner=user)
+    known = context.catalog.state.objects.get(blank.key)
+    if known is None and node.action != "create" and not node.is_optional:
+        raise ResourceUnknown(f"The {blank.key} does not exist")
+    group = known if isinstance(known, RuleGroup) else None
+    if node.kind == "alert" and group is not None and [rule.kind for rule in group.rules] != ["alerting"]:
+        raise SQLParseError(f"The {group.key} is not a single alert. Write RULE GROUP instead of ALERT.")
+    if node.action == "drop":
+        return CommandPlan(command=DropObjects(objects=(blank,)))
+    _check_name(name)
+    made: CatalogObject
+    if isinstance(blank, Receiver):
+        made = _build_receiver(context, node, blank)
+    elif node.action == "alter":
+        assert group is not None
+        made = _alter_group(context, node, group)
+    else:
+        made = _adopt(context, _build_group(context, node, blank, group), group)
+    if len(msgspec.msgpack.encode(made)) > limits.RULE_GROUP_BYTES_MAX:
+        raise SQLParseError(f"The {made.key} is larger than {limits.RULE_GROUP_BYTES_MAX:,} bytes")
+    if node.action == "alter":
+        return CommandPlan(command=PutObjects(objects=(made,), if_exists="replace", expected=known))
+    if_exists = "replace" if node.or_replace else "skip" if node.is_optional else "fail"
+    return CommandPlan(command=PutObjects(objects=(made,), if_exists=if_exists))
+
+
+def _check_name(name: RelationName) -> None:
+    check_relation_name(RelationName(name.schema, "rule"))
+    if name.schema == PG_TEMP or is_temporary(name.schema):
+        raise UnsupportedFeature("Rules and receivers cannot be temporary")
+    if not 0 < len(name.name.encode()) <= limits.IDENTIFIER_BYTES_MAX:
+        raise SQLParseError(f"The name of a group or receiver must have 1 to {limits.IDENTIFIER_BYTES_MAX} bytes")
+
+
+def _build_receiver(context: Context, node: RuleStatement, blank: Receiver) -> Receiver:
+    if node.receiver_type not in ("alertmanager", "webhook"):
+        raise SQLParseError(f"The type of a receiver is alertmanager or webhook, not '{node.receiver_type}'")
+    receiver = replace(blank, type=node.receiver_type, **read_options(context, node.options, RECEIVER_FIELDS))
+    if not receiver.url:
+        raise SQLParseError("A receiver needs the setting 'url'")
+    if (receiver.token and receiver.username) or (receiver.password and not receiver.username):
+        raise SQLParseError("A receiver logs in either with 'token', or with 'username' and 'password'")
+    return receiver
+
+
+def _build_group(context: Context, node: RuleStatement, blank: RuleGroup, known: RuleGroup | None) -> RuleGroup:
+    """Return the group that CREATE defines. It stays paused if the one that it replaces is."""
+    if len(node.rules) > limits.GROUP_RULES_MAX:
+        raise SQLParseError(f"A group has at most {limits.GROUP_RULES_MAX} rules")
+    of_group, of_alert = _read_changes(context, node)
+    options = replace(GroupOptions(enabled=known is None or known.options.enabled), **of_group)
+    catalog, session_path = context.catalog, context.catalog.search_path
+    if not options.search_path and any(rule.query is not None for rule in node.rules):
+        options = replace(options, search_path=tuple(schema for schema in session_path if not is_temporary(schema)))
+    catalog.search_path = options.search_path or session_path
+    try:
+        rules = tuple(replace(_build_rule(context, rule), **of_alert) for rule in node.rules)
+    finally:
+        catalog.search_path = session_path
+    return replace(blank, options=options, rules=rules)
+
+
+def _alter_group(context: Context, node: RuleStatement, known: RuleGroup) -> RuleGroup:
+    """Return the changed group. Only pausing and resuming leave it with another user as its owner."""
+    of_group, of_alert = _read_changes(context, node)
+    rules = tuple(replace(rule, **of_alert) for rule in known.rules)
+    group = replace(known, options=replace(known.options, **of_group), rules=rules)
+    return group if group.differs_only_by_pause(known) else _adopt(context, group, known)
+
+
+def _read_changes(context: Context, node: RuleStatement) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Return the fields that the statement sets or resets in the group's options, and in its single alert."""
+    of_alert = ALERT_FIELDS if node.kind == "alert" else ()
+    fields = (*GROUP_FIELDS, *of_alert)
+    values = read_options(context, node.options, fields)
+    plain_rule = Rule(name="", kind="alerting", language="sql", query="")
+    for field in (find_field(option, fields) for option in node.resets):
+        values[field] = getattr(plain_rule if field in of_alert else GroupOptions(), field)
+    alert_values = {field: values.pop(field) for field in of_alert if field in values}
+    return values, alert_values
+
+
+def _adopt(context: Context, group: RuleGroup, known: RuleGroup | None) -> RuleGroup:
+    """Check a group, and give it to the session's user. It keeps the state of ``known`` if that user may see it."""
+    catalog = context.catalog
+    if any(rule.language == "promql" for rule in group.rules):
+        check_may_read(catalog, group.sources)
+    elif group.options.query_offset_ms:
+        raise SQLParseError("Setting 'query_offset' applies to PromQL. In SQL, subtract an interval from now().")
+    if group.options.series_schema or any(rule.kind == "recording" for rule in group.rules):
+        check_relation_name(RelationName(group.series_schema, "samples"))
+        catalog.access.require("INSERT", group.series_schema, "samples")
+    for rule in group.rules:
+        if rule.kind == "alerting":
+            _check_templates(rule.name, (*(group.options.labels | rule.labels).items(), *rule.annotations.items()))
+    if known is not None and reads_all_of_owner(catalog.state, catalog.access, known):
+        return replace(group, owner=context.session.user, id=known.id)
+    return replace(group, owner=context.session.user, id=context.new_uuid())
+
+
+def _check_templates(rule: str, templates: Iterable[tuple[str, str]]) -> None:
+    for key, text in templates:
+        try:
+            parse_template(text)
+        except CrateError as error:
+            raise SQLParseError(f"Rule '{rule}' has an invalid template in '{key}': {error.message}") from error
+
+
+def _build_rule(context: Context, node: RuleNode) -> Rule:
+    if not node.name:
+        raise SQLParseError("The name of a rule must not be empty")
+    if node.query is None:
+        _check_promql(node)
+    else:
+        _check_sql(context, node, node.query)
+    return Rule(
+        name=node.name,
+        kind="recording" if node.is_recording else "alerting",
+        language="promql" if node.query is None else "sql",
+        query=node.text if node.query is None else to_stored_query(context, node.text),
+        **read_options(context, node.options, ("labels",) if node.is_recording else ALERT_FIELDS),
+    )
+
+
+def _check_promql(node: RuleNode) -> None:
+    try:
+        kind = type_of(parse_query(node.text))
+    except CrateError as error:
+        raise SQLParseError(f"Rule '{node.name}' has an invalid query: {error.message}") from error
+    if kind not in ("scalar", "vector"):
+        raise SQLParseError(f"The query of rule '{node.name}' must return an instant vector or a scalar")
+
+
+def _check_sql(context: Context, node: RuleNode, query: tree.Query) -> None:
+    with context.with_compatibility(is_postgres=is_postgres_sql(node.text, default=context.is_postgres)):
+        columns = analyze_query(context, query, parent=None, with_names={}).columns
+    if context.parameter_types:
+        raise SQLParseError("The query of a rule cannot have parameters")
+    if any(is_temporary(name.schema) for _, name, _ in context.named_relations):
+        raise UnsupportedFeature("A rule cannot read a temporary table")
+    types = {column.name: column.type for column in columns}
+    if len(types) < len(columns):
+        raise SQLParseError(f"The columns of rule '{node.name}' must have different names")
+    if not (types[VALUE_COLUMN].is_numeric if VALUE_COLUMN in types else not node.is_recording):
+        raise SQLParseError(f"Rule '{node.name}' needs a number in the column '{VALUE_COLUMN}'")
+    for name in types:
+        # A count among the labels would make a new alert whenever it changes.
+        if not name.replace(".", "_").isidentifier() or (name in _AGGREGATES and VALUE_COLUMN not in types):
+            raise SQLParseError(
+                f"The column {name} of rule '{node.name}' needs a name. Write AS {VALUE_COLUMN} if it is the value, "
+                "or give it the name of a label."
+            )

@@ -1,0 +1,366 @@
+"""Tests rules on simulated clusters: their alerts, series and privileges, and the faults that they have to survive."""
+
+from __future__ import annotations
+
+import errno
+import json
+from collections.abc import Awaitable, Callable
+from typing import Any
+from unittest import mock
+
+import pytest
+import trio
+
+from cratepy import limits
+from cratepy.server.rules.state_files import StateFiles
+from tests.simulation.database.disks import Disks
+from tests.simulation.nodes.protocol_clients import HttpClient, Refused
+from tests.simulation.nodes.receivers import Receivers
+from tests.simulation.nodes.scenarios import find_master, isolate, wait_all_started, wait_members, wait_until
+from tests.simulation.nodes.world import World
+
+_FORM = {"Content-Type": "application/x-www-form-urlencoded"}
+
+
+class _Scene:
+    """A cluster with the table ``t``, a webhook and an Alertmanager."""
+
+    def __init__(self, seed: int, nodes: int) -> None:
+        self.disks = Disks()
+        self.world = World(seed, nodes=nodes, make_process=self.disks.make_process)
+        self.receivers = Receivers(lambda: self.world.first_wall_ms + self.world.now() * 1000)
+
+    async def start(self) -> None:
+        for name in self.world.names:
+            self.world.start(name)
+        await wait_members(self.world, len(self.world.names))
+        await wait_until(lambda: all(node.is_ready for node in self.world.living))
+
+    async def sql(self, *statements: str) -> Any:
+        return [await self.world.living[0].sql(statement) for statement in statements][-1]
+
+    async def sql_as(self, user: str, statement: str) -> Any:
+        return (await HttpClient(self.world.living[0], user).sql(statement))["rows"]
+
+    async def find_error(self, user: str, statement: str) -> str:
+        try:
+            await self.sql_as(user, statement)
+        except Refused as error:
+            return str(error)
+        return ""
+
+    async def ask(self, path: str, user: str = "crate") -> Any:
+        return json.loads(await HttpClient(self.world.living[0], user).post(f"/api/v1/{path}", b"", _FORM))["data"]
+
+    async def wait_for(self, query: str, *rows: tuple[Any, ...]) -> None:
+        for _ in range(60):
+            if await self.sql(query) == list(rows):
+                return
+            await trio.sleep(1)
+        assert await self.sql(query) == list(rows), await self.sql("SELECT name, last_error FROM sys.rules")
+
+    async def wait_changes(self, name: str, *states: str) -> None:
+        await wait_until(lambda: len(self.receivers.list_changes(name)) >= len(states))
+        assert self.receivers.list_changes(name) == list(states)
+
+    async def find_evaluator(self) -> str:
+        return (await self.sql("SELECT node_name FROM sys.rules"))[0][0]
+
+
+def _play(script: Callable[[_Scene], Awaitable[None]], *, nodes: int = 1, seed: int = 1) -> None:
+    scene = _Scene(seed, nodes)
+
+    async def run(world: World) -> None:
+        limits.DISK_WATCH_S = 2.0  # type: ignore[misc]  # The world has patched it, and restores it.
+        await scene.start()
+        await scene.sql(
+            "CREATE TABLE t (host text, value int) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = '0-all')",
+            "INSERT INTO t VALUES ('a', 7)",
+            "REFRESH TABLE t",
+            "CREATE RECEIVER hook TYPE webhook WITH (url = 'http://hook.invalid/hidden')",
+            "CREATE RECEIVER manager TYPE alertmanager WITH (url = 'http://manager.invalid')",
+        )
+        await wait_all_started(world)
+        await script(scene)
+
+    with scene.receivers.listen(), mock.patch.multiple(limits, RULE_HOLD_MS=8_000, ALERT_RESEND_S=10):
+        scene.world.run(run)
+
+
+def test_an_alert_is_pending_then_fires_and_ends() -> None:
+    async def script(scene: _Scene) -> None:
+        create = """CREATE OR REPLACE ALERT high WITH (interval = '1s', for = '5s', keep_firing_for = '4 seconds',
+            labels = {severity = 'page'}, annotations = {text = '{{ $labels.host }} has {{ $value }}',
+            other = '{{ query "vector(3)" | first | value }}'}) AS SELECT * FROM t WHERE value > 5"""
+        assert await scene.sql("SET GLOBAL \"alerts.external_labels\" = 'site=x,host=lost'", create) == 1
+        await scene.wait_for("SELECT state FROM sys.alerts", ("pending",))
+        version = scene.world.living[0].cluster.state.version
+        await scene.wait_changes("high", "firing")
+        assert scene.world.living[0].cluster.state.version == version
+        (sent,) = scene.receivers.hooked
+        assert sent["labels"] == {"alertname": "high", "host": "a", "severity": "page", "site": "x"}
+        assert sent["annotations"] == {"text": "a has 7", "other": "3"}
+        assert (
+            await scene.sql(create) == await scene.sql((await scene.sql("SELECT definition FROM sys.rules"))[0][0]) == 0
+        )
+        await scene.sql(create.replace("> 5", "> 6"))
+        await trio.sleep(2)
+        (alert,) = (await scene.ask("alerts"))["alerts"]
+        assert (alert["state"], alert["value"]) == ("firing", "7e+00")
+        (group,) = (await scene.ask('rules?type=alert&match[]={severity="page"}'))["groups"]
+        assert (group["interval"], group["rules"][0]["duration"], group["rules"][0]["alerts"]) == (1, 5, [alert])
+        assert await scene.ask("rules?type=record") == {"groups": []}
+        await scene.sql("DELETE FROM t", "REFRESH TABLE t")
+        await trio.sleep(3)
+        assert scene.receivers.list_firing() == ["high"]
+        await scene.wait_changes("high", "firing", "resolved")
+        history = await scene.sql("SELECT state, ts FROM sys.alert_history ORDER BY ts")
+        assert [state for state, _ in history] == ["pending", "firing", "resolved"]
+        assert 5_000 <= history[1][1] - history[0][1] < 6_000
+        await wait_until(lambda: not scene.receivers.list_firing())
+
+    _play(script)
+
+
+def test_pausing_and_dropping_end_alerts_and_a_snapshot_brings_rules_back() -> None:
+    async def script(scene: _Scene) -> None:
+        create = "CREATE OR REPLACE ALERT a WITH (interval = '1h') AS SELECT * FROM t"
+        await scene.sql(create, "CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+        await scene.wait_changes("a", "firing")
+        assert await scene.sql("ALTER ALERT a PAUSE", create) == 0
+        await scene.wait_changes("a", "firing", "resolved")
+        await scene.sql("ALTER ALERT a RESUME", "CREATE SNAPSHOT r.s ALL WITH (wait_for_completion = true)")
+        await scene.wait_changes("a", "firing", "resolved", "firing")
+        await scene.sql("DROP ALERT a")
+        await scene.wait_changes("a", *("firing", "resolved") * 2)
+        assert not scene.world.living[0].statements.for_sessions.rule_states
+        await scene.sql("RESTORE SNAPSHOT r.s METADATA WITH (wait_for_completion = true)")
+        await scene.wait_for("SELECT name, state FROM sys.alerts", ("a", "firing"))
+
+    _play(script)
+
+
+def test_rules_see_what_earlier_ones_have_recorded_and_series_end() -> None:
+    async def script(scene: _Scene) -> None:
+        await scene.sql(
+            """CREATE RULE GROUP g WITH (interval = '5s', labels = {team = 'x'}) AS
+            RECORD "t:value" AS (SELECT * FROM t), RECORD "t:twice" AS PROMQL 't:value * 2',
+            ALERT a AS PROMQL 't:twice > 10', ALERT a AS PROMQL 't:twice > 20'"""
+        )
+        await scene.wait_for("SELECT DISTINCT health FROM sys.rules", ("ok",))
+        assert await scene.sql("SELECT position, value FROM sys.alerts") == [(3, 14.0)]
+        series = """SELECT metric, labels['alertstate'] FROM promql('{team="x"}') ORDER BY 1"""
+        await scene.wait_for(
+            series, ("ALERTS", "firing"), ("ALERTS_FOR_STATE", None), ("t:twice", None), ("t:value", None)
+        )
+        await scene.sql("ALTER TABLE t RENAME TO u")
+        scene.world.first_wall_ms += 600_000
+        await trio.sleep(25)
+        assert await scene.sql("SELECT state, health FROM sys.rules WHERE position = 3") == [("firing", "err")]
+        await scene.sql("ALTER TABLE u RENAME TO t")
+        await scene.wait_for("SELECT DISTINCT health FROM sys.rules", ("ok",))
+        await scene.sql("DELETE FROM t")
+        await scene.wait_for(series)
+        await scene.wait_changes("a", "firing", "resolved")
+
+    _play(script)
+
+
+def test_a_failed_or_incomplete_query_resolves_nothing() -> None:
+    async def script(scene: _Scene) -> None:
+        await scene.sql(
+            "CREATE USER u",
+            "GRANT DQL, DDL ON SCHEMA doc, prometheus TO u",
+            "CREATE RULE GROUP g WITH (interval = '1h') AS RECORD m AS PROMQL '1'",
+        )
+        await scene.sql_as("u", "CREATE ALERT rows WITH (interval = '2s', limit = 2) AS SELECT * FROM t")
+        await scene.sql_as("u", "CREATE ALERT series WITH (interval = '2s') AS PROMQL 'm'")
+        query = "SELECT DISTINCT state, health FROM sys.rules WHERE owner = 'u'"
+        await scene.wait_for(query, ("firing", "ok"))
+        assert "needs to be dropped first" in await scene.find_error("crate", "DROP USER u")
+        for faults, repairs in (
+            (["DENY DQL ON TABLE t, prometheus.samples TO u"], ["REVOKE DQL ON TABLE t, prometheus.samples FROM u"]),
+            (
+                ["INSERT INTO t VALUES ('b', 1), ('c', 1)", "ALTER TABLE prometheus.samples CLOSE"],
+                ["DELETE FROM t WHERE value = 1", "ALTER TABLE prometheus.samples OPEN"],
+            ),
+            (["DROP TABLE t", "DROP TABLE prometheus.samples"], []),
+        ):
+            await scene.sql(*faults)
+            await trio.sleep(14)
+            assert await scene.sql(query) == [("firing", "err")]
+            assert await scene.sql("SELECT passed FROM sys.checks WHERE id = 130") == [(False,)]
+            if repairs:
+                await scene.sql(*repairs)
+                await scene.wait_for(query, ("firing", "ok"))
+        assert scene.receivers.list_changes("rows") == scene.receivers.list_changes("series") == ["firing"]
+        assert (scene.receivers.list_firing(), scene.receivers.interrupted) == (["rows", "series"], [])
+
+    _play(script)
+
+
+def test_a_user_learns_nothing_about_another_schema() -> None:
+    async def script(scene: _Scene) -> None:
+        await scene.sql(
+            "UPDATE t SET host = 'hidden'",
+            "REFRESH TABLE t",
+            "CREATE USER u",
+            "GRANT DQL, DDL ON SCHEMA team TO u",
+            "GRANT DQL ON SCHEMA sys TO u",
+            "CREATE RULE GROUP team.g AS RECORD m AS PROMQL '1', ALERT shared AS PROMQL 'm'",
+            "CREATE ALERT hidden WITH (receivers = ['hidden']) AS SELECT 1 AS value",
+            "CREATE ALERT team.rows WITH (interval = '2s') AS SELECT * FROM t",
+            "CREATE ALERT team.names AS SELECT (SELECT min(name) FROM sys.rules WHERE schema_name = 'doc') AS name",
+            "CREATE ALERT team.broken WITH (interval = '2s') AS SELECT host::int AS value FROM t",
+        )
+        receiver = "CREATE RECEIVER team.own TYPE webhook WITH (url = 'http://team.invalid/hidden', token = 'hidden')"
+        for refused in (receiver, "CREATE ALERT team.own AS SELECT * FROM doc.t", "DROP ALERT IF EXISTS doc.hidden"):
+            assert await scene.find_error("u", refused)
+        await scene.sql("GRANT FILES TO u")
+        await scene.sql_as("u", receiver)
+        await scene.wait_for("SELECT count(*) FROM sys.alerts", (4,))
+        for change in ("RESUME", "SET (interval = '1s')"):  # The second makes the user the owner.
+            await scene.sql_as("u", f"ALTER ALERT team.rows {change}")
+            await trio.sleep(6)
+            tables = ("rules", "alerts", "alert_history", "receivers", "checks", "background_tasks")
+            seen = [await scene.sql_as("u", f"SELECT * FROM sys.{table}") for table in tables]
+            seen += [await scene.ask("rules", "u"), await scene.sql_as("u", "SELECT * FROM team.samples")]
+            assert "hidden" not in str([seen, scene.receivers.hooked])
+            assert await scene.sql_as("u", "SELECT name FROM sys.alerts") == [["shared"]]
+        assert scene.receivers.list_changes("shared") == ["firing"]
+        assert "hidden" in str(await scene.sql("SELECT last_error FROM sys.rules WHERE name = 'broken'"))
+        logged = await scene.sql("SELECT stmt FROM sys.jobs_log WHERE stmt LIKE 'CREATE RECEIVER%'")
+        assert logged
+        assert "hidden" not in str(logged)
+
+    _play(script)
+
+
+def test_bad_statements_are_refused() -> None:
+    async def script(scene: _Scene) -> None:
+        await scene.sql("CREATE RULE GROUP two AS ALERT a AS PROMQL 'a', ALERT b AS PROMQL 'b'")
+        for statement, message in {
+            "CREATE ALERT a AS PROMQL 'up[5m]'": "instant vector",
+            "CREATE ALERT a AS PROMQL 'up +'": "invalid query",
+            "CREATE ALERT a AS SELECT count(*) FROM t": "AS value",
+            "CREATE ALERT a AS SELECT host AS value FROM t": "needs a number",
+            "CREATE ALERT a AS SELECT * FROM missing": "unknown",
+            "CREATE ALERT a WITH (interval = '1ms') AS PROMQL 'up'": "at least 1 s",
+            "CREATE ALERT a WITH (for = '') AS PROMQL 'up'": "duration",
+            "CREATE ALERT a WITH (every = '1m') AS PROMQL 'up'": "not supported",
+            "CREATE ALERT a WITH (labels = {a = '{{ unknown }}'}) AS PROMQL 'up'": "invalid template",
+            "CREATE ALERT sys.a AS PROMQL 'up'": "read-only",
+            "CREATE RULE GROUP two AS RECORD a AS PROMQL 'up'": "already exists",
+            "DROP ALERT two": "not a single alert",
+            "ALTER ALERT a PAUSE": "does not exist",
+            "CREATE RECEIVER r TYPE webhook WITH (url = 'file:///x')": "http or https",
+            "SET GLOBAL \"alerts.external_labels\" = 'a'": "must list labels",
+        }.items():
+            assert message in await scene.find_error("crate", statement), statement
+
+    _play(script)
+
+
+def test_a_refused_message_holds_up_only_its_own_alerts() -> None:
+    async def script(scene: _Scene) -> None:
+        scene.receivers.refused = "a"
+        await scene.sql("CREATE RULE GROUP g AS ALERT a AS (SELECT * FROM t), ALERT b AS (SELECT * FROM t)")
+        await trio.sleep(10)
+        scene.receivers.refused = ""
+        await scene.wait_changes("a", "firing")
+        assert [alert["labels"]["alertname"] for alert in scene.receivers.hooked] == ["b", "a"]
+
+    _play(script)
+
+
+_SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 8))]
+
+
+@pytest.mark.parametrize("seed", _SEEDS)
+def test_failovers_neither_restart_nor_resolve_an_alert(seed: int) -> None:
+    async def script(scene: _Scene) -> None:
+        world = scene.world
+        await scene.sql("CREATE ALERT a WITH (interval = '3s', for = '15s') AS SELECT * FROM t")
+        await scene.wait_for("SELECT state FROM sys.alerts", ("pending",))
+        ((active_ms,),) = await scene.sql("SELECT active_at FROM sys.alerts")
+
+        async def check() -> None:
+            await wait_members(world, len(world.living))
+            now_ms = (await scene.sql("SELECT now()::bigint"))[0][0]
+            await scene.wait_for(f"SELECT last_evaluation > {now_ms}, health FROM sys.rules", (True, "ok"))
+            assert await scene.sql("SELECT active_at FROM sys.alerts") == [(active_ms,)]
+
+        for is_master in (False, True, False):
+            victim = find_master(world).name if is_master else await scene.find_evaluator()
+            world.crash(victim, is_power_cut=is_master)
+            await check()
+            world.start(victim)
+            await check()
+            await wait_all_started(world)
+        await scene.wait_changes("a", "firing")
+        evaluator = await scene.find_evaluator()
+        survivor = next(name for name in world.names if name != evaluator)
+        for name in sorted(set(world.names) - {survivor}):
+            world.crash(name, is_power_cut=True)
+        await trio.sleep(50)
+        assert scene.receivers.list_firing() == ["a"]
+        world.crash(survivor, is_power_cut=True)
+        await scene.start()
+        await check()
+        assert (scene.receivers.list_changes("a"), scene.receivers.interrupted) == (["firing"], [])
+
+    _play(script, nodes=3, seed=seed)
+
+
+@pytest.mark.parametrize("seed", _SEEDS)
+def test_full_disks_and_an_outage_of_the_receivers_lose_no_alert(seed: int) -> None:
+    async def script(scene: _Scene) -> None:
+        world, scene.receivers.is_down = scene.world, True
+        await scene.sql("CREATE ALERT a WITH (interval = '3s') AS SELECT * FROM t")
+        await scene.wait_for("SELECT passed FROM sys.checks WHERE id = 131", (False,))
+        await scene.sql("DELETE FROM t")
+        await scene.wait_for("SELECT * FROM sys.alerts")
+        with mock.patch.object(StateFiles, "save", side_effect=OSError(errno.ENOSPC, "No space left on device")):
+            recent = "SELECT host FROM t WHERE value > extract(epoch FROM now()) - 3600"
+            await scene.sql(
+                "INSERT INTO t VALUES ('a', extract(epoch FROM now()))",
+                f"CREATE OR REPLACE ALERT a WITH (interval = '3s') AS {recent}",
+            )
+            await scene.wait_for("SELECT state FROM sys.alerts", ("firing",))
+            scene.disks.is_full = True
+            await wait_until(lambda: len(world.living[0].cluster.state.full_disks) == 3)
+            world.first_wall_ms += 7_200_000  # No new row can have been written meanwhile.
+            world.crash(await scene.find_evaluator(), is_power_cut=False)
+            await wait_members(world, 2)
+            await trio.sleep(15)
+            await scene.wait_for("SELECT state, last_error LIKE 'A full disk%' FROM sys.rules", ("firing", True))
+            scene.receivers.is_down = False
+            await scene.wait_changes("a", "firing", "resolved", "firing")
+            await scene.wait_for("SELECT passed FROM sys.checks WHERE id = 131", (True,))
+            assert scene.receivers.list_firing() == ["a"]
+        scene.disks.is_full = False
+        await scene.wait_changes("a", *("firing", "resolved") * 2)
+
+    _play(script, nodes=3, seed=seed)
+
+
+@pytest.mark.parametrize("seed", _SEEDS)
+def test_a_node_that_was_cut_off_continues_from_the_newest_state(seed: int) -> None:
+    async def script(scene: _Scene) -> None:
+        world = scene.world
+        await scene.sql("CREATE ALERT a WITH (interval = '2s') AS SELECT * FROM t WHERE value > 7")
+        await scene.wait_for("SELECT health FROM sys.rules", ("ok",))
+        isolate(world, evaluator := await scene.find_evaluator())
+        other = next(node for node in world.living if node.name != evaluator)
+        await wait_until(lambda: other.cluster.has_master and len(other.cluster.state.nodes) == 2)
+        await other.sql("UPDATE t SET value = 8")
+        await scene.wait_changes("a", "firing")
+        world.cut({})
+        await wait_members(world, 3)
+        await trio.sleep(10)
+        assert await scene.sql("SELECT node_name, state FROM sys.rules") == [(evaluator, "firing")]
+        assert scene.receivers.list_changes("a") == ["firing"]
+        await scene.sql(*(f"CREATE ALERT b{number} AS SELECT 1 AS value WHERE false" for number in range(16)))
+        await scene.wait_for("SELECT count(DISTINCT node_name) FROM sys.rules", (3,))
+
+    _play(script, nodes=3, seed=seed)
