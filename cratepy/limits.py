@@ -440,6 +440,11 @@ STREAM_CREDITS: Final = 4
 STREAM_BATCH_ROWS: Final = 8_192
 #: Rows of a batch in a hash-partitioned or broadcast exchange.
 EXCHANGED_BATCH_ROWS: Final = 32_768
+#: The sender of such an exchange joins the batches for a receiver until they have this many bytes, or are this many.
+EXCHANGE_HELD_BYTES_MAX: Final = 128 * KIB
+EXCHANGE_HELD_BATCHES_MAX: Final = 16
+#: How often the executions that a plan starts with streams may double, while its rows keep being too many for replies.
+SHORT_QUERY_BACKOFF_DOUBLINGS_MAX: Final = 4
 
 # --- jobs ------------------------------------------------------------------------------------------------------------
 #: Jobs of a node; more are refused with TooManyRequests.
@@ -1960,6 +1965,8 @@ PROMQL_SELECTION_BYTES: Final = 32 * MIB
 PROMQL_LISTED_VALUES_MAX: Final = 1_000
 #: A query refreshes a shard first if that has rows which were written this long ago and which scans do not see yet.
 PROMQL_STALENESS_S: Final = 0.5
+#: The labels in a batch of another node's series are cached up to this size.
+PROMQL_RECEIVED_LABEL_BYTES_MAX: Final = MIB
 #: The part of a message of the parser that is shown. It may quote the query.
 PROMQL_MESSAGE_CHARS_MAX: Final = 300
 

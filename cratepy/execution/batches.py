@@ -199,13 +199,20 @@ def array_bytes(array: pa.Array) -> int:
     """Return the bytes that the rows of the array refer to; bytes that several rows share count for each of them."""
     if _is_view(array.type):
         return 16 * len(array) + _view_bytes(array)
-    if pa.types.is_list(array.type) and _has_views(array.type):
-        return 4 * len(array) + array_bytes(array.flatten())
+    if pa.types.is_list(array.type):
+        first, end = _find_element_range(array)
+        return 4 * len(array) + (array_bytes(array.values.slice(first, end - first)) if end > first else 0)
     return (
         len(array) * max(1, array.type.bit_width // 8)
         if pa.types.is_primitive(array.type) and array.type != pa.null()
         else array.nbytes
     )
+
+
+def _find_element_range(lists: pa.Array) -> tuple[int, int]:
+    """Return where the elements of a list array begin and end in its child array."""
+    offsets = lists.offsets if len(lists) else None
+    return (0, 0) if offsets is None else (offsets[0].as_py(), offsets[-1].as_py())
 
 
 def _compact_array(array: pa.Array) -> pa.Array:
@@ -219,8 +226,11 @@ def _compact_array(array: pa.Array) -> pa.Array:
         return array
     if pa.types.is_list(data_type):
         # A cast or a slice keeps the whole child array, so trim it to the range that the lists refer to.
-        first, end = (array.offsets[0].as_py(), array.offsets[-1].as_py()) if len(array) else (0, 0)
-        values = _compact_array(array.values.slice(first, end - first))
+        first, end = _find_element_range(array)
+        used = array.values.slice(first, end - first)
+        values = _compact_array(used)
+        if values is used and len(used) == len(array.values):
+            return array
         offsets = pc.subtract(array.offsets, pa.scalar(first, array.offsets.type))
         return pa.ListArray.from_arrays(offsets, values, type=data_type, mask=array.is_null())
     held = sum(buffer.size for buffer in array.buffers()[1:] if buffer is not None)

@@ -93,18 +93,26 @@ class FragmentHost:
 
     def _reply(self, batches: list[pa.RecordBatch] | None, plan: RunPlan) -> Collected | Awaitable[Collected]:
         """Return the reply with these rows, unless there are too many. Large ones are serialized on a thread."""
-        size = sum(map(batch_bytes, batches or ()))
-        if batches is None or size > limits.COMPRESSED_BATCH_BYTES_MAX:
+        if batches is None:
+            return _DECLINED
+        if sum([batch.get_total_buffer_size() for batch in batches]) <= limits.COMPACT_INLINE_BYTES_MAX:
+            return _make_reply(batches, plan)  # Looking for unused bytes would cost more than sending them.
+        size = sum(map(batch_bytes, batches))
+        if size > limits.COMPRESSED_BATCH_BYTES_MAX:
             return _DECLINED
         if size <= limits.COMPACT_INLINE_BYTES_MAX:
-            return _make_reply(batches, plan)
-        return self._services.workers.compute(_make_reply, batches, plan)
+            return _make_compact_reply(batches, plan)
+        return self._services.workers.compute(_make_compact_reply, batches, plan)
 
 
 def list_batches(result: OperatorResult, phase: Phase) -> list[pa.RecordBatch] | None:
     """Return the rows of a phase's result as batches, none of them empty, or None if the result is not complete."""
     batches = result.as_batches(output_columns(phase.relation)) if result.rows else result.batches
     return [batch for batch in batches or () if batch.num_rows] if result.is_complete else None
+
+
+def _make_compact_reply(batches: Sequence[pa.RecordBatch], plan: RunPlan) -> Collected:
+    return _make_reply(list(map(compact, batches)), plan)
 
 
 def _make_reply(batches: Sequence[pa.RecordBatch], plan: RunPlan) -> Collected:
@@ -114,5 +122,5 @@ def _make_reply(batches: Sequence[pa.RecordBatch], plan: RunPlan) -> Collected:
     sink = pa.BufferOutputStream()
     with pa.ipc.new_stream(sink, batches[0].schema) as writer:
         for batch in batches:
-            writer.write_batch(compact(batch))
+            writer.write_batch(batch)
     return Collected(sink.getvalue().to_pybytes(), plan.context.path_notes)

@@ -29,6 +29,7 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from cratepy.errors import BadRequest
+from cratepy.execution.batches import batch_bytes
 from cratepy.execution.promql.evaluation import Evaluator, to_vector
 from cratepy.execution.promql.label_lists import reduce_to_listed
 from cratepy.execution.promql.parts import Part, QueryTimes, list_parts, make_steps
@@ -57,10 +58,11 @@ from cratepy.model.plan.promql import (
 )
 from cratepy.model.plan.relations import LABEL_SETS, PartitionColumn, SeriesEvaluation, SeriesSpread
 from cratepy.model.plan.walk import subexpressions
-from cratepy.types.fixed_width import to_numpy
+from cratepy.types.fixed_width import from_numpy, is_constant
 from cratepy.work_budget import expect_work, is_on_event_loop, spend_work
 
 _ANNOTATIONS: Final = -1
+_TIMES: Final = pa.list_(pa.int64())
 #: The times of a query are at most this far from 1970, so that no sum of times and durations overflows.
 _DISTANCE_MS_MAX: Final = 2**60
 #: The time in nanoseconds that reading a received label takes.
@@ -236,14 +238,18 @@ def _run_first_stage(
 ) -> Iterator[pa.RecordBatch]:
     """Yield what this node can compute of each part, and the samples for the steps that it cannot."""
     evaluator = Evaluator(times, _ScannedSamples((), statement, context), context)
+    found = {rows.given.selector for rows in inputs if rows.parts or rows.known_runs}
     for part, steps in list_parts(operator.expression, times.steps, times):
+        if part.selector.number not in found:
+            continue
         for group in _group_inputs(part, steps, operator.spreads, times, context):
             supply = _ScannedSamples([inputs[number] for number in group.numbers], statement, context)
             windows = _list_windows(part, steps, times)
             shared: list[pa.RecordBatch] = []
             chunks = _set_aside(supply.read_chunks(part, steps), windows, group.is_shared, shared, context)
             for result in evaluator.compute_part(part, steps, chunks):
-                yield _tag(exchange.to_batch(result), part.selector.number, operator)
+                if result.labels.count:
+                    yield _tag(exchange.to_batch(result), part.selector.number, operator)
             for batch in shared:
                 yield _tag(batch, group.numbers[0], operator)
     if texts := sorted(context.warnings | context.infos):
@@ -285,9 +291,9 @@ def _encode_label_sets(labels: Labels) -> pa.RecordBatch:
 
 def _tag(batch: pa.RecordBatch, number: int, operator: SeriesEvaluation) -> pa.RecordBatch:
     """Return series as rows of the first stage, with this number in the column ``input``."""
-    columns = [pa.array(np.full(batch.num_rows, number, np.int32))]
-    if "times" not in batch.schema.names:
-        columns.append(pa.nulls(batch.num_rows, pa.list_(pa.int64())))
+    columns = [from_numpy(np.full(batch.num_rows, number, np.int32), pa.int32())]
+    if batch.num_columns == len(exchange.SCHEMA):
+        columns.append(pa.nulls(batch.num_rows, _TIMES))
     return cast_batch([*columns, *batch.columns], operator.columns)
 
 
@@ -304,27 +310,24 @@ class _ReceivedSamples:
         self.results: dict[int, list[pa.RecordBatch]] = {}
         self._samples: dict[int, list[pa.RecordBatch]] = {}
         for batch in batches:
-            context.reserve(batch.nbytes)
-            if batch.num_rows:
-                self._add_rows(batch)
+            context.reserve(batch_bytes(batch))
+            for rows in _split_kinds(batch):
+                self._add_rows(rows)
         if annotation_batches := self.results.get(_ANNOTATIONS):
             annotations = label_sets.to_dicts(exchange.from_batches(annotation_batches, 1).labels)
             context.warnings.update(annotation["text"] for annotation in annotations)
 
-    def _add_rows(self, batch: pa.RecordBatch) -> None:
-        """File the rows of a batch as results or as samples. An exchange may have joined batches of different kinds."""
-        numbers, _ = to_numpy(batch.column(0))
-        has_times = batch.column(1).is_valid().to_numpy(zero_copy_only=False)
-        changes = (numbers[1:] != numbers[:-1]) | (has_times[1:] != has_times[:-1])
-        for start, end in pairwise([0, *(changes.nonzero()[0] + 1).tolist(), batch.num_rows]):
-            rows = batch.slice(start, end - start)
-            number = int(numbers[start])
-            if has_times[start]:
-                self._samples.setdefault(number, []).append(rows.select(range(1, batch.num_columns)))
-            else:
-                self.results.setdefault(number, []).append(rows.select(range(2, batch.num_columns)))
+    def _add_rows(self, rows: pa.RecordBatch) -> None:
+        """File rows of one kind as results or as samples."""
+        number = rows.column(0)[0].as_py()
+        if rows.column(1).null_count:
+            self.results.setdefault(number, []).append(rows.select(range(2, rows.num_columns)))
+        else:
+            self._samples.setdefault(number, []).append(rows.select(range(1, rows.num_columns)))
 
     def read_chunks(self, part: Part, steps: Steps) -> Iterator[tuple[Samples, Mask | None]]:
+        if not self._samples:
+            return
         for group in _group_inputs(part, steps, self._spreads, self._times, self._context):
             if batches := self._samples.pop(group.numbers[0], None):
                 self._context.reserve(4 * sum(batch.nbytes for batch in batches))
@@ -337,6 +340,19 @@ class _ReceivedSamples:
             self._context.check()
             spend_work(_LABEL_NS * len(batch.column(0).values))
         return [exchange.from_batches([batch], width) for batch in batches]
+
+
+def _split_kinds(batch: pa.RecordBatch) -> list[pa.RecordBatch]:
+    """Cut rows of the first stage wherever their kind changes, because an exchange may have joined batches."""
+    if not batch.num_rows:
+        return []
+    if is_constant(batch.column(0)) and batch.column(1).null_count in (0, batch.num_rows):
+        return [batch]
+    numbers = batch.column(0).to_numpy()
+    has_times = batch.column(1).is_valid().to_numpy(zero_copy_only=False)
+    changes = (numbers[1:] != numbers[:-1]) | (has_times[1:] != has_times[:-1])
+    cuts = [0, *(changes.nonzero()[0] + 1).tolist(), batch.num_rows]
+    return [batch.slice(start, end - start) for start, end in pairwise(cuts)]
 
 
 def _list_windows(part: Part, steps: Steps, times: QueryTimes) -> _Windows:

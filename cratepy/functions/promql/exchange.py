@@ -3,25 +3,32 @@
 A row is a series. Its ``values`` have an item for each step, which is NULL where it has no float. Its ``histograms``
 are NULL or a list of numbers: how many there are, then the step, the number of buckets and the fields of each, then
 the key and the count of each bucket. Nodes of different versions exchange this format, so it must not change.
+
+The values of a panel or a rule change, but its labels seldom do. The sender keeps their encoded form, and the receiver
+finds the decoded one by a digest. That digest is their identity, so their groups, order and texts are cached too.
 """
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Iterable
+from itertools import accumulate
 from typing import Final
 
 import numpy as np
 import pyarrow as pa
 
+from cratepy import limits
 from cratepy.functions.promql import histograms, series
+from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import Indexes, Mask, expand_runs, owners_of, to_offsets
 from cratepy.functions.promql.histograms import FIELD_COUNT, HistogramCells, Histograms
-from cratepy.functions.promql.labels import EMPTY, Labels
+from cratepy.functions.promql.labels import EMPTY, FEW_SERIES, Labels
 from cratepy.functions.promql.series import Samples, Vector
 from cratepy.types import lazy_compute as pc
+from cratepy.types.fixed_width import from_numpy, to_numpy
 
-_STRINGS: Final = pa.list_(pa.string())
-_NO_STRINGS: Final = pa.array([], pa.string())
+_STRINGS: Final = pa.list_(pa.string_view())
 _DOUBLES: Final = pa.list_(pa.float64())
 SCHEMA: Final = pa.schema(
     [("label_names", _STRINGS), ("label_values", _STRINGS), ("values", _DOUBLES), ("histograms", _DOUBLES)]
@@ -32,9 +39,8 @@ _HEADER_SIZE: Final = 2 + FIELD_COUNT
 def to_batch(vector: Vector) -> pa.RecordBatch:
     """Return a row for each series of a vector."""
     count = vector.labels.count
-    validity = None if vector.present.all() else pa.py_buffer(np.packbits(vector.present, bitorder="little"))
-    data = pa.py_buffer(np.ascontiguousarray(vector.values).reshape(-1))
-    values = pa.Array.from_buffers(pa.float64(), vector.values.size, [validity, data])
+    present = None if vector.present.all() else vector.present
+    values = from_numpy(np.ascontiguousarray(vector.values).reshape(-1), pa.float64(), present)
     packed = pa.nulls(count, _DOUBLES) if vector.histograms is None else _pack(vector.histograms)
     columns = [*label_lists(vector.labels), _to_lists(np.arange(count + 1) * vector.step_count, values), packed]
     return pa.RecordBatch.from_arrays(columns, schema=SCHEMA)
@@ -60,13 +66,14 @@ def samples_to_batch(samples: Samples) -> pa.RecordBatch:
 
 def samples_from_batch(batch: pa.RecordBatch) -> Samples:
     """Reverse :func:`samples_to_batch`."""
-    times, names, texts, values, packed = batch.columns
+    times, _, _, values, packed = batch.columns
     offsets, cells = to_offsets(times.value_lengths().to_numpy().astype(np.int64)), None
     if packed.null_count < len(packed):
         is_used = _mark_samples(offsets)
         padded = _unpack(packed, is_used.shape[1])
         cells = HistogramCells(padded.slots[is_used], padded.table)
-    return Samples(_read_labels(names, texts), offsets, times.flatten().to_numpy(), values.flatten().to_numpy(), cells)
+    labels = _read_labels(batch.select((1, 2)))
+    return Samples(labels, offsets, times.flatten().to_numpy(), values.flatten().to_numpy(), cells)
 
 
 def _mark_samples(offsets: Indexes) -> Mask:
@@ -77,35 +84,71 @@ def _mark_samples(offsets: Indexes) -> Mask:
 
 def label_lists(labels: Labels) -> tuple[pa.Array, pa.Array]:
     """Return a list of the sorted names of its labels for each series, and a list of their values."""
-    if not (names := sorted(labels.columns)):
-        empty = _to_lists(np.zeros(labels.count + 1, np.int64), _NO_STRINGS)
+    return label_sets.remember(
+        labels,
+        "lists",
+        lambda: _encode_labels(labels),
+        lambda lists: sum([array.get_total_buffer_size() for array in lists]),
+    )
+
+
+def _encode_labels(labels: Labels) -> tuple[pa.Array, pa.Array]:
+    names = sorted(labels.columns)
+    if not names:
+        empty = _to_lists(np.zeros(labels.count + 1, np.int64), _to_views([]))
         return empty, empty
+    if labels.count <= FEW_SERIES:
+        sets = label_sets.to_dicts(labels)
+        offsets = np.array([0, *accumulate(map(len, sets))])
+        return (
+            _to_lists(offsets, _to_views([name for one in sets for name in one])),
+            _to_lists(offsets, _to_views([value for one in sets for value in one.values()])),
+        )
     values = pa.concat_arrays([labels.columns[name] for name in names])
     is_set = pc.binary_length(values).to_numpy().reshape(len(names), labels.count).T > 0
     rows, columns = is_set.nonzero()
     offsets = to_offsets(is_set.sum(axis=1))
     return (
-        _to_lists(offsets, pa.array(names, pa.string()).take(pa.array(columns, pa.int64()))),
-        _to_lists(offsets, values.take(pa.array(columns * labels.count + rows, pa.int64()))),
+        _to_lists(offsets, pa.array(names, pa.string()).take(pa.array(columns, pa.int64())).cast(pa.string_view())),
+        _to_lists(offsets, values.take(pa.array(columns * labels.count + rows, pa.int64())).cast(pa.string_view())),
     )
 
 
+def _to_views(texts: list[str]) -> pa.Array:
+    return pa.array(texts, pa.string_view())
+
+
 def _to_lists(offsets: Indexes, items: pa.Array) -> pa.Array:
-    return pa.ListArray.from_arrays(pa.array(offsets, pa.int32()), items)
+    return pa.ListArray.from_arrays(from_numpy(offsets.astype(np.int32), pa.int32()), items)
 
 
 def _from_batch(batch: pa.RecordBatch, width: int) -> Vector:
-    names, texts, lists, packed = batch.columns
-    shape, items = (batch.num_rows, width), lists.flatten()
-    values = np.frombuffer(items.buffers()[1] or b"", np.float64, len(items), items.offset * 8).reshape(shape)
-    present = items.is_valid().to_numpy(zero_copy_only=False) if items.null_count else np.ones(len(items), np.bool_)
+    lists, packed = batch.column(2), batch.column(3)
+    shape = (batch.num_rows, width)
+    values, is_valid = to_numpy(lists.values.slice(lists.offsets[0].as_py(), batch.num_rows * width))
+    present = np.ones(shape, np.bool_) if is_valid is None else is_valid.reshape(shape)
     cells = None if packed.null_count == len(packed) else _unpack(packed, width)
-    return Vector(_read_labels(names, texts), values, present.reshape(shape), cells)
+    return Vector(_read_labels(batch.select((0, 1))), values.reshape(shape), present, cells)
 
 
-def _read_labels(names: pa.Array, texts: pa.Array) -> Labels:
+def _read_labels(lists: pa.RecordBatch) -> Labels:
+    """Return the label sets of a batch that has only their names and their values."""
+    if lists.get_total_buffer_size() > limits.PROMQL_RECEIVED_LABEL_BYTES_MAX:
+        return _decode_labels(*lists.columns)
+    # Users choose labels, and must not be able to make those of another user's query collide with theirs.
+    identity = hashlib.sha256(lists.serialize()).digest()
+
+    def decode() -> Labels:
+        return Labels(lists.num_rows, _decode_labels(*lists.columns).columns, identity=identity)
+
+    return label_sets.remember(Labels(lists.num_rows, {}, identity=identity), "decoded", decode, label_sets.count_bytes)
+
+
+def _decode_labels(names: pa.Array, texts: pa.Array) -> Labels:
     if not len(names.values):
         return Labels(len(names), {})
+    if len(names) <= FEW_SERIES:
+        return label_sets.from_dicts(list(map(dict, map(zip, names.to_pylist(), texts.to_pylist()))))
     encoded, values = names.flatten().dictionary_encode(), texts.flatten().cast(pa.string())
     # The empty string after the last value stands for every missing label.
     positions: np.ndarray = np.full((len(encoded.dictionary), len(names)), len(values), np.int64)
