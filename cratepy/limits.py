@@ -440,9 +440,9 @@ STREAM_CREDITS: Final = 4
 STREAM_BATCH_ROWS: Final = 8_192
 #: Rows of a batch in a hash-partitioned or broadcast exchange.
 EXCHANGED_BATCH_ROWS: Final = 32_768
-#: The sender of such an exchange joins the batches for a receiver until they have this many bytes, or are this many.
-EXCHANGE_HELD_BYTES_MAX: Final = 128 * KIB
-EXCHANGE_HELD_BATCHES_MAX: Final = 16
+#: Batches are joined until they have this many bytes, or are this many, before their rows are split among the nodes.
+JOINED_BATCH_BYTES_MAX: Final = 4 * MIB
+JOINED_BATCHES_MAX: Final = 32
 #: How often the executions that a plan starts with streams may double, while its rows keep being too many for replies.
 SHORT_QUERY_BACKOFF_DOUBLINGS_MAX: Final = 4
 

@@ -18,7 +18,7 @@ from cratepy import limits
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema, to_arrow
-from cratepy.types.fixed_width import view_numbers
+from cratepy.types.fixed_width import is_fixed_width, view_numbers
 from cratepy.types.memory_checks import reserve
 from cratepy.types.value_sizes import value_bytes
 
@@ -42,7 +42,7 @@ def batch_bytes(batch: pa.RecordBatch) -> int:
     held: int = batch.get_total_buffer_size()
     if held <= _SMALL_BYTES:
         return held
-    return sum(array_bytes(column) for column in batch.columns)
+    return sum(map(array_bytes, batch.columns))
 
 
 def fills_read_ahead(batch: pa.RecordBatch) -> bool:
@@ -116,6 +116,25 @@ def split_batch(batch: pa.RecordBatch, rows_max: int = 0, bytes_max: int = 0) ->
         yield batch.slice(start, step)
 
 
+class BatchJoiner:
+    """Joins consecutive batches, so that the fixed cost of a batch is paid less often."""
+
+    def __init__(self) -> None:
+        self._held: list[pa.RecordBatch] = []
+        self._bytes = 0
+
+    def add(self, batch: pa.RecordBatch) -> bool:
+        """Hold a batch, and return True if it is time to :meth:`take` the rows."""
+        self._held.append(batch)
+        self._bytes += batch.get_total_buffer_size()  # Unused bytes count, because they stay in memory too.
+        return self._bytes >= limits.JOINED_BATCH_BYTES_MAX or len(self._held) >= limits.JOINED_BATCHES_MAX
+
+    def take(self) -> pa.RecordBatch | None:
+        """Return the held rows as one batch and forget them, or return None if no batch is held."""
+        held, self._held, self._bytes = self._held, [], 0
+        return pa.concat_batches(held) if len(held) > 1 else next(iter(held), None)
+
+
 def compact(batch: pa.RecordBatch) -> pa.RecordBatch:
     """Return the same rows with view columns copied so that their buffers hold no unused bytes.
 
@@ -123,8 +142,9 @@ def compact(batch: pa.RecordBatch) -> pa.RecordBatch:
     """
     if batch.get_total_buffer_size() <= _SMALL_BYTES:
         return batch
-    columns = [_compact_array(column) for column in batch.columns]
-    if all(new is old for new, old in zip(columns, batch.columns, strict=True)):
+    given = batch.columns
+    columns = list(map(_compact_array, given))
+    if all(new is old for new, old in zip(columns, given, strict=True)):
         return batch
     return batch_of(batch.schema, columns, batch.num_rows)
 
@@ -197,9 +217,12 @@ def _view_lengths(array: pa.Array) -> np.ndarray:
 
 def array_bytes(array: pa.Array) -> int:
     """Return the bytes that the rows of the array refer to; bytes that several rows share count for each of them."""
-    if _is_view(array.type):
+    kind = array.type
+    if is_fixed_width(kind):
+        return len(array) * int(kind.byte_width)
+    if _is_view(kind):
         return 16 * len(array) + _view_bytes(array)
-    if pa.types.is_list(array.type):
+    if pa.types.is_list(kind):
         first, end = _find_element_range(array)
         return 4 * len(array) + (array_bytes(array.values.slice(first, end - first)) if end > first else 0)
     return (

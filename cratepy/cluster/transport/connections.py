@@ -226,7 +226,8 @@ class OutgoingConnection:
 
     def notify(self, action: str, payload: bytes) -> bool:
         """Send a one-way request, which gets no reply. Return False if the connection is broken."""
-        return self._send_quietly(Kind.NOTICE, 0, encode_request(action, 0, payload))
+        is_deferred = action in self._batched_actions
+        return self._send_quietly(Kind.NOTICE, 0, encode_request(action, 0, payload), is_deferred=is_deferred)
 
     def ping(self) -> int:
         """Send a ping, and return the number of earlier pings sent since the last frame from the peer."""
@@ -250,6 +251,9 @@ class OutgoingConnection:
     def open_stream(self, key: str) -> StreamSender:
         """Open a stream to the peer and return its sending end. The peer accepts or refuses it later.
 
+        The peer hears of the stream with the next frame of any kind, and batches wait for the end of the event loop's
+        turn. A short stream therefore takes one system call, and wakes the peer once.
+
         Raise PeerUnavailable if the connection is broken, or has too many open or unconfirmed streams.
         """
         self._next_number += 1
@@ -260,9 +264,9 @@ class OutgoingConnection:
             nonlocal schema
             its_schema, message = batch if isinstance(batch, tuple) else (batch.schema, batch.serialize())
             if schema is None or (its_schema is not schema and its_schema != schema):
-                self._send_quietly(Kind.STREAM_SCHEMA, number, its_schema.serialize())
+                self._send_quietly(Kind.STREAM_SCHEMA, number, its_schema.serialize(), is_deferred=True)
             schema = its_schema
-            self._send_quietly(Kind.STREAM_DATA, number, message)
+            self._send_quietly(Kind.STREAM_DATA, number, message, is_deferred=True)
 
         def end(error: tuple[str, str] | None) -> None:
             self._streams.pop(number, None)
@@ -276,20 +280,23 @@ class OutgoingConnection:
         if (
             len(self._streams) >= limits.TRANSPORT_STREAMS_MAX
             or len(self._ended_streams) >= limits.UNCONFIRMED_STREAMS_MAX
-            or not self._send_quietly(Kind.STREAM_OPEN, number, _encode(StreamOpen(key)))
+            or self.wire.is_broken
         ):
             raise PeerUnavailable(self.peer_id, sent=False)
+        self.wire.send(Kind.STREAM_OPEN, number, _encode(StreamOpen(key)), is_deferred=True, waits_for_next=True)
         self._streams[number] = sender
         self._unconfirmed_streams[number] = key
         return sender
 
-    def _send_quietly(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"") -> bool:
+    def _send_quietly(
+        self, kind: Kind, number: int, body: bytes | pa.Buffer = b"", *, is_deferred: bool = False
+    ) -> bool:
         """Send a frame, and return False if the connection is broken.
 
         The reader task then fails all pending requests.
         """
         try:
-            self.wire.send(kind, number, body)
+            self.wire.send(kind, number, body, is_deferred=is_deferred)
         except WireBroken:
             return False
         return True

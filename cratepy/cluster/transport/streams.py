@@ -106,13 +106,28 @@ class StreamReceiver:
         #: Makes the error, like that of a sender.
         self._failure: Callable[[], CrateError | PeerUnavailable] | None = None
         self._changed = trio.Event()
+        self._on_ready: Callable[[], None] | None = None
+
+    @property
+    def is_ready(self) -> bool:
+        """True if :meth:`receive` would not wait."""
+        return bool(self._batches) or self._is_ended
+
+    def watch(self, on_ready: Callable[[], None]) -> None:
+        """Have a function called whenever a batch or the end arrives, so that one task can read many streams."""
+        self._on_ready = on_ready
+
+    def _announce_change(self) -> None:
+        self._changed.set()
+        if self._on_ready is not None:
+            self._on_ready()
 
     async def receive(self) -> pa.RecordBatch | None:
         """Wait for the next batch and return it, or None at the end of the stream.
 
         Raise the sender's CrateError, or PeerUnavailable if its node was lost before the end was sent.
         """
-        while not self._batches and not self._is_ended and self._failure is None:
+        while not self.is_ready:
             self._changed = trio.Event()
             await self._changed.wait()
         if self._failure is not None:
@@ -158,21 +173,21 @@ class StreamReceiver:
             if len(self._batches) >= limits.STREAM_CREDITS:
                 raise FrameError(f"stream {self.key}: a batch without credit")
             self._batches.append(batch)
-            self._changed.set()
+            self._announce_change()
 
     def on_end(self, error: tuple[str, str] | None) -> None:
         """Record the end of the stream. An error is raised by the next receive, ahead of any buffered batches."""
         self._is_ended = True
         if error is not None:
             self._failure = partial(error_from_wire, *error)
-        self._changed.set()
+        self._announce_change()
 
     def on_lost(self, node_id: str) -> None:
         """Fail the stream because its connection broke, unless it has already ended."""
         if not self._is_ended:
             self._is_ended = True
             self._failure = partial(PeerUnavailable, node_id, sent=True)
-            self._changed.set()
+            self._announce_change()
 
 
 class StreamRegistry:

@@ -298,6 +298,8 @@ class Transport:
         if node_id == self.node_id:
             receiver = self._streams.open(key, now=self._clock.monotonic())
             return refused_stream() if receiver is None else local_stream(receiver)
+        if (peer := self._peers.get(node_id)) is not None and peer.connection is not None:
+            return peer.connection.open_stream(key)
         return (await self._get_connection(node_id, limits.REQUEST_TIMEOUT_S)).open_stream(key)
 
     def accept_stream(self, key: str) -> StreamReceiver:

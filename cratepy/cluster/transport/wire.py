@@ -92,10 +92,19 @@ class Wire:
         """Make the kernel break the connection if sent bytes stay unacknowledged for ``timeout_s`` seconds."""
         self._stream.detect_silence(timeout_s)
 
-    def send(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"", *, is_deferred: bool = False) -> None:
+    def send(
+        self,
+        kind: Kind,
+        number: int,
+        body: bytes | pa.Buffer = b"",
+        *,
+        is_deferred: bool = False,
+        waits_for_next: bool = False,
+    ) -> None:
         """Send a frame without blocking, queueing what cannot be written now.
 
         A deferred frame waits for the next frame that is not deferred, or else for the next turn of the event loop.
+        With ``waits_for_next``, it leaves only with another frame, however late that comes.
         Raise WireBroken if the connection is broken.
         """
         if self.is_broken:
@@ -116,7 +125,7 @@ class Wire:
         self._queued_bytes += sum(len(buffer) for buffer in buffers)
         if not is_deferred and not self._is_blocked:
             self._flush_once()
-        if self._queue:
+        if self._queue and not waits_for_next:
             self._writer_wakeup.set()
 
     @property

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Protocol, assert_never
 
 import pyarrow as pa
@@ -26,7 +27,6 @@ from cratepy.execution.batches import batch_bytes, compact, serialize_compressed
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output
 from cratepy.shards.lifecycle.workers import Workers
-from cratepy.tasks import run_concurrently
 
 ErrorPair = tuple[str, str]
 
@@ -42,6 +42,13 @@ class Sender(Protocol):
 
 class Receiver(Protocol):
     """The receiving end of a stream, as implemented by ``cluster.transport.streams.StreamReceiver``."""
+
+    @property
+    def is_ready(self) -> bool:
+        """True if :meth:`receive` would not wait."""
+
+    def watch(self, on_ready: Callable[[], None]) -> None:
+        """Have a function called whenever a batch or the end arrives."""
 
     async def receive(self) -> pa.RecordBatch | None:
         """Return the next batch, or None at the end of the stream."""
@@ -188,17 +195,47 @@ async def open_outbox(
     box.end(None)
 
 
+class _Inbox:
+    """Lets one task read many streams. Those that have a batch take turns."""
+
+    def __init__(self, receivers: Sequence[Receiver]) -> None:
+        self._open = dict(enumerate(receivers))
+        self._ready = {index: None for index, receiver in self._open.items() if receiver.is_ready}
+        self._waiter = trio.lowlevel.ParkingLot()
+        for index, receiver in self._open.items():
+            # A method would put the streams and their batches into a reference cycle.
+            receiver.watch(partial(_mark_ready, self._ready, index, self._waiter))
+
+    async def receive(self) -> tuple[int, pa.RecordBatch] | None:
+        """Return the next batch with the index of its stream, or None once all have ended. Raise a sender's error."""
+        while self._open:
+            if not self._ready:
+                await self._waiter.park()
+            index = next(iter(self._ready))
+            del self._ready[index]
+            receiver = self._open[index]
+            if (batch := await receiver.receive()) is None:
+                del self._open[index]
+                continue
+            if receiver.is_ready:
+                self._ready[index] = None
+            if batch.get_total_buffer_size() > limits.COMPACT_INLINE_BYTES_MAX:
+                await trio.lowlevel.checkpoint()  # It may have been decompressed on the event loop.
+            return index, batch
+        return None
+
+
+def _mark_ready(ready: dict[int, None], index: int, waiter: trio.lowlevel.ParkingLot) -> None:
+    ready[index] = None
+    waiter.unpark()
+
+
 async def collect_all(pairs: Sequence[tuple[Receiver, BatchBuffer]]) -> None:
     """Read every stream to its end, into its buffer. Raise the error of a sender that failed."""
-    locks = {id(buffer): trio.Lock() for _, buffer in pairs}
-
-    async def drain(pair: tuple[Receiver, BatchBuffer]) -> None:
-        receiver, buffer = pair
-        while (batch := await receiver.receive()) is not None:
-            async with locks[id(buffer)]:
-                await buffer.add(batch)
-
-    await run_concurrently(pairs, drain)
+    inbox = _Inbox([receiver for receiver, _ in pairs])
+    while (received := await inbox.receive()) is not None:
+        index, batch = received
+        await pairs[index][1].add(batch)
 
 
 async def forward_batches(receivers: Sequence[Receiver], deliver: Callable[[pa.RecordBatch], Awaitable[bool]]) -> bool:
@@ -206,20 +243,8 @@ async def forward_batches(receivers: Sequence[Receiver], deliver: Callable[[pa.R
 
     A slow ``deliver`` blocks the senders. Return True if all streams were read to the end.
     """
-    lock = trio.Lock()
-
-    async def drain(receiver: Receiver) -> None:
-        while (batch := await receiver.receive()) is not None:
-            async with lock:
-                if not await deliver(batch):
-                    raise _EnoughError
-
-    try:
-        await run_concurrently(receivers, drain)
-    except _EnoughError:
-        return False
+    inbox = _Inbox(receivers)
+    while (received := await inbox.receive()) is not None:
+        if not await deliver(received[1]):
+            return False
     return True
-
-
-class _EnoughError(Exception):
-    """Raised inside :func:`forward_batches` to stop reading when no more rows are wanted."""

@@ -107,7 +107,7 @@ class HashSender:
         # Both sides of a join have keys of the same kinds, so they choose the same hash function.
         kinds = {column.type.kind for column in output_columns(self._phase.relation) if column.id in self._keys}
         by_engine = self._query.plan.engine_hash_and_top_k and TypeKind.TEXT in kinds and kinds <= IDENTICAL_KINDS
-        return Partitioning(self._keys, self._partitions, by_engine=by_engine, route=route)
+        return Partitioning(self._keys, self._partitions, by_engine=by_engine, route=route, joins_batches=True)
 
 
 def _route_held_batches(route: Route, batches: Sequence[pa.RecordBatch]) -> Parts:

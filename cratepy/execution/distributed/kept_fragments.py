@@ -1,4 +1,4 @@
-"""Encodes and decodes the operators of a short query's phase only once for all executions of its plan.
+"""Encodes and decodes the operators of a query's phases only once for all executions of its plan.
 
 A bound program is found by the identity of its relation. Equal bytes therefore have to decode to the same object, which
 also lets all handler nodes share one program. The bytes say everything about the operators, so no entry is ever stale.
@@ -36,6 +36,11 @@ class KeptFragments:
     def decode(self, data: bytes) -> Relation:
         """Return the relation, which is the same object as long as these bytes arrive often enough."""
         return self._received.get(data) or self._received.put(data, _decode(data), size=_count_entries(data))
+
+    def find_equal(self, relation: Relation) -> Relation:
+        """Return the kept relation that equals one which has arrived inside a whole plan, or else keep this one."""
+        data = _encode(relation)
+        return self._received.get(data) or self._received.put(data, relation, size=_count_entries(data))
 
 
 def _count_entries(data: bytes) -> int:

@@ -59,7 +59,7 @@ from cratepy.execution.distributed.unroutable import node_lost_error, node_stopp
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.failures import FilesNotDecoded, GroupsExhausted
 from cratepy.execution.engine.inputs import FileChunks, FragmentInput, with_remaining_scans
-from cratepy.execution.engine.partitioning import Partitioning
+from cratepy.execution.engine.partitioning import Partitioning, join_and_split
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.jobs import JobRegistry, Operation
 from cratepy.execution.local_operators import OperatorResult, run_operators
@@ -71,7 +71,7 @@ from cratepy.execution.scan.reduction import reduce_scans
 from cratepy.execution.scan.sources import LocalSources, Shards, read_leaf
 from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
 from cratepy.execution.short_fragments import ShortFragments
-from cratepy.model.plan.plans import Broadcast, HashPartition, Output, Phase, StatementContext
+from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output, Phase, StatementContext
 from cratepy.model.plan.relations import (
     Aggregation,
     ExchangeInput,
@@ -272,9 +272,12 @@ class PhaseExecution:
         if isinstance(phase.output, HashPartition) and len(targets) > 1:
             hashing = HashSender(phase, query, self._services.workers, self._open_side_streams)
         inputs = await self._collect_inputs(receivers)
+        is_gathered = isinstance(phase.output, Gather)
         async with self._open_outbox(phase.output, targets) as box:
 
             async def send(partition: int, batch: pa.RecordBatch) -> bool:
+                if is_gathered:
+                    query.report_paths()  # With a LIMIT, these rows may end the job.
                 await box.send(partition, batch)
                 operation.rows_given += batch.num_rows
                 return True
@@ -283,7 +286,8 @@ class PhaseExecution:
                 await self._compute(inputs, None, send)
             else:
                 await hashing.send_rows(partial(self._compute, inputs), send, self._create_buffer)
-            query.report_paths()  # The notes must arrive before the end of the stream, which may end the job.
+            if self._services.node_id not in targets:  # Otherwise the receiving phase reports the notes of both.
+                query.report_paths()  # The notes must arrive before the end of the stream, which may end the job.
         return True
 
     # --- reading ---
@@ -409,14 +413,19 @@ class PhaseExecution:
         if peers is not None:
             await peers.streams.skip_exchange()
         self._count_rows_read(inputs)
-        if split is None:
+        if split is None or not split.by_engine:
             values_max = self._services.phase_inline_values_max
             result = await run_operators(
                 relation, inputs, context, engine=engine, workers=workers, inline_values_max=values_max
             )
-            if (batches := result.as_batches(output_columns(phase.relation))) is not None:
-                for batch in batches:
-                    if batch.num_rows > 0 and not await consume(0, batch):
+            columns = output_columns(phase.relation)
+            if (batches := result.as_batches(columns)) is not None:
+                batches = [batch for batch in batches if batch.num_rows]
+                parts = [(0, batch) for batch in batches]
+                if split is not None and batches:
+                    parts = await workers.compute(join_and_split, batches, split.splitter([c.id for c in columns]))
+                for partition, batch in parts:
+                    if batch.num_rows > 0 and not await consume(partition, batch):
                         break
                 return
         while True:

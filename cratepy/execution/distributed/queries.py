@@ -89,12 +89,12 @@ class QueryRunner:
         self._counts = TableCounts(cluster=cluster, store=store)
         self._nursery: trio.Nursery | None = None
         self._remote_nodes = RemoteNodes(cluster=cluster, registry=registry, name_of=services.name_of)
+        kept = KeptFragments()
         self._remote_execution = RemoteExecution(
-            cluster=cluster, copies=self._copies, services=services, registry=registry
+            cluster=cluster, copies=self._copies, services=services, registry=registry, kept=kept
         )
         self._sleeps = Sleeps()
         self.inline = InlinePhases(cluster=cluster, copies=self._copies, services=services)
-        kept = KeptFragments()
         self._short_queries = ShortQueries(
             cluster=cluster, services=services, registry=registry, inline=self.inline, kept=kept
         )

@@ -7,11 +7,13 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import NodeUnavailable, RequestTimeout, StaleRouting, error_to_wire
 from cratepy.execution.distributed import messages
 from cratepy.execution.distributed.exchange import execution_id_of_stream
+from cratepy.execution.distributed.kept_fragments import KeptFragments
 from cratepy.execution.distributed.messages import (
     CancelRun,
     PathsTried,
@@ -39,13 +41,20 @@ class RemoteExecution:
     """Serves other nodes' requests to start, cancel and check the phases of their queries on this node."""
 
     def __init__(
-        self, *, cluster: ClusterService, copies: SearchableCopies, services: NodeServices, registry: QueryRegistry
+        self,
+        *,
+        cluster: ClusterService,
+        copies: SearchableCopies,
+        services: NodeServices,
+        registry: QueryRegistry,
+        kept: KeptFragments,
     ) -> None:
         self._cluster = cluster
         self._transport = cluster.transport
         self._copies = copies
         self._services = services
         self._registry = registry
+        self._kept = kept
         self._nursery: trio.Nursery | None = None
 
     def start(self, nursery: trio.Nursery) -> None:
@@ -54,7 +63,7 @@ class RemoteExecution:
         self._transport.register(messages.START, StartRun, self._on_start)
         self._transport.register(messages.CANCEL, CancelRun, self._on_cancel)
         self._transport.register(messages.STATUS, RunStatus, self._on_status)
-        self._transport.register(messages.PATHS, PathsTried, self._on_paths)
+        self._transport.register(messages.PATHS, PathsTried, self._on_paths, is_batched=True)
         self._transport.on_disconnect(self._on_disconnect)
         self._transport.on_stream_lost(self._on_stream_lost)
 
@@ -80,6 +89,8 @@ class RemoteExecution:
                 "statement"
             )
         plan = messages.decode_plan(request.plan)
+        phases = [replace(phase, relation=self._kept.find_equal(phase.relation)) for phase in plan.phases]
+        plan = replace(plan, phases=tuple(phases))
         shards, missing = resolve_shards(self._copies, plan.phases, self._services.node_id, plan.snapshots)
         if not missing:
             try:

@@ -3,7 +3,7 @@
 The query has either one phase, or one that scans and one that merges the gathered rows. Each other node then gets one
 request, and replies with its rows (:mod:`cratepy.execution.distributed.fragment_host`). Whenever a node finds its part
 too large, or cannot be asked, the attempt is dropped and the query runs with streams. The attempt only reads, and no
-row has reached the client by then.
+row has reached the client by then. A plan whose attempts keep being dropped makes them less and less often.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ import msgspec
 import pyarrow as pa
 import trio
 
+from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.errors import PeerUnavailable, RequestTimeout, StaleRouting
 from cratepy.execution.distributed import messages
 from cratepy.execution.distributed.fragment_host import list_batches
@@ -32,7 +34,7 @@ from cratepy.execution.local_operators import TOO_MANY_ROWS, OperatorResult
 from cratepy.execution.scan.programs import leaves
 from cratepy.future import Future
 from cratepy.model.plan.plans import Gather, Phase
-from cratepy.model.plan.relations import ExternalScan, Scan, Values, output_columns
+from cratepy.model.plan.relations import ExternalScan, Relation, Scan, Values, output_columns
 from cratepy.model.settings.access_paths import AccessPath, Declined, add_notes, run_path_async
 from cratepy.protocols.node.capabilities import Capability
 
@@ -40,7 +42,39 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 _NO_REPLY: Final = Declined("a node has too many rows, or cannot be asked")
+_RECENTLY_LARGE: Final = Declined("recent executions had too many rows")
 _NO_OPERATORS: Final = Values(rows=(), columns=())
+
+
+class _Failures(msgspec.Struct):
+    #: This keeps the object alive whose identity is the key of the cache.
+    relation: Relation
+    count: int = 0
+    skips_left: int = 0
+
+
+class _Backoff:
+    """Remembers the first phases whose rows did not come in replies, so that their work is seldom done twice."""
+
+    def __init__(self) -> None:
+        self._failures = Cache[int, _Failures](CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
+
+    def should_skip(self, relation: Relation) -> bool:
+        """Count an execution, and return True if it should use streams from the start."""
+        known = self._failures.peek(id(relation))
+        if known is None or not known.skips_left:
+            return False
+        known.skips_left -= 1
+        return True
+
+    def record_failure(self, relation: Relation) -> None:
+        known = self._failures.get(id(relation)) or self._failures.put(id(relation), _Failures(relation))
+        known.skips_left = 2**known.count - 1
+        known.count = min(known.count + 1, limits.SHORT_QUERY_BACKOFF_DOUBLINGS_MAX)
+
+    def record_success(self, relation: Relation) -> None:
+        if (known := self._failures.peek(id(relation))) is not None:
+            known.count = 0
 
 
 class ShortQueries:
@@ -62,6 +96,7 @@ class ShortQueries:
             inline,
             kept,
         )
+        self._backoff = _Backoff()
 
     async def try_run(self, job: Job, query: QueryContext, state_version: int) -> OperatorResult | None:
         """Return the complete result of a query, or None if it must run with streams.
@@ -77,6 +112,8 @@ class ShortQueries:
                 if any(isinstance(leaf, ExternalScan) for leaf in leaves(only.relation)):
                     return Declined("the query reads files or a foreign table")
             case (Phase(output=Gather(is_small=True)) as first, last) if self._may_gather(first, last, query):
+                if self._backoff.should_skip(first.relation):
+                    return _RECENTLY_LARGE
                 # The other nodes remember that an execution has ended, so the streams would need another id.
                 query = replace(query, id=job.next_execution_id(), scope=trio.CancelScope())
             case _:
@@ -125,7 +162,9 @@ class ShortQueries:
                 replies[node_id] = reply
             batches = list_batches(await self._run_phase(first, query), first) if own_id in first.nodes else []
             if batches is None or not await _all_have_rows(replies.values()).wait():
+                self._backoff.record_failure(first.relation)
                 return None
+            self._backoff.record_success(first.relation)
             for reply in replies.values():
                 collected = await reply.wait()
                 add_notes(query.plan.context.path_notes, collected.path_notes)

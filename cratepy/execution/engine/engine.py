@@ -38,7 +38,7 @@ from cratepy.execution.engine.layout import (
     repeated_row_bytes,
 )
 from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES
-from cratepy.execution.engine.partitioning import Partitioning
+from cratepy.execution.engine.partitioning import JoinedStream, Partitioning
 from cratepy.execution.engine.rendering.cancellation import JoinGuard
 from cratepy.execution.engine.rendering.expressions import RenderContext
 from cratepy.execution.engine.rendering.relations import Renderer
@@ -256,7 +256,8 @@ class Engine:
 
         def start() -> Any:
             fragment = self._prepare_fragment(relation, inputs, context, status, modes[0], is_result=is_result)
-            return _TypedStream(fragment.with_hash(hashed) if hashed else fragment)
+            stream = _TypedStream(fragment.with_hash(hashed) if hashed else fragment)
+            return JoinedStream(stream) if partitioning and partitioning.joins_batches else stream
 
         def restart(error: BaseException) -> Callable[[], Any] | None:
             if failures.is_out_of_memory(error):

@@ -7,7 +7,7 @@ same type, because the planner casts them. NULLs hash equally, as do 0.0 and -0.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -15,6 +15,7 @@ import numpy as np
 import pyarrow as pa
 import xxhash
 
+from cratepy.execution.batches import BatchJoiner
 from cratepy.records import dataclass
 from cratepy.storage.chunks import column_cache
 from cratepy.storage.io.hashing import splitmix64
@@ -46,6 +47,8 @@ class Partitioning:
     by_engine: bool = False
     #: Without a route, the partition is the remainder of a 64-bit hash, which is how earlier versions compute it.
     route: Route | None = None
+    #: True if the batches of a stream are joined before they are split, because each part becomes a message.
+    joins_batches: bool = False
 
     def splitter(self, ids: Sequence[int]) -> Split:
         """Return a function that partitions batches whose columns have these ids."""
@@ -57,6 +60,37 @@ class Partitioning:
         if self.by_engine:
             return partial(_split_by_last_column, count=self.count)
         return partial(partition_batch, keys=tuple(map(ids.index, self.keys)), count=self.count)
+
+
+class JoinedStream:
+    """Joins the batches of a stream before they are split. Otherwise the parts would shrink as the cluster grows."""
+
+    def __init__(self, batches: AsyncIterator[pa.RecordBatch]) -> None:
+        self._batches = batches
+        self._has_ended = False
+
+    def __aiter__(self) -> JoinedStream:
+        return self
+
+    async def __anext__(self) -> pa.RecordBatch:
+        joiner = BatchJoiner()
+        while not self._has_ended:
+            batch = await anext(self._batches, None)
+            self._has_ended = batch is None
+            if batch is not None and joiner.add(batch):
+                break
+        if (joined := joiner.take()) is None:
+            raise StopAsyncIteration
+        return joined
+
+
+def join_and_split(batches: Sequence[pa.RecordBatch], split: Split) -> Parts:
+    """Partition batches that are all at hand, after joining them as :class:`JoinedStream` does."""
+    joiner, parts = BatchJoiner(), Parts()
+    for count, batch in enumerate(batches, 1):
+        if joiner.add(batch) or count == len(batches):
+            parts += split(joiner.take())
+    return parts
 
 
 def hash_rows(batch: pa.RecordBatch, keys: tuple[int, ...]) -> np.ndarray[Any, Any]:

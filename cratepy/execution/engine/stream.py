@@ -143,7 +143,8 @@ class FragmentStream:
                 self._has_returned_batch = True
                 self._release_slot()
                 assert self._loop is not None, "a batch was read, so the loop was started"
-                self._loop.call(self._signal_capacity)
+                if not self._is_done and len(self._ready) in (0, READY_BATCHES_MAX - 1):  # The pump waits for these.
+                    self._loop.call(self._signal_capacity)
                 return item
             if self._is_done:
                 if self._error is None:

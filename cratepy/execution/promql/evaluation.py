@@ -169,7 +169,7 @@ class Evaluator:
         joined = series.concat(results, width)
         if aggregate is None:
             # For rate(a[5m]), two nodes may each have computed some steps of one series.
-            return _sort_series(joined if len(results) <= 1 else series.merge_duplicates(joined))
+            return _sort_series(joined if len(results) <= 1 and not received else series.merge_duplicates(joined))
         parameter = None if aggregate.parameter is None else _as_parameter(self.evaluate(aggregate.parameter, steps))
         vector = aggregations.finish(aggregate.name, joined, _grouping_of(aggregate), self._context, parameter)
         return vector if aggregate.name in _CHOOSING else _sort_series(vector)

@@ -28,6 +28,7 @@ import numpy as np
 import pyarrow as pa
 from msgspec.structs import replace
 
+from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.promql.evaluation import Evaluator, to_vector
@@ -310,7 +311,7 @@ class _ReceivedSamples:
         self.results: dict[int, list[pa.RecordBatch]] = {}
         self._samples: dict[int, list[pa.RecordBatch]] = {}
         for batch in batches:
-            context.reserve(batch_bytes(batch))
+            context.reserve(_count_bytes([batch]))
             for rows in _split_kinds(batch):
                 self._add_rows(rows)
         if annotation_batches := self.results.get(_ANNOTATIONS):
@@ -335,11 +336,19 @@ class _ReceivedSamples:
                 yield samples, None if group.is_shared.all() else group.is_shared
 
     def read_results(self, part: Part, width: int) -> list[Vector]:
-        batches = self.results.pop(part.selector.number, ())
+        batches = self.results.pop(part.selector.number, [])
         for batch in batches:
             self._context.check()
             spend_work(_LABEL_NS * len(batch.column(0).values))
+        if len(batches) > 1 and _count_bytes(batches) <= limits.COMPACT_INLINE_BYTES_MAX:
+            batches = [pa.concat_batches(batches)]  # Then the fixed cost of decoding does not grow with the nodes.
         return [exchange.from_batches([batch], width) for batch in batches]
+
+
+def _count_bytes(batches: Sequence[pa.RecordBatch]) -> int:
+    """Return the size of some batches. If their buffers are small, unused bytes count too, which is much quicker."""
+    held: int = sum([batch.get_total_buffer_size() for batch in batches])
+    return held if held <= limits.COMPACT_INLINE_BYTES_MAX else sum(map(batch_bytes, batches))
 
 
 def _split_kinds(batch: pa.RecordBatch) -> list[pa.RecordBatch]:

@@ -101,8 +101,8 @@ def _encode_labels(labels: Labels) -> tuple[pa.Array, pa.Array]:
         sets = label_sets.to_dicts(labels)
         offsets = np.array([0, *accumulate(map(len, sets))])
         return (
-            _to_lists(offsets, _to_views([name for one in sets for name in one])),
-            _to_lists(offsets, _to_views([value for one in sets for value in one.values()])),
+            _to_lists(offsets, _to_views([name for label_set in sets for name in label_set])),
+            _to_lists(offsets, _to_views([value for label_set in sets for value in label_set.values()])),
         )
     values = pa.concat_arrays([labels.columns[name] for name in names])
     is_set = pc.binary_length(values).to_numpy().reshape(len(names), labels.count).T > 0

@@ -1,9 +1,9 @@
 """Chooses which copy of each shard a query reads.
 
 Any started copy is valid, because each has all acknowledged rows and all are refreshed together. A small table is read
-on the handler node where possible, which needs no message if every shard has a copy there. A large table is spread over
-as many nodes as possible. A node that is much busier than the others is used only if it has the only copy, or if it is
-itself reading a small table, where a message would cost it more.
+on the handler node where possible, and otherwise on few other nodes. A large table is spread evenly over the nodes. A
+node that is much busier than the others is used only if it has the only copy, or if it is itself reading a small table,
+where a message would cost it more.
 
 The choice is the same for every statement of a node until the cluster or the set of busy nodes changes, so a repeated
 query reads the same copies.
@@ -11,7 +11,9 @@ query reads the same copies.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Set
+import math
+from collections import deque
+from collections.abc import Collection, Mapping, Set
 
 from cratepy.errors import ShardUnavailable
 from cratepy.model.cluster.state import ShardRouting, TableState
@@ -36,16 +38,7 @@ def choose_copies_to_read(
     If a shard has no started copy, the primary that is being opened is chosen, since it is worth waiting for. Raises
     ShardUnavailable if there is none.
     """
-    chosen: dict[str, list[int]] = {}
-
-    def cost(node_id: str) -> tuple[int, int, int]:
-        shards, is_far, is_busy = len(chosen.get(node_id, ())), int(node_id != near), int(node_id in busy)
-        if is_large and turn:
-            return (is_busy, shards, (order[node_id] + turn) % len(order))
-        return (is_busy, shards, is_far) if is_large else (is_far, is_busy, -shards)
-
-    order = {node_id: index for index, node_id in enumerate(sorted(nodes))} if is_large and turn else {}
-    choices = []
+    choices: dict[int, list[str]] = {}
     for routing in table.routing:
         holders = [node_id for node_id in _nodes_with_copy(routing, primaries_only=primaries_only) if node_id in nodes]
         if not holders:
@@ -53,11 +46,81 @@ def choose_copies_to_read(
                 f"Shard {routing.shard} of table [{table.definition.name}] is not available: "
                 "it has no started primary on a live node"
             )
-        choices.append((len(holders), routing.shard, holders))
+        if near in holders and not is_large:
+            holders = [near]
+        choices[routing.shard] = [node_id for node_id in holders if node_id not in busy] or holders
+    if not is_large:
+        chosen = _choose_few_nodes(choices, near)
+    elif turn:
+        chosen = _spread_evenly(choices, {node: (at + turn) % len(nodes) for at, node in enumerate(sorted(nodes))})
+    else:
+        chosen = _spread_evenly(choices, {near: -1})
+    return {node_id: sorted(chosen[node_id]) for node_id in sorted(chosen) if chosen[node_id]}
+
+
+def _choose_few_nodes(choices: Mapping[int, list[str]], near: str) -> dict[str, list[int]]:
+    """Cover the shards with the nodes that cannot be avoided, and then always with the one that adds the most.
+
+    Of equal nodes, the one whose id follows ``near`` is taken. One handler node thus prefers the same nodes for all
+    tables and partitions, and different handler nodes prefer different ones.
+    """
+    held: dict[str, set[int]] = {}
+    for shard, holders in choices.items():
+        for node_id in holders:
+            held.setdefault(node_id, set()).add(shard)
+    required = {holders[0] for holders in choices.values() if len(holders) == 1}
+    optional = sorted(held.keys() - required, key=lambda node_id: (node_id < near, node_id))
+    chosen: dict[str, list[int]] = {}
+
+    def take(node_id: str) -> None:
+        chosen[node_id] = list(held[node_id])
+        for shard in chosen[node_id]:
+            for holder in choices[shard]:
+                held[holder].discard(shard)
+
+    for node_id in sorted(required):
+        take(node_id)
+    while optional := [node_id for node_id in optional if held[node_id]]:
+        take(max(optional, key=lambda node_id: len(held[node_id])))
+    return chosen
+
+
+def _spread_evenly(choices: Mapping[int, list[str]], ranks: Mapping[str, int]) -> dict[str, list[int]]:
+    """Give no node more than its share of the shards, if the copies allow that. Lower ranks are preferred."""
+    chosen: dict[str, list[int]] = {node_id: [] for holders in choices.values() for node_id in holders}
+    share = math.ceil(len(choices) / max(len(chosen), 1))
+    full: set[str] = set()
     # Assign the shards with the fewest copies first, and spread the others around them.
-    for _, shard, holders in sorted(choices):
-        chosen.setdefault(min(holders, key=cost), []).append(shard)
-    return {node_id: sorted(chosen[node_id]) for node_id in sorted(chosen)}
+    for shard in sorted(choices, key=lambda shard: len(choices[shard])):
+        best = min(choices[shard], key=lambda node_id: (len(chosen[node_id]), ranks.get(node_id, 0)))
+        chosen[best].append(shard)
+        if len(chosen[best]) > share and best not in full:
+            full |= _pass_on_shard(best, chosen, choices, share)
+    return chosen
+
+
+def _pass_on_shard(start: str, chosen: dict[str, list[int]], choices: Mapping[int, list[str]], share: int) -> Set[str]:
+    """Relieve a node of one shard, along the shortest chain of nodes that ends at one with less than its share.
+
+    If there is no such chain, return the nodes that were searched, which have none either.
+    """
+    given: dict[str, tuple[str, int] | None] = {start: None}
+    waiting = deque([start])
+    while waiting:
+        node_id = waiting.popleft()
+        if len(chosen[node_id]) < share:
+            while (step := given[node_id]) is not None:
+                giver, shard = step
+                chosen[giver].remove(shard)
+                chosen[node_id].append(shard)
+                node_id = giver
+            return frozenset()
+        for shard in chosen[node_id]:
+            for holder in choices[shard]:
+                if holder not in given:
+                    given[holder] = node_id, shard
+                    waiting.append(holder)
+    return set(given)
 
 
 def _nodes_with_copy(routing: ShardRouting, *, primaries_only: bool) -> list[str]:

@@ -54,11 +54,11 @@ def test_a_query_fails_when_a_finished_stream_never_arrives(run, monkeypatch, pl
         connection = sender.transport._peers[receiver].connection
         send, ended = connection.wire.send, trio.Event()
 
-        def drop(kind, *rest):
+        def drop(kind, *rest, **options):
             if kind.name == "STREAM_END":
                 ended.set()
             if not ended.is_set() and not kind.name.startswith(lost_frames):
-                send(kind, *rest)
+                send(kind, *rest, **options)
 
         async def time_out():
             await ended.wait()

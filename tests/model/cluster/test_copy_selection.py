@@ -50,7 +50,7 @@ def test_a_large_table_is_read_on_all_nodes() -> None:
 
 
 def test_a_recovering_copy_or_one_on_a_departed_node_is_not_read() -> None:
-    assert choose_copies_to_read(table("a ~b c"), "abc", near="b", is_large=False) == {"a": [0]}
+    assert choose_copies_to_read(table("a ~b c"), "abc", near="b", is_large=False) == {"c": [0]}
     assert choose_copies_to_read(table("a b"), "bc", near="a", is_large=False) == {"b": [0]}
 
 
@@ -85,3 +85,25 @@ def test_copies_on_busy_nodes_are_read_only_if_there_are_no_others() -> None:
 
 def test_a_busy_node_reads_its_own_small_tables() -> None:
     assert choose_copies_to_read(table("a b"), "ab", near="a", is_large=False, busy={"a"}) == {"a": [0]}
+
+
+def _ring(size: int) -> tuple[list[str], TableState]:
+    """Return nodes, and a table in which each has one primary and its predecessor's replica."""
+    nodes = [f"n{number:02}" for number in range(size)]
+    return nodes, table(*(f"{node} {nodes[(at + 1) % size]}" for at, node in enumerate(nodes)))
+
+
+@pytest.mark.parametrize("size", [3, 12, 30])
+def test_a_replica_halves_the_nodes_of_a_small_query_and_all_are_asked_equally_often(size: int) -> None:
+    nodes, ring = _ring(size)
+    asked = [node for near in nodes for node in choose_copies_to_read(ring, nodes, near=near, is_large=False)]
+    assert {asked.count(node) for node in nodes} == {(size + 1) // 2}
+
+
+@pytest.mark.parametrize("size", [3, 12, 30])
+def test_no_node_reads_two_shards_of_a_large_table_while_another_is_idle(size: int) -> None:
+    nodes, ring = _ring(size)
+    for turn, near in enumerate(nodes):
+        chosen = choose_copies_to_read(ring, nodes, near=near, is_large=True, turn=turn)
+        assert sorted(chosen.values()) == [[shard] for shard in range(size)]
+        assert all(node in (nodes[shard], nodes[(shard + 1) % size]) for node, (shard,) in chosen.items())

@@ -15,6 +15,7 @@ from cratepy import limits
 from cratepy.model.plan.expressions import Column, Expression, conjuncts, strip_casts
 from cratepy.model.plan.relations import (
     ASOF,
+    NEAREST,
     Aggregation,
     Filter,
     Join,
@@ -100,8 +101,11 @@ def has_small_groups(aggregation: Aggregation, estimates: Estimates, group_rows:
 def is_lookup(scan: Scan, estimates: Estimates) -> bool:
     """Return True if the scan's filter asks for a few of the many values of a column, as that of a dashboard does.
 
-    The answer does not depend on the values themselves, so it is the same for literals and for parameters.
+    A search for words in a text index counts too. The answer does not depend on the values themselves, so it is the
+    same for literals and for parameters.
     """
+    if any(match.is_required and match.kind != NEAREST for match in scan.matches):
+        return True
     return any(
         _selectivity(part, scan, estimates) <= _LOOKUP_SELECTIVITY_MAX
         for part in required_parts(restrictions_of(scan))

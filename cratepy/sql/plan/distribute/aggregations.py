@@ -34,6 +34,8 @@ from cratepy.sql.plan.join_keys import is_partitionable
 
 #: If only the largest groups are needed, raw rows are sent only for groups with up to this many rows on average.
 _RAW_TOP_GROUP_ROWS_MAX: Final = 1.5
+#: ``limits.GATHERED_GROUPS_MAX`` applies to this many senders. With more, it shrinks in proportion.
+_GATHERING_NODES: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +63,8 @@ def distribute_aggregation(
     if not can_split:
         is_many = not estimates.is_small(aggregation.child)
     elif aggregation.likely_rows:
-        is_many = aggregation.likely_rows > limits.GATHERED_GROUPS_MAX
+        # Each node may send each group, so the handler node's work would grow with the cluster.
+        is_many = aggregation.likely_rows * max(len(fragment.nodes) / _GATHERING_NODES, 1) > limits.GATHERED_GROUPS_MAX
     else:
         # DISTINCT often keeps most of its rows, whereas queries with aggregates usually reduce them.
         is_many = not (aggregation.aggregates or estimates.is_small(aggregation.child))
