@@ -39,6 +39,8 @@ class Combination(msgspec.Struct, frozen=True):
 
 #: None stands for any other expression.
 TermCondition = TermTest | Combination | None
+#: The finders of one scan, by what they look for.
+_Finders = dict[tuple[str, object], TermFinder | ValueFinder]
 
 
 def has_terms(request: ScanRequest) -> bool:
@@ -66,14 +68,12 @@ def _translate_conditions(request: ScanRequest) -> dict[int, TermCondition]:
         for column in request.program.plan.columns
         if not column.source.startswith("_") and can_match_values(column.type)
     }
-    finders: dict[tuple[str, bool], TermFinder] = {}
+    finders: _Finders = {}
     conditions = request.program.analyze(_find_conditions)
     return {bit: _translate(condition, sources, finders) for bit, condition in conditions.items()}
 
 
-def _translate(
-    expression: Expression, sources: Mapping[int, str], finders: dict[tuple[str, bool], TermFinder]
-) -> TermCondition:
+def _translate(expression: Expression, sources: Mapping[int, str], finders: _Finders) -> TermCondition:
     """Translate one condition. Equal terms share a finder, so that they ask each filter once."""
     match expression:
         case Call("op_and" | "op_or" as name, operands):
@@ -86,7 +86,7 @@ def _translate(
             if (text, has_wildcards) not in finders:
                 finders[text, has_wildcards] = TermFinder(get_term(text, has_wildcards))
             return TermTest(sources[column.id], finders[text, has_wildcards])
-        case Call(_, (Column() as column, *_)) if column.id in sources:
-            finder = make_value_finder(expression)
-            return None if finder is None else TermTest(sources[column.id], finder)
+        case Call(name, (Column() as column, *constants)) if column.id in sources:
+            if (finder := make_value_finder(expression)) is not None:
+                return TermTest(sources[column.id], finders.setdefault((name, tuple(constants)), finder))
     return None
