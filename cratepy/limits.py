@@ -875,8 +875,10 @@ INGEST_STALL_S: Final = 0.5
 INGEST_DEPARTURES: Final = 8
 INGEST_PATIENCE_KEPT_S: Final = 30.0
 #: The part of that timeout for which a request may then wait, and the least such time.
-INGEST_PATIENCE_SHARE: Final = 0.4
+INGEST_PATIENCE_SHARE: Final = 0.5
 INGEST_PATIENCE_S_MIN: Final = 0.05
+#: The part of that wait which may be predicted for a new request, so that few are deferred after they have waited.
+INGEST_PREDICTED_SHARE: Final = 0.6
 #: The last starts of a user's requests from which the wait of the next is predicted.
 INGEST_PACE_SAMPLES: Final = 64
 #: The largest ``max_rows_per_second`` and ``max_active_series``.
@@ -1095,8 +1097,12 @@ SPARE_TURNS: Final = 3
 SCHEDULED_USERS_MAX: Final = 20_000
 #: The small fragments that run in the engine at once.
 ENGINE_CALLS_MAX: Final = 40
+#: The engine's threads beyond the processors: one for so much memory above that of a small node, and the most.
+ENGINE_SPARE_THREAD_BYTES: Final = 96 * MIB
+ENGINE_SPARE_THREADS_FROM_BYTES: Final = 512 * MIB
+ENGINE_SPARE_THREADS_MAX: Final = 16
 #: The share of its time for which a thread may stand still while the event loop is working.
-GIVE_WAY_SHARE: Final = 0.33
+GIVE_WAY_SHARE: Final = 0.5
 #: New containers that start a garbage collection. At Python's 700, the rows of each bulk request are traversed and
 #: promoted although they die with it.
 GC_YOUNG_OBJECTS: Final = 10_000

@@ -46,6 +46,7 @@ def run_overload(directory: Path, *, seconds: float, seed: int, report: Callable
         (node,) = cluster.nodes
         _prepare(node)
         usual_ms = _time_queries(node, seconds / 8)
+        _measure_rate(node, 2, seconds / 6)  # The first rows only fill the buffers, which no node could keep up.
         best = max(_measure_rate(node, senders, seconds / 3) for senders in (2, 8))
         before, cpu_s = _count_rows(node), _read_cpu_s(node)
         with _crowd(node, period_s=SENDERS * _ROWS / (LOAD_FACTOR * best), seed=seed) as replies:

@@ -21,6 +21,7 @@ from cratepy.errors import CrateError, RowOverflow, SQLParseError
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, with_batch_check
 from cratepy.execution.engine.partitioning import take
 from cratepy.functions.kernel_utils import PartialResult, is_repeated, value_codes
+from cratepy.loop_priority import give_way
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.storage.cold.reader import PROFILED_FETCHES
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
@@ -170,6 +171,7 @@ def row_kernel(
         for row in rows:
             if status.is_stopped:
                 raise Stopped
+            give_way()
             yield row
 
     def kernel(*arrays: Any) -> Any:

@@ -275,7 +275,7 @@ class HttpConnection:
                 # rsyslog would come back without a pause.
                 is_early = parser.announced_bytes - parser.body_bytes > limits.SMALL_TRANSFER_BYTES
                 if is_early and endpoint.protocol is not None and not is_rsyslog(request):
-                    self._settings.ingest_load.check_early(user, self._arrival)
+                    self._settings.ingest_load.check_early(user, self._arrival, self._services.cluster.state)
         except Exception as raised:  # a bug must end only its request, not the server
             self._turn_away(request, explain_failure(raised), _CONNECTION_CLOSE)
             return False

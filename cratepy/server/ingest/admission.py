@@ -94,7 +94,7 @@ class Admission:
         if (account := self.lane.open_account()).queued or arrival.delay_s:
             senders = self._find_senders(account)
             wait_s = arrival.delay_s + (self._predict_wait_s(account, senders) if account.queued else 0)
-            if wait_s > min(self._read_patience_s(senders), limits.INGEST_WAIT_S):
+            if wait_s > min(self._read_patience_s(senders) * limits.INGEST_PREDICTED_SHARE, limits.INGEST_WAIT_S):
                 raise _overloaded()
 
     async def wait_admitted(self, holder: object, places: int, *, delay_s: float) -> None:

@@ -26,6 +26,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError, TooManyRequests
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.http.requests import BodyRefused, Request
 from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, TupleBatch, table_name
@@ -123,11 +124,13 @@ class IngestLoad:
             self.release(call.allowance)
             self.turns.release_on_behalf_of(call)
 
-    def check_early(self, user: str, arrival: Arrival) -> None:
+    def check_early(self, user: str, arrival: Arrival, state: ClusterState) -> None:
         """Raise TooManyRequests if a write of the user would be deferred anyway, so that its body need not be kept."""
         CURRENT_USER.set(user)
         try:
             self.admission.check_arrival(arrival)
+            if (quota := self.quotas.find(state, user)) is not None:
+                quota.check_rate()
         except TooManyRequests as error:
             self.turns.open_account().count_deferral(error.message)
             raise

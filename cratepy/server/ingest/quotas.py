@@ -38,7 +38,7 @@ class ActiveSeries:
         """Return which of the keys are active already, or find room. The earlier ones get it first."""
         distinct, firsts, codes = np.unique(keys, return_index=True, return_inverse=True)
         with self._lock:
-            places = self._keys.searchsorted(distinct)
+            places: np.ndarray = np.asarray(self._keys.searchsorted(distinct))
             is_admitted: np.ndarray = places < len(self._keys)
             is_admitted[is_admitted] = self._keys[places[is_admitted]] == distinct[is_admitted]
             is_admitted[is_admitted] = self._seen_s[places[is_admitted]] > now_s - limits.SERIES_ACTIVE_S

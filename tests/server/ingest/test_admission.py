@@ -9,7 +9,7 @@ import trio.testing
 from cratepy import limits
 from cratepy.errors import TooManyRequests
 from cratepy.protocols.http.requests import Request
-from cratepy.server.ingest.admission import Arrival
+from cratepy.server.ingest.admission import PROMPT, Arrival
 from cratepy.server.ingest.calls import Call, IngestLoad
 from cratepy.server.session.session import Session
 from tests.server.fakes import Fakes
@@ -23,10 +23,10 @@ class Model:
         self.load, self.services, self.processor = IngestLoad(), Fakes().services(), trio.StrictFIFOLock()
         self.replies = Counter()
 
-    async def send(self, user="red", timeout_s=60, stall_s=0, is_hung_up=False):
+    async def send(self, user="red", timeout_s=60, stall_s=0, arrival=PROMPT):
         session = Session(self.services, user=user, aborts_transactions=False, protocol="http")
         call, began, reply = Call(LARGE, session, self.load, body_bytes_max=10**7), trio.current_time(), "timed out"
-        call.arrival = Arrival(is_hung_up=is_hung_up)
+        call.arrival = arrival
         try:
             with trio.move_on_after(timeout_s), self.load.admit(call):
                 await call.take_turn()
@@ -72,7 +72,7 @@ def test_a_burst_waits_although_a_few_senders_leave_and_another_user_passes_it()
         await trio.sleep(WORK_S)
         for _ in range(3):
             await model.send(timeout_s=0.01)
-        await model.send(is_hung_up=True)
+        await model.send(arrival=Arrival(is_hung_up=True))
         assert await model.send("blue", 8 * WORK_S) == "stored"
 
     assert simulate(scenario) == {"stored": 201, "timed out": 3, "deferred at once": 1}
@@ -89,6 +89,18 @@ def test_a_short_timeout_is_held_against_neither_other_users_nor_later_bursts(us
             nursery.start_soon(model.send, user)
 
     assert simulate(scenario) == {"stored": 50}
+
+
+def test_the_wait_of_a_connection_counts_against_a_known_timeout():
+    async def scenario(model, nursery):
+        for _ in range(80):
+            nursery.start_soon(model.send, "red", 1)
+        nursery.start_soon(model.send, "blue", 60, 10)
+        await trio.sleep(2)
+        assert await model.send(arrival=Arrival(delay_s=0.9)) == "deferred at once"
+        assert await model.send(arrival=Arrival(delay_s=0.1)) == "stored"
+
+    simulate(scenario)
 
 
 def test_requests_that_wait_for_a_shard_do_not_hold_up_the_others():
