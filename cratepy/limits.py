@@ -869,6 +869,8 @@ INGEST_PLACE_BYTES: Final = 2 * KIB
 INGEST_PACKED_FACTOR: Final = 4
 #: This many requests fit at once, however large they are.
 INGEST_LARGE_MAX: Final = 4
+#: The places of a decoded request are divided by this, unless senders are giving up.
+INGEST_DECODED_PLACES_FRACTION: Final = 4
 #: If no request has ended for this long and none is being decoded, those that run keep only one place each.
 INGEST_STALL_S: Final = 0.5
 #: The number of senders that must give up within some seconds for the node to act on their timeout.

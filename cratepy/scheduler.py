@@ -85,7 +85,7 @@ class Lane:
         self.accounts: dict[str, Account] = {}
         self._spares, self._may_overtake = spares, may_overtake
         self._turns: dict[object, Turn] = {}
-        #: The running turns that have several places.
+        #: The running turns that may have several places.
         self._large: set[Turn] = set()
         self._waiting_accounts: dict[Account, None] = {}
         self._running_users = self._paused = 0
@@ -183,14 +183,23 @@ class Lane:
         self.places = places
         self._dispatch()
 
+    def shrink(self, holder: object, divisor: int) -> None:
+        """Divide the places of the holder's running turn, which keeps at least one."""
+        self._shrink(self._turns[holder], divisor)
+        self._dispatch()
+
     def shrink_running(self) -> None:
         """Leave each running turn a single place."""
-        for turn in self._large:
-            self.held -= turn.places - 1
-            turn.account.places -= turn.places - 1
-            turn.places = 1
-        self._large.clear()
+        while self._large:
+            turn = self._large.pop()
+            self._shrink(turn, turn.places)
         self._dispatch()
+
+    def _shrink(self, turn: Turn, divisor: int) -> None:
+        freed = turn.places - max(turn.places // divisor, 1)
+        self.held -= freed
+        turn.account.places -= freed
+        turn.places -= freed
 
     def _add_turn(self, holder: object, account: Account, places: int) -> Turn:
         assert holder not in self._turns

@@ -118,6 +118,11 @@ class Admission:
             check_s += limits.INGEST_STALL_S  # Thousands may wait, so each looks less and less often.
         senders.starts.append(trio.current_time())
 
+    def note_decoded(self, holder: object) -> None:
+        """Let more requests start, to hide this one's wait for disks and replicas, unless each has to end soon."""
+        if self._read_patience_s(self._find_senders(self.lane.open_account())) == math.inf:
+            self.lane.shrink(holder, limits.INGEST_DECODED_PLACES_FRACTION)
+
     def note_end(self) -> None:
         """Note that a request which had started has been served."""
         if self.lane.waiting:

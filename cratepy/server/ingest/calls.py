@@ -297,13 +297,16 @@ class Call:
         async with self._hold(load.threads):
             while True:
                 try:
-                    return await trio.to_thread.run_sync(self._run_decoder, decoder, predict)
+                    decoded = await trio.to_thread.run_sync(self._run_decoder, decoder, predict)
+                    break
                 except TooManyRequests:
                     # Asking for twice as much each time bounds the rounds.
                     wanted_bytes = 2 * max(allowance.used_bytes, wanted_bytes)
                 load.release(allowance)
                 with self._limit_wait():
                     await load.wait_reserved(allowance, wanted_bytes)
+        load.admission.note_decoded(self)
+        return decoded
 
     def _run_decoder(self, decoder: Callable[[bytes], _T], predict: Callable[[bytes], int] | None) -> _T:
         encoding = self.request.headers.get("content-encoding", "")

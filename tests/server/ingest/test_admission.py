@@ -23,6 +23,10 @@ class Model:
         self.load, self.services, self.processor = IngestLoad(), Fakes().services(), trio.StrictFIFOLock()
         self.replies = Counter()
 
+    async def compute(self):
+        async with self.processor:
+            await trio.sleep(WORK_S / 2)
+
     async def send(self, user="red", timeout_s=60, stall_s=0, arrival=PROMPT):
         session = Session(self.services, user=user, aborts_transactions=False, protocol="http")
         call, began, reply = Call(LARGE, session, self.load, body_bytes_max=10**7), trio.current_time(), "timed out"
@@ -30,10 +34,10 @@ class Model:
         try:
             with trio.move_on_after(timeout_s), self.load.admit(call):
                 await call.take_turn()
+                await self.compute()
+                self.load.admission.note_decoded(call)
                 await trio.sleep(stall_s)
-                for _ in range(2):
-                    async with self.processor:
-                        await trio.sleep(WORK_S / 2)
+                await self.compute()
                 reply = "stored"
         except TooManyRequests:
             reply = "deferred at once" if trio.current_time() == began else "deferred"
@@ -101,6 +105,14 @@ def test_the_wait_of_a_connection_counts_against_a_known_timeout():
         assert await model.send(arrival=Arrival(delay_s=0.1)) == "stored"
 
     simulate(scenario)
+
+
+def test_a_slow_disk_leaves_the_processor_busy():
+    async def scenario(model, nursery):
+        for _ in range(100):
+            nursery.start_soon(model.send, "red", 1.25 * 100 * WORK_S, 6 * WORK_S)
+
+    assert simulate(scenario) == {"stored": 100}
 
 
 def test_requests_that_wait_for_a_shard_do_not_hold_up_the_others():
