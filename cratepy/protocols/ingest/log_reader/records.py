@@ -18,7 +18,7 @@ from cratepy.protocols.ingest.log_reader.bodies import begins_with_fields, split
 from cratepy.protocols.ingest.log_reader.context import FieldNames, ReadContext
 from cratepy.protocols.ingest.log_reader.fields import Fields, flatten_all, take_field
 from cratepy.protocols.ingest.log_reader.line_heads import REPLICA_NUMBER, read_head
-from cratepy.protocols.ingest.log_reader.times import read_head_time_ns, take_times
+from cratepy.protocols.ingest.log_reader.times import read_head_time_ns, restore_hidden_times, take_times
 from cratepy.records import dataclass
 
 #: The memory of a field that is read from a body, apart from its text.
@@ -68,8 +68,11 @@ def read_documents(
     """
     documents = flatten_all([value if type(value) is dict else {} for value in values])
     present = set[str]().union(*documents)
+    if "time" in present and restore_hidden_times(documents, spell):
+        present.add("@timestamp")
     times_ns, sent_ns = take_times(documents, present, names, context)
-    bodies: list[Any] = take_field(documents, present, (*names.message, *usual.MESSAGE_FIELDS), usual.read_texts)
+    bodies: list[Any] = take_field(documents, present, (*names.message, *usual.MOVED_MESSAGE_FIELDS), usual.read_texts)
+    take_field(documents, present, usual.KEPT_MESSAGE_FIELDS, usual.read_texts, found=bodies, is_kept=True)
     without_message = [index for index, body in enumerate(bodies) if body is None] if None in bodies else []
     is_body_json = [False] * len(values)
     for index in without_message:
@@ -129,10 +132,11 @@ def read_records(
 
 
 def _take_severities(records: list[Fields], present: set[str], found: list[str | None] | None = None) -> list[Any]:
-    texts = take_field(records, present, usual.SEVERITY_FIELDS, _read_severities, found=found)
+    texts = take_field(records, present, usual.MOVED_SEVERITY_FIELDS, _read_severities, found=found)
     if None in texts:
         take_field(records, present, usual.DOUBTFUL_SEVERITY_FIELDS, _read_known_severities, found=texts)
-        take_field(records, present, usual.SEVERITY_FIELDS, _name_levels, found=texts, is_kept=True)
+        take_field(records, present, usual.KEPT_SEVERITY_FIELDS, _read_known_severities, found=texts, is_kept=True)
+        take_field(records, present, usual.MOVED_SEVERITY_FIELDS, _name_levels, found=texts, is_kept=True)
         if not present.isdisjoint(usual.IMPLYING_FIELDS):
             texts[:] = [text or usual.imply_severity(record) for text, record in zip(texts, records, strict=True)]
     return texts
@@ -180,6 +184,7 @@ def _read_bodies(read: ReadRecords, indexes: list[int], context: ReadContext) ->
 def _take_body_fields(read: ReadRecords, context: ReadContext) -> None:
     """Move the fields of the bodies into the columns that are still empty."""
     indexes, records = list(read.body_fields), list(read.body_fields.values())
+    restore_hidden_times(records, lambda at: read.bodies[indexes[at]])
     present = set[str]().union(*records)
 
     def fill(column: list[Any], take: Callable[..., Any]) -> None:

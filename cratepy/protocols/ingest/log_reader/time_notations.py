@@ -19,11 +19,15 @@ _MONTH_NUMBERS: Final = {name: number for number, name in enumerate(MONTHS, 1)}
 _EPOCH: Final = datetime.date(1970, 1, 1)
 _MONTH: Final = f"(?P<month>{'|'.join(MONTHS)})"
 _WEEKDAY: Final = "(?:[A-Z][a-z]{2},? )?"
-_CLOCK: Final = (
-    r"(?P<hour>\d\d?):(?P<minute>\d\d):(?P<second>\d\d)(?:[.,:](?P<fraction>\d++))?(?!\d)"
+_AFTER_CLOCK: Final = (
     r"(?:[ \u202f]?(?P<half>[AP]M|[ap]m)\b)?"
     r"(?: ?(?:GMT|UTC)?(?P<offset>Z\b|[+-](?:0\d|1[0-4])(?::?[0-5]\d)?\b))?"
     r"(?: (?P<zone>(?=[A-Z]{2,4}[TCK]\b)(?:" + "|".join(ABBREVIATIONS) + r")\b|[A-Z][a-z]++/[A-Z][\w/-]++))?"
+)
+#: Further pairs of digits make it a hardware address.
+_CLOCK: Final = (
+    r"(?P<hour>\d\d?):(?P<minute>\d\d):(?P<second>\d\d)(?!(?::[\da-fA-F]{2}){3})"
+    rf"(?:[.,:](?P<fraction>\d++))?(?!\d){_AFTER_CLOCK}"
 )
 
 
@@ -43,6 +47,11 @@ def list_notations(clock: str) -> tuple[str, ...]:
 
 _NOTATIONS: Final = (
     *list_notations(_CLOCK),
+    # The locales of East Asia, and runit.
+    rf"(?P<year>\d{{4}})[-/](?P<month>\d\d?)[-/](?P<day>\d\d?),?[ _]{_CLOCK}",
+    # A time without seconds, and the basic format of ISO 8601.
+    r"(?P<year>\d{4})-?(?P<month>\d\d)-?(?P<day>\d\d)(?:T| (?=\d\d:))(?P<hour>\d\d):?(?P<minute>\d\d)"
+    rf"(?:(?P<second>\d\d)(?:[.,](?P<fraction>\d++))?)?(?!:?\d){_AFTER_CLOCK}",
     # The dates of a locale, as in NestJS and .NET, and those of Spark.
     rf"(?P<left>\d\d?)(?P<mark>[-/.])(?P<middle>\d\d?)[-/.](?P<right>\d{{4}}|\d\d),? {_CLOCK}",
     # Tornado and MariaDB's slow log.
@@ -68,7 +77,7 @@ def parse_notation(text: str, context: ReadContext, *, needs_day: bool) -> int |
     else:
         return None
     parts, has_day = found.groupdict(), notation is not _COMPILED[-1]
-    hour, minute, second = int(parts["hour"]), int(parts["minute"]), int(parts["second"])
+    hour, minute, second = int(parts["hour"]), int(parts["minute"]), int(parts["second"] or 0)
     if hour > 23 or minute > 59 or second > 60 or (needs_day and not has_day):
         return None
     if parts["half"]:

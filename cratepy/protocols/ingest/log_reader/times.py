@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import operator
 import re
+from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import partial
@@ -18,7 +19,7 @@ from cratepy.protocols.ingest.log_reader import usual_fields as usual
 from cratepy.protocols.ingest.log_reader.context import FieldNames, ReadContext
 from cratepy.protocols.ingest.log_reader.fields import Fields, take_field
 from cratepy.protocols.ingest.log_reader.time_notations import parse_notation
-from cratepy.types.epoch_units import NANOS_PER_UNIT, guess_unit
+from cratepy.types.epoch_units import NANOS_PER_UNIT, UNIT_THRESHOLDS, guess_unit
 from cratepy.types.parsing import parse_timestamp
 from cratepy.types.temporal import MICROS
 
@@ -35,12 +36,15 @@ _SHORTEST_CHARS, _TEXT_CHARS_MAX = len("2026-01-01T00:00:00Z"), 64
 #: With fewer values, setting up an array costs more than it saves.
 _ARRAY_VALUES_MIN: Final = 256
 _DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789", b"0" * 9)
-#: A duration of a few seconds in nanoseconds is as large as a time in seconds. So a whole number of that size counts as
-#: a time only from the year 2020 on, and any other number from 2001 on.
-_FIRST_WHOLE_SECOND_NS, _FIRST_NUMBER_NS = 1_577_836_800 * 10**9, 10**18
+#: A duration in nanoseconds can be as large as a time in seconds or milliseconds, which so counts only from 2001 on.
+_FIRST_NUMBER_NS: Final = 10**18
+_LEADING_TIME: Final = re.compile(r'\{"time":"([0-9T:.Z+-]{20,40})"')
 _AT_TIME: Final = usual.SENT_TIME_FIELDS.index("time")
 _BEFORE_TIME, _AFTER_TIME = usual.SENT_TIME_FIELDS[:_AT_TIME], usual.SENT_TIME_FIELDS[_AT_TIME + 1 :]
+_AFTER_TIME_NAMES: Final = frozenset({*_AFTER_TIME, *usual.KEPT_TIME_FIELDS})
 _SECONDS, _NANOS = "instant.epochSecond", "instant.nanoOfSecond"
+_PHP_DATE, _PHP_ZONE = "datetime.date", "datetime.timezone"
+_COMPOSED_NAMES: Final = frozenset({_SECONDS, _PHP_DATE, *usual.ACCOMPANIED_TIME_FIELDS})
 
 Times = list[int | None]
 
@@ -57,51 +61,71 @@ def take_times(
     take, read = partial(take_field, records, present, found=found), partial(read_times_ns, context, unit_ns)
     read_time = read if unit_ns else partial(_read_unless_durations, context)
     take(_BEFORE_TIME, read)
-    if not present.isdisjoint(_AFTER_TIME):  # Any of these is more certain than a number that is called time.
-        take(("time",), lambda values: read_time(usual.read_texts(values)))
+    if not present.isdisjoint(_AFTER_TIME_NAMES):
+        # Any of these is more certain than whole seconds that are called time.
+        take(("time",), read if unit_ns else lambda values: read_time(list(map(_drop_whole_seconds, values))))
         take(_AFTER_TIME, read)
+        take(usual.KEPT_TIME_FIELDS, read, is_kept=True)
     take(("time",), read_time)
     if None not in found:
         return found, found
-    if _SECONDS in present:
-        _take_instants(records, found, context)
     # Fluent Bit calls its own time "date", and writes it as seconds with a fraction.
     is_stamped = [
         type(record.get("date")) is float and (context.is_fluent_bit or "log" in record) for record in records
     ]
     sent_ns = found.copy()
     for name in usual.DOUBTFUL_TIME_FIELDS:
-        take((name,), read_time if name == "t" else read)
+        take((name,), read_time if name == "t" else read, is_kept=name == "t")
     for index in compress(count(), is_stamped):
         if "date" not in records[index]:
             sent_ns[index] = found[index]
+    for index, record in enumerate(() if present.isdisjoint(_COMPOSED_NAMES) else records):
+        if found[index] is None:
+            found[index] = sent_ns[index] = read_time_ns(context, None, _compose_time(record))
     return found, sent_ns
 
 
-def _take_instants(records: list[Fields], found: Times, context: ReadContext) -> None:
-    """Take the times that Log4j's JSON layout writes as two numbers."""
-    for index, record in enumerate(records):
-        if found[index] is None and type(record.get(_SECONDS)) is type(record.get(_NANOS)) is int:
-            found[index] = read_time_ns(context, 1, record[_SECONDS] * 10**9 + record[_NANOS])
-            if found[index] is not None:
-                del record[_SECONDS], record[_NANOS]
+def _compose_time(record: Fields) -> Any:
+    """Return the time that two fields of a record give together, as those of Log4j and of Monolog 1 do, or None."""
+    if type(record.get(_SECONDS)) is type(record.get(_NANOS)) is int:
+        return record[_SECONDS] * 10**9 + record[_NANOS]
+    if record.keys() >= {_PHP_DATE, _PHP_ZONE, "level_name"}:
+        return f"{record[_PHP_DATE]} {record[_PHP_ZONE]}"
+    return next((record.get(name) for name, other in usual.ACCOMPANIED_TIME_FIELDS.items() if other in record), None)
+
+
+def restore_hidden_times(records: list[Fields], spell: Callable[[int], str]) -> bool:
+    """Add ``@timestamp`` to the records whose JSON has ``time`` twice, and return True if there are any.
+
+    Go's slog begins with its own time, and a decoder keeps only the application's duration of the same name.
+    """
+    is_restored = False
+    for index, value in enumerate(map(dict.get, records, repeat("time"))):
+        is_duration = ":" not in value if type(value) is str else type(value) in (int, float) and value < 10**12
+        if is_duration and (found := _LEADING_TIME.match(spell(index))):
+            records[index].setdefault("@timestamp", found[1])
+            is_restored = True
+    return is_restored
+
+
+def _drop_whole_seconds(value: Any) -> Any:
+    return None if type(value) is int and value < UNIT_THRESHOLDS["ms"] else value
 
 
 def _read_unless_durations(context: ReadContext, values: list[Any]) -> Times:
-    """Return the times of a field that may be a duration. A number counts only if it is a time of recent years."""
+    """Return the times of a field that may be a duration. A small number counts only from 2001 until tomorrow."""
     times_ns = read_times_ns(context, None, values)
     known, last_ns = list(filter(None, times_ns)), (context.now_us + MICROS.per_day) * 1000
-    if known and (min(known) < _FIRST_WHOLE_SECOND_NS or max(known) > last_ns):
+    if known and (min(known) < _FIRST_NUMBER_NS or max(known) > last_ns):
         for index, (value, time_ns) in enumerate(zip(values, times_ns, strict=True)):
-            if time_ns is not None and ":" not in str(value):
-                first_ns = _FIRST_WHOLE_SECOND_NS if str(value) == str(time_ns // 10**9) else _FIRST_NUMBER_NS
-                times_ns[index] = time_ns if first_ns <= time_ns <= last_ns else None
+            if time_ns is not None and ":" not in str(value) and float(value) < UNIT_THRESHOLDS["us"]:
+                times_ns[index] = time_ns if _FIRST_NUMBER_NS <= time_ns <= last_ns else None
     return times_ns
 
 
 def read_head_time_ns(text: str, context: ReadContext) -> int | None:
     """Return the time at the head of a line. Only in a file does a time of day count without its date."""
-    if ":" not in text:
+    if ":" not in text and "T" not in text:
         return read_time_ns(context, None, float(text))
     time_ns = _parse_iso(text, context) or parse_notation(text, context, needs_day=not context.is_file)
     return time_ns if time_ns is not None and 0 < time_ns < 2**63 else None

@@ -12,22 +12,30 @@ from typing import Any, Final, TypeVar
 #: The fields in which a logger or a shipper says when it has made a record.
 SENT_TIME_FIELDS: Final = (
     *("@timestamp", "timestamp", "time", "ts", "_time", "@t", "timereported", "ISODATE", "__REALTIME_TIMESTAMP"),
-    *("asctime", "Timestamp", "timeMillis", "t.$date", "record.time.timestamp", "time_iso8601", "time_local"),
+    "asctime",
+)
+#: The ``KEPT_`` fields fill a column and also stay attributes, where queries of earlier versions look for them.
+KEPT_TIME_FIELDS: Final = ("Timestamp", "timeMillis", "t.$date", "record.time.timestamp", "time_iso8601", "time_local")
+KEPT_MESSAGE_FIELDS: Final = ("Message", "RenderedMessage", "record.message")
+KEPT_SEVERITY_FIELDS: Final = (
+    *("level_name", "LogLevel", "logLevel", "Level", "@level", "error_severity", "record.level.name", "level.levelStr"),
 )
 #: These may be any date that an application logs, such as that of an order.
 DOUBTFUL_TIME_FIELDS: Final = ("datetime", "date", "t")
-TIME_FIELDS: Final = (*SENT_TIME_FIELDS, *DOUBTFUL_TIME_FIELDS)
-MESSAGE_FIELDS: Final = (
+TIME_FIELDS: Final = (*SENT_TIME_FIELDS, *KEPT_TIME_FIELDS, *DOUBTFUL_TIME_FIELDS)
+#: A field that is the time only beside another one of the same logger: of Python, log4js, and zap in development.
+ACCOMPANIED_TIME_FIELDS: Final = {"created": "levelname", "startTime": "level.levelStr", "T": "L"}
+MOVED_MESSAGE_FIELDS: Final = (
     *("message", "msg", "log", "body", "_msg", "MESSAGE", "short_message", "@m", "@message", "event"),
-    *("Message", "RenderedMessage", "record.message"),
 )
-SEVERITY_FIELDS: Final = (
+MESSAGE_FIELDS: Final = (*MOVED_MESSAGE_FIELDS, *KEPT_MESSAGE_FIELDS)
+MOVED_SEVERITY_FIELDS: Final = (
     *("severity_text", "log.level", "level", "severity", "levelname", "loglevel", "log_level", "lvl", "@l", "LEVEL"),
-    *("detected_level", "syslogseverity-text", "PRIORITY", "level_name", "LogLevel", "logLevel", "Level", "@level"),
-    *("error_severity", "record.level.name"),
+    *("detected_level", "syslogseverity-text", "PRIORITY"),
 )
+SEVERITY_FIELDS: Final = (*MOVED_SEVERITY_FIELDS, *KEPT_SEVERITY_FIELDS)
 #: Only a record with one of these fields gets a severity from :func:`imply_severity`.
-IMPLYING_FIELDS: Final = ("ctx", "@mt", "@i")
+IMPLYING_FIELDS: Final = ("ctx", "@mt", "@i", "M")
 #: These fields often mean something else, so they count only if they name a severity.
 DOUBTFUL_SEVERITY_FIELDS: Final = ("priority",)
 TRACE_FIELDS: Final = ("trace_id", "trace.id", "traceId", "traceID", "traceid", "TraceId", "otelTraceID", "@tr")
@@ -75,6 +83,8 @@ _NUMBERED_LEVELS: Final = {
     "60": "fatal",
 }
 _SEVERITY_CHARS_MAX: Final = 32
+#: The colors of winston, and the offset of a level of slog, as in ``ERROR+2``.
+_DECORATION: Final = re.compile(r"\x1b\[[0-9;]*+m|[+-]\d\Z")
 #: Zipkin and Jaeger also have trace ids of 64 bits.
 _ID: Final = re.compile(r"(?!0+\Z)(?:[0-9a-fA-F]{16}){1,2}")
 _TEXT_TYPES: Final = frozenset({str, type(None)})
@@ -117,7 +127,9 @@ def read_known_severity(value: Any) -> str | None:
 
 
 def imply_severity(record: Mapping[str, Any]) -> str | None:
-    """Return the severity of MongoDB, which calls it ``s``, or the one that Serilog's compact format leaves out."""
+    """Return the severity that MongoDB calls ``s`` and zap ``L``, or that Serilog's compact format leaves out."""
+    if record.keys() >= {"L", "T", "M"}:
+        return read_known_severity(record["L"])
     if record.keys() >= {"s", "c", "ctx"}:
         return read_known_severity(str(record["s"]).rstrip("12345"))
     return "Information" if "@mt" in record or "@i" in record else None
@@ -130,7 +142,7 @@ def name_level(value: Any) -> str | None:
 
 def number_severity(text: str | None) -> int | None:
     """Return OpenTelemetry's number for the name of a severity, or None if the name is not known."""
-    return None if text is None else _SEVERITY_NUMBERS.get(text.strip().lower())
+    return None if text is None else _SEVERITY_NUMBERS.get(_DECORATION.sub("", text).strip().lower())
 
 
 def read_severity_number(value: Any) -> int | None:

@@ -83,7 +83,7 @@ class LogRecords:
         self._resources.append(text)
         self._services.append(service)
         self._severities.append(
-            next(filter(None, map(usual.read_severity, map(fields.get, usual.SEVERITY_FIELDS))), None)
+            next(filter(None, map(usual.read_severity, map(fields.get, usual.MOVED_SEVERITY_FIELDS))), None)
         )
         return len(self._resources) - 1
 

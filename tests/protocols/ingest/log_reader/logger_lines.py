@@ -76,6 +76,35 @@ COMPLETE: Final = {
     "compose": f"shop-1  | {LOCAL},120 WARN @!",
     "compose json": f'shop_1  | {{"time":"{ISO}","level":"warn","msg":"@!"}}',
     "compose with times": "shop-1  | 2026-03-23T09:00:01.120000000Z warn: @!",
+    "python thread": f"{LOCAL},120 shop MainThread WARNING @!",
+    "python dashes": f"{LOCAL},120-shop-WARNING-@!",
+    "python long name": f"{LOCAL},120 - my shop - WARNING - @!",
+    "python semicolons": f"{LOCAL},120;shop;WARNING;@!",
+    "python json": '{"created":1774256401.12,"levelname":"WARNING","message":"@!"}',
+    "weblogic thread": f"{LOCAL},120 [[ACTIVE] ExecuteThread: '1'] WARN @!",
+    "log4j thread": f"[{LOCAL}] [Server thread/WARN]: @!",
+    "sling": "23.03.2026 09:00:01.120 *WARN* [main] @!",
+    "beego": "2026/03/23 09:00:01.120 [W] [main.go:9] @!",
+    "telegraf": f"{ISO} W! [agent] @!",
+    "android": "03-23 09:00:01.120  1702  2395 W Shop: @!",
+    "go with a prefix": "shop: 2026/03/23 09:00:01 main.go:9: WARN @!",
+    "slog with a duration": f'{{"time":"{ISO}","level":"WARN+2","msg":"@!","time":1500000000}}',
+    "zap development": f'{{"L":"WARN","T":"{ISO}","M":"@!"}}',
+    "monolog dotted": f"[{LOCAL}] my.shop.WARNING: @!",
+    "monolog 1": (
+        '{"message":"@!","level_name":"WARNING","datetime":{"date":"2026-03-23 10:00:01","timezone":"Europe/Berlin"}}'
+    ),
+    "pm2": f"0|shop  | {LOCAL} +00:00: WARN @!",
+    "pino-pretty milliseconds": "[1774256401120] WARN (7 on gate): @!",
+    "nestjs in japan": "[Nest] 7  - 2026/3/23 9:00:01    WARN [Shop] @!",
+    "log4js json": f'{{"startTime":"{ISO}","data":["@!"],"level":{{"level":30000,"levelStr":"WARN"}}}}',
+    "winston in color": f'{{"timestamp":"{ISO}","level":"\\u001b[33mwarn\\u001b[39m","message":"@!"}}',
+    "basic iso": "20260323T090001Z WARN @!",
+    "sidekiq": f"{ISO} pid=7 tid=abc WARN: @!",
+    "syslog without pid": f"Mar 23 09:00:01 gate shop: {LOCAL},120 WARN @!",
+    "syslog logfmt": f'Mar 23 09:00:01 gate dockerd[7]: time="{ISO}" level=warning msg="@!"',
+    "syslog json": f'{ISO} gate shop[7]: {{"level":"warn","msg":"@!"}}',
+    "syslog klog": "Mar 23 09:00:01 gate kubelet[7]: W0323 09:00:01.120000 1 shop.go:9] @!",
 }
 WITHOUT_DATE: Final = {
     "logback": "09:00:01.120 [main] WARN com.example.Shop -- @!",
@@ -99,6 +128,7 @@ WITHOUT_LEVEL: Final = {
     "django": '[23/Mar/2026 09:00:01] "GET /@! HTTP/1.1" 200 9',
     "access": '192.0.2.1 - ann [23/Mar/2026:10:00:01 +0100] "GET /ERROR HTTP/1.1" 200 9 "-" "@!"',
     "debug": "Mon, 23 Mar 2026 09:00:01 GMT shop:db @!",
+    "alternatives": f"update-alternatives {LOCAL}: @!",
     "squid": "1774256401.120     12 192.0.2.1 TCP_MISS/200 9 GET @!",
 }
 LINES: Final = COMPLETE | WITHOUT_DATE | WITHOUT_LEVEL

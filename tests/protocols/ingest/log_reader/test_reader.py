@@ -78,6 +78,7 @@ def test_all_protocols_read_whole_and_damaged_lines_alike(seed):
             "3 ERROR pages",
         ),
         *("2026-02-30 09:00:01 no such day", "2099-01-01 00:00:00 is far ahead", "03/04/2026 09:00:01 is ambiguous"),
+        *("1234567890.12 EUR paid", "FINE WINE sold", "err: <nil>", "trace: 4bf92f35", "<999> left", "TRACE /a 405"),
         '{"a":' * 20 + "1" + "}" * 20,
         pytest.param("a=1 " * limits.LOG_BODY_CHARS_MAX, id="long"),
     ],
@@ -87,7 +88,11 @@ def test_an_ordinary_message_gives_nothing(line):
 
 
 @pytest.mark.parametrize(
-    "rest", ["no ERROR found", "GET /a/ERROR 200", "retried after error: none", "java.lang.ERROR x"]
+    "rest",
+    [
+        *("no ERROR found", "GET /a/ERROR 200", "retried after error: none", "java.lang.ERROR x"),
+        *("192.0.2.1 TRACE / - 80", "status: FAIL", "error rate is 0", "Debug mode: off"),
+    ],
 )
 def test_a_level_within_the_message_does_not_count(rest):
     assert "severity_text" not in decode_one({"message": f"{LOCAL} {rest}"})
@@ -105,13 +110,29 @@ def test_the_fields_of_a_body_become_attributes_and_replace_nothing():
     assert (row["severity_text"], row["attributes"]) == ("warn", expected | {"none": ""})
 
 
-@pytest.mark.parametrize(
-    "duration", [12, 0.25, 250_000_000, 1_500_000_000, "3000000000", 2 * 10**11, "00:00:01.5", "2s"]
-)
+@pytest.mark.parametrize("duration", [12, 0.25, 250_000_000, 999_999_999, "3000000000", 2 * 10**11, "00:00:01.5", "2s"])
 def test_a_duration_called_time_stays_an_attribute(duration):
     for more, time_us in (({}, ARRIVAL_US), ({"ts": NOW_NS}, NOW_NS // 1000)):
         row = decode_one({"time": duration, "msg": "", **more})
         assert (row["time"], row["attributes"]) == (time_us, {"time": duration})
+
+
+@pytest.mark.parametrize(
+    ("value", "time_s"), [(1_234_567_890, 1_234_567_890), ("1500000000", 15 * 10**8), (9 * 10**17, 9 * 10**8)]
+)
+def test_an_old_time_is_no_duration(value, time_s):
+    assert decode_one({"time": value})["time"] == time_s * 10**6
+
+
+def test_the_time_of_pino_yields_to_no_field_of_the_application():
+    assert decode_one({"time": SECOND_US // 1000, "ts": "1500000000.000100"})["time"] == SECOND_US
+
+
+def test_the_fields_that_earlier_versions_left_among_the_attributes_stay_there():
+    for name in ("Timestamp", "t"):
+        document = {name: ISO, "Message": "slow", "level_name": "gold", "LogLevel": "Warning"}
+        assert summarize([decode_one(document)]) == [[SECOND_US + 120_000, "Warning", 13, "slow", document]]
+    assert "severity_text" not in decode_one({"Level": 3, "level_name": "gold"})
 
 
 def test_a_number_called_time_yields_to_another_time_unless_it_is_named():
