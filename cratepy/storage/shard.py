@@ -26,7 +26,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.clock import Clock
-from cratepy.errors import SegmentBuildFailed, ShardFailed, StaleRouting
+from cratepy.errors import CopiesBehind, DiskFull, SegmentBuildFailed, ShardFailed, StaleRouting
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.model.catalog.schema import TableDefinition
@@ -479,21 +479,40 @@ class Shard:
     def _search_indexed(self, ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T], question: Q) -> T:
         """Call ``ask`` on text indexes that have all refreshed rows. Raises SegmentBuildFailed and DiskFull.
 
-        Refreshed rows of the write buffer become a segment first, and so do those of the next refreshes.
+        Refreshed rows of the write buffer become a segment first, and so do those of the next refreshes. While a full
+        disk or a slow replica prevents that, lines of logs are indexed in memory.
         """
         core = self._core
         for _ in range(_STATE_ATTEMPTS):
             core.visibility.record_index_use()
             if core.state.ranges:
                 core.builds.raise_if_backing_off()
-                self.build_segment()
+                if not self._build_for_search():
+                    return self._search_with_retry(ask, question, includes_ranges=True)[0]
             answer, ranges = self._search_with_retry(ask, question)
             if not ranges:
                 return answer
         raise StaleRouting(f"the refreshed rows of {core} are not indexed yet")
 
+    def _build_for_search(self) -> bool:
+        """Write the buffer as a segment. Return False if it has lines of logs, and that has to wait."""
+        are_lines = has_searchable_lines(self.definition) and not self._core.has_had_head
+        if are_lines and self.is_maintenance_deferred:
+            return False
+        try:
+            self.build_segment()
+        except (DiskFull, CopiesBehind):
+            if not are_lines:
+                raise
+            return False
+        return True
+
     def _search_with_retry(
-        self, ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T], question: Q
+        self,
+        ask: Callable[[ShardText, tuple[LiveSegment, ...], Q, Layout], T],
+        question: Q,
+        *,
+        includes_ranges: bool = False,
     ) -> tuple[T, tuple[LiveRange, ...]]:
         """Call ``ask`` on the text indexes of the current segments, and also return the ranges of the same refresh.
 
@@ -505,6 +524,9 @@ class Shard:
             core.check_sizes()
             segments = (state := core.state).segments
             try:
+                if includes_ranges and state.ranges:
+                    text, extended = core.text.include_ranges(segments, state.ranges, core.layout, core.cache)
+                    return ask(text, extended, question, core.layout), ()
                 return ask(core.text, segments, question, core.layout), state.ranges
             except SegmentDamaged as error:
                 raise core.health.fail_with(error) from error

@@ -8,6 +8,7 @@ segments share a view.
 from __future__ import annotations
 
 import itertools
+import operator
 import threading
 import weakref
 from collections.abc import Callable, Sequence
@@ -19,6 +20,8 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model.catalog.full_text import TextQuery
+from cratepy.storage.buffer.buffered_segment import LiveRange
+from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.operations import SearchRequest
 from cratepy.storage.segment.blocks import BEST_COMPRESSION, Layout
@@ -29,7 +32,8 @@ from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.formats import FieldMeta
 from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.queries import UNKNOWN_COST
-from cratepy.storage.text.scratch import remove_left_overs
+from cratepy.storage.text.scratch import build_directory, remove_left_overs
+from cratepy.storage.text.scratch_segments import extend_view
 from cratepy.storage.text.searching import QueryBuilders, find_matches, query_builders, search_segments, top_k_values
 from cratepy.storage.text.top_k import CorruptionHandler, ShortSearch, read_hit_values, top_k_hits, top_k_query
 from cratepy.storage.text.view import TextView, ViewMaker, has_text_index, read_text_meta
@@ -69,6 +73,9 @@ class ShardText:
         self._cached_builders: tuple[TextView, Layout, QueryBuilders] | None = None
         #: True if the view links a file that has been evicted from the node's disk.
         self._has_evicted_files = False
+        #: The last result of :meth:`include_ranges`, after the view, the ranges and the layout that it was made of.
+        self._extended: tuple[tuple[object, ...], ShardText, tuple[LiveSegment, ...]] | None = None
+        self._extending_lock = threading.Lock()
         remove_left_overs(files, directory)
 
     @property
@@ -86,7 +93,7 @@ class ShardText:
                 self._lock.release()
 
     def _drop_view(self) -> None:
-        self._view = self._cached_builders = None
+        self._view = self._cached_builders = self._extended = None
         self._has_evicted_files = False
         self._maker.close()
 
@@ -116,6 +123,28 @@ class ShardText:
             check=check,
         )
         segment.entry = msgspec.structs.replace(segment.entry, files=(*segment.entry.files, *entries))
+        self._extended = None
+
+    def include_ranges(
+        self, segments: tuple[LiveSegment, ...], ranges: Sequence[LiveRange], layout: Layout, cache: ColumnCache
+    ) -> tuple[ShardText, tuple[LiveSegment, ...]]:
+        """Index ranges of the buffer in memory. Return indexes and segments that have their rows after the others.
+
+        Raises the same errors as ``search``.
+        """
+        sources = (view := self._view_of(segments), ranges, layout)
+        with self._extending_lock:
+            if (known := self._extended) is None or not all(map(operator.is_, known[0], sources)):
+                size_bytes = sum(buffer.ordinary_bytes for buffer in {live.buffer for live in ranges})
+                try:
+                    with build_directory(self._files, self._directory, bytes_expected=size_bytes) as scratch:
+                        text = ShardText(self._files, scratch)
+                        view = extend_view(view, ranges, scratch, layout=layout, cache=cache, on_evicted=text.close)
+                except OSError as error:
+                    raise TextIndexFailed(f"the newest rows of {self._directory} cannot be indexed: {error}") from error
+                text._view = view
+                known = self._extended = (sources, text, view.segments)
+        return known[1:]
 
     def _widest_fields(self, segments: Sequence[LiveSegment]) -> tuple[FieldMeta, ...]:
         """Return the index fields of the segment that has the most."""
@@ -251,7 +280,7 @@ class ShardText:
             for number in numbers:
                 self._fields.pop(number, None)
             if self._view is not None and any(live.segment.number in numbers for live in self._view.segments):
-                self._view = self._cached_builders = None
+                self._view = self._cached_builders = self._extended = None
                 self._maker.close()
 
     @property

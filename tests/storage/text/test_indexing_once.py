@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import random
 from pathlib import Path
 from typing import Any
@@ -15,6 +16,7 @@ from cratepy.functions.analysis.match_options import FORMULA
 from cratepy.model.catalog.full_text import Formula, IndexDefinition, MatchQuery
 from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT
 from cratepy.storage.buffer import buffered_segment
+from cratepy.storage.maintenance import segment_files
 from cratepy.storage.operations import SearchRequest
 from cratepy.storage.segment.blocks import COMPACT
 from cratepy.storage.shard import Shard
@@ -187,6 +189,29 @@ def test_refreshes_write_segments_only_while_searches_need_an_index(tmp_path: Pa
     clock.advance(limits.SEARCH_IDLE_S + 1)
     assert count_segments_after("c") == 2
     assert found(shard, match("timeout"), limit=5) == ["a", "b", "c"]
+
+
+@pytest.mark.parametrize("stored", ["", "ab"])
+def test_a_full_disk_stops_no_search_that_needs_an_index(
+    tmp_path: Path, indexed: list[int], monkeypatch: pytest.MonkeyPatch, stored: str
+) -> None:
+    def fail(*arguments: Any, **options: Any) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    write_segments(shard := open_shard(tmp_path / "s", definition=LOGS), stored)
+    for keys in ("cde", "f"):
+        shard.write(insert(dict.fromkeys(keys, (1, "timeout x"))))
+        shard.refresh()
+    shard.write(delete("a", "d"))
+    shard.refresh()
+    expected = [*stored[1:], *"cef"]
+    with monkeypatch.context() as patch:
+        patch.setattr(segment_files, "write_buffer", fail)
+        assert list_matches(shard, match("timeuot", ("fuzziness", "2"))) == ["c", "e", "f"]
+        assert found(shard, match("x")) == sorted(found(shard, match("x"), limit=9)) == expected
+        assert (shard.segment_count, sum(indexed)) == (len(stored), len(stored) + 4)
+    shard.build_segment()
+    assert found(shard, match("x")) == expected
 
 
 def test_new_lines_are_found_while_a_full_buffer_is_packed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
