@@ -6,12 +6,13 @@ Sub-columns and subscripts both read through this module, and therefore agree.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Any, Final
 
 from cratepy.errors import CrateError
 from cratepy.types.casts import cast_json_value
-from cratepy.types.data_types import BIGINT, DATETIME_KINDS, DataType, TypeKind
+from cratepy.types.data_types import BIGINT, DATETIME_KINDS, LONG_INTEGER, DataType, TypeKind
 from cratepy.types.parsing import parse_standard_timestamp
 
 #: The only Python type that decoded JSON has for a value of these kinds.
@@ -31,6 +32,7 @@ _PLAIN: Final[dict[TypeKind, type]] = {
 }
 _NON_FINITE: Final = ("NaN", "Infinity", "-Infinity")
 _BIGINT_LIMIT: Final = 2**63
+_INTEGER: Final = re.compile(r"0|-?[1-9][0-9]*")
 
 
 def read_stored_value(value: Any, data_type: DataType) -> Any:
@@ -78,6 +80,14 @@ def _is_of_type(value: Any, data_type: DataType) -> bool:
         return value in _NON_FINITE or (_is_of_type(value, BIGINT) and float(value) == value)
     if data_type.is_integer:
         return kind is int and -_BIGINT_LIMIT <= value < _BIGINT_LIMIT
+    if data_type.kind == TypeKind.NUMERIC and data_type == LONG_INTEGER:  # A cast would round a kept fraction.
+        return (
+            bool(_INTEGER.fullmatch(value))
+            if kind is str
+            else value.is_integer()
+            if kind is float
+            else kind is not bool
+        )
     if kind is str and data_type.kind in DATETIME_KINDS:  # A cast takes more notations than an inferred type does.
         try:
             parse_standard_timestamp(value, keeps_zone=True, unit=data_type.unit)

@@ -50,6 +50,7 @@ from cratepy.execution.writes.schema_evolution import (
     create_partitions,
     definition_of,
     has_older_nodes,
+    may_keep_fractions,
     may_widen_numerics,
     preview_change,
 )
@@ -198,6 +199,7 @@ class BlockWriter:
             }
             block = RowBlock(layout, count, {}, (errors or {}) | (refused or {}), unnamed, refused=refused or {})
             block.has_older_nodes = has_older_nodes(self._cluster)
+            block.may_keep_fractions = may_keep_fractions(self._cluster)
             block.may_widen_numerics = may_widen_numerics(self._cluster)
             block.paths = context
             block.may_hold_series = True
@@ -256,6 +258,7 @@ class BlockWriter:
                     state = preview_change(state, definition, grown, large_integers)
                 definition = state.tables[definition.uuid].definition
                 block = RowBlock(make_layout(definition), count, {}, has_older_nodes=is_mixed)
+                block.may_keep_fractions = may_keep_fractions(self._cluster)
                 block.may_widen_numerics = may_widen_numerics(self._cluster)
                 if (conflict := program.find_conflict(block.layout)) is not None:
                     raise conflict

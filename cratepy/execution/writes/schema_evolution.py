@@ -61,6 +61,11 @@ def may_widen_numerics(cluster: ClusterService) -> bool:
     return lowest_protocol_level(cluster) >= Capability.DECIMAL_WIDENING
 
 
+def may_keep_fractions(cluster: ClusterService) -> bool:
+    """Return True unless a reachable node would round a fraction that is kept under a key of long integers."""
+    return lowest_protocol_level(cluster) >= Capability.KEPT_FRACTIONS
+
+
 async def create_partitions(
     cluster: ClusterService, definition: TableDefinition, missing: Sequence[PartitionValues], new_id: Callable[[], str]
 ) -> None:

@@ -53,6 +53,7 @@ from cratepy.execution.writes.schema_evolution import (
     SchemaEvolution,
     definition_of,
     has_older_nodes,
+    may_keep_fractions,
     may_widen_numerics,
 )
 from cratepy.model.catalog.schema import TableDefinition
@@ -269,6 +270,7 @@ class Updater:
             partial(
                 apply_changes,
                 has_older_nodes=has_older_nodes(self._cluster),
+                may_keep_fractions=may_keep_fractions(self._cluster),
                 may_widen_numerics=may_widen_numerics(self._cluster),
             ),
             found.layout,

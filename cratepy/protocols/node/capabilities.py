@@ -83,6 +83,7 @@ class Capability(IntEnum):
     TRANSLOG_FORMAT_3 = 17  # Reads translog records of the kind ``series``.
     SERIES_ROWS = 17  # Takes the rows of time series in a ``ShardWrite``, with the columns of each series once.
     USER_QUOTAS = 18  # Keeps and applies the limits on the rows and series of users.
+    KEPT_FRACTIONS = 18  # Reads a fraction as NULL if it is kept under a key of long integers.
     LOG_RECORDS = 18  # Reads files with the option ``log_records``.
     REPLICA_LABELS = 18  # Joins the series of a selector that differ in ``promql.replica_label``.
     SERIES_PLACEMENT = 18  # Has the function ``series_placement``.

@@ -52,3 +52,20 @@ def test_keys_that_json_has_no_type_for_are_still_cast(cluster: Cluster) -> None
     for n, count in (("'5'", 1), ("5.4", 0)):
         query = f"SELECT count(*) FROM kept_casts WHERE t = {{n = {n}, at = '1970-01-01', f = 1.5::numeric(3, 2)}}"
         assert node.sql(query)["rows"] == [[count]]
+
+
+@pytest.mark.parametrize("copies", [1, 300])
+def test_a_key_of_long_integers_keeps_what_it_would_round(cluster: Cluster, copies: int) -> None:
+    node, table = cluster.nodes[0], f"kept_long_{copies}"
+    node.sql(f"CREATE TABLE {table} (id INTEGER PRIMARY KEY, t OBJECT) CLUSTERED INTO 1 SHARDS{_KEEPS}")
+    node.sql(f"INSERT INTO {table} VALUES (-2, {{k = {10**19}}}), (-1, {{k = 0.5}})")
+    values = [10**19, 7, 0.5, -2.25, 1e-30, 1e300, 10**40, "0.5", "007", "NaN", "x", True] * copies
+    rows = [[index, {"n": value, "ns": [value]}] for index, value in enumerate(values)]
+    node.sql(f"INSERT INTO {table} VALUES (?, ?)", bulk_args=rows)
+    expected = [[row, *[str(row["n"]) if row["n"] in (10**19, 7) else None] * 2] for _, row in rows]
+    query = f"SELECT t, t['n']::text, t['ns'][1]::text FROM {table} WHERE"
+    for step in ("REFRESH", "OPTIMIZE"):
+        node.sql(f"{step} TABLE {table}")
+        assert node.sql(f"{query} id >= 0 ORDER BY id")["rows"] == expected
+        assert node.sql(f"{query} id = 2")["rows"] == [expected[2]]
+        assert node.sql(f"SELECT t, t['k'] FROM {table} WHERE id = -1")["rows"] == [[{"k": 0.5}, None]]

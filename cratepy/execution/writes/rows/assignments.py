@@ -81,6 +81,7 @@ def apply_changes(
     *,
     has_older_nodes: bool = False,
     may_widen_numerics: bool = True,
+    may_keep_fractions: bool = True,
 ) -> tuple[RowBlock, dict[str, DataType]]:
     """Apply assignments, generated columns and constraints to the current rows in ``image``.
 
@@ -89,7 +90,7 @@ def apply_changes(
     subquery results. ``assigned`` has the assignments' values if the caller has already computed them.
     """
     block = RowBlock(layout, count, dict(image), has_older_nodes=has_older_nodes, may_widen_numerics=may_widen_numerics)
-    block.paths = context
+    block.paths, block.may_keep_fractions = context, may_keep_fractions
     columns = {**image, **(others or {})}
     values: Sequence[pa.Array | list[Any]] | None = assigned
     block.warnings = context.warnings

@@ -41,6 +41,7 @@ from cratepy.types.data_types import (
     BIGINT,
     DOUBLE,
     LONG_INTEGER,
+    NUMERIC,
     UNDEFINED,
     DataType,
     Field,
@@ -49,6 +50,7 @@ from cratepy.types.data_types import (
     innermost,
     is_undetermined,
     numeric,
+    with_element,
 )
 from cratepy.types.input_casts import convert_raw, refusal
 from cratepy.types.numeric_keys import LONG_NUMBER, restore_from_text
@@ -284,11 +286,19 @@ class _Fitter:
             known, kept = shape.parts.get(key), self._store_untyped(part, depth)
             if known is not None and not _reads_as_null(kept, _shape_to_type(known, None)):
                 raise
+            if type(known) is _InferredKey and self._is_cast_by_older_nodes(kept, known.type):
+                raise
             if type(known) is _InferredKey and innermost(known.type).is_integer:
                 if not _reads_as_null(kept, widen(known.type)):
                     return self._widen_or_pin(kept, known)
             self.conflicts.append((shape.keys, "no type") if known is None else ((*shape.keys, key), "other type"))
             return kept
+
+    def _is_cast_by_older_nodes(self, kept: Any, data_type: DataType) -> bool:
+        """Return True if a node would read a kept value as a long integer, because any numeric can be made of it."""
+        if self._block is None or self._block.may_keep_fractions or innermost(data_type) != LONG_INTEGER:
+            return False
+        return not _reads_as_null(kept, with_element(data_type, NUMERIC))
 
     def _widen_or_pin(self, value: Any, inferred: _InferredKey) -> Any:
         """Store a value that an integer key reads as NULL but a double would read, such as ``"NaN"``.

@@ -81,6 +81,8 @@ class RowBlock:
     has_older_nodes: bool = False
     #: False if some node of the cluster cannot give an inferred numeric more digits.
     may_widen_numerics: bool = True
+    #: False if some node would round a fraction that is kept under a key of long integers.
+    may_keep_fractions: bool = True
     #: The statement's switches and notes of access paths.
     paths: PathScope = field(default_factory=PlanningScope)
     #: The inferred integer columns and keys that get their first value beyond 2**53 from these rows.
