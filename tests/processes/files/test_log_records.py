@@ -98,6 +98,24 @@ def test_multiline_begins_a_record_at_the_line_of_every_logger(node, tmp_path):
     assert [body for (body,) in rows] == [*records, "alone", "unrelated output"]
 
 
+@pytest.mark.parametrize(
+    "record",
+    [
+        f"{LOCAL} ERROR failed\nTraceback (most recent call last):\n  x()\nshop.errors.Duplicate: a",
+        f'[{LOCAL}] local.ERROR: failed\n[stacktrace]\n#0 /a.php(1): f()\n#1 {{main}}\n"}} ',
+        f"{LOCAL} [ERR] failed\nSystem.SqlException (0x8013): a\n   at A.B()\n--- End of stack trace ---\n   at C()",
+        f"{LOCAL} ERROR failed\nTypeError [ERR_ARG]: a\n    at f (a.js:1:1) {{\n  code: 1\n}}",
+        "Mar 23, 2026 9:00:01 AM a.Shop main\nSEVERE: failed\njava.lang.Throwable: a\n\tat a.B",
+        f"web-1  | {LOCAL} ERROR failed\nweb-1  | java.io.IOException: a\nweb-1  | \tat a.B",
+    ],
+)
+def test_a_stack_trace_belongs_to_its_record(node, record):
+    rows = upload(node, "otel.logs", f"{record}\n" * 2, preview="true", multiline="true")["rows"]
+    assert [(row[0], row[1], row[3]) for row in rows] == [(SECOND_MS, 17, record)] * 2
+    rows = upload(node, "otel.logs", record, preview="true")["rows"]
+    assert [row[:2] for row in rows[1:]] == [[SECOND_MS, 17]] * record.count("\n")
+
+
 def test_ignore_errors_skips_a_panic_in_an_ordinary_table(node):
     text = to_json({"msg": "a", "n": 1, "o": {"k": [1]}, "l": ["x"]}) + PANIC + to_json({"msg": "b" * 50})
     for _ in range(2):

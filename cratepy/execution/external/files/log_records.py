@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from cratepy.errors import BadCopyFileFormat
 from cratepy.execution.external.files.file_columns import parse_csv_strings
-from cratepy.execution.external.files.formats.line_records import TRACE_LINE, split_lines
+from cratepy.execution.external.files.formats.line_records import RECORD_TRACE_LINE, split_lines
 from cratepy.execution.external.files.formats.parsed_block import Chunk, ParsedBlock
 from cratepy.execution.external.files.line_rows import parse_lines
 from cratepy.execution.external.files.log_patterns import MESSAGE, TIME_TYPE, extract_groups
@@ -171,7 +171,7 @@ def _continue_records(read: ReadRecords, is_plain: list[bool], parsed: ParsedBlo
     """
     if None not in read.times_ns[1:]:
         return
-    is_trace = pc.match_substring_regex(pa.array(read.bodies, pa.string()), TRACE_LINE).to_pylist()
+    is_trace = pc.match_substring_regex(pa.array(read.bodies, pa.string()), RECORD_TRACE_LINE).to_pylist()
     last_ns, texts, numbers = next(filter(None, read.times_ns), None), read.severity_texts, read.severity_numbers
     for index, time_ns in enumerate(read.times_ns):
         last_ns = time_ns or last_ns

@@ -18,8 +18,8 @@ from cratepy.protocols.ingest.log_reader.line_heads import LineHead, read_head
 _KEY: Final = r"[A-Za-z_@][\w./@-]*+"
 _VALUE: Final = r'"(?>[^"\\]++|\\.)*+"|[^\s"]*+'
 _PAIR: Final = re.compile(rf"({_KEY})=({_VALUE})")
-#: A single pair is as likely the beginning of a sentence.
-_PAIRS: Final = re.compile(rf"(?>{_KEY}=(?:{_VALUE})(?:[ \t]++|(?=[\r\n])|\Z)){{2,}}+")
+#: A single pair is as likely the beginning of a sentence, unless it is the line that Fluent Bit has read.
+_PAIRS: Final = re.compile(rf"(?>{_KEY}=(?:{_VALUE})(?:[ \t]++|(?=[\r\n])|\Z)){{2,}}+|log=(?=\")(?:{_VALUE})\Z")
 #: Only a number that prints as it was written becomes one, so that ids and versions keep their digits.
 _NUMBER: Final = re.compile(r"(?!-0\Z)-?(?:0|[1-9][0-9]{0,14})(\.[0-9]{1,17})?")
 _BOOLEANS: Final = {"true": True, "false": False}
@@ -32,7 +32,9 @@ begins_with_fields: Final = re.compile(rf"\{{|{_KEY}=").match
 def split_body(body: str) -> tuple[LineHead, Fields]:
     """Return the head of a body, and its fields with dotted names in place of nested objects."""
     if fields := _read_fields(body):
-        return _NO_HEAD, fields
+        # Docker, Fluent Bit and Vector put a program's line into an envelope.
+        line = fields.get("log") or fields.get("message")
+        return _NO_HEAD, _read_fields(line) | fields if type(line) is str and begins_with_fields(line) else fields
     head = read_head(body)
     rest = head.payload[head.time_end :].lstrip(" \t]:")
     return head, _read_fields(rest) if len(rest) < len(body) else {}

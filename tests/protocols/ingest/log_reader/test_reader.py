@@ -158,6 +158,13 @@ def test_only_the_time_of_a_logger_or_a_shipper_can_prove_a_retry(document, name
     assert batch.sent.times_ns.any() == is_proof
 
 
+def test_a_line_is_read_within_the_envelope_of_its_shipper():
+    for line in ('{"level":"warn","status":502}\n', "level=warn status=502"):
+        row = decode_one({"message": json.dumps({"log": line})})
+        assert (row["severity_text"], row["attributes"]) == ("warn", {"log": line, "status": 502})
+    assert decode_one({"message": f'log="{LOCAL} WARN slow"'})["severity_text"] == "WARN"
+
+
 def test_a_body_may_have_nan_and_may_leave_out_serilogs_usual_level():
     row = decode_one({"message": '{"@mt": "took {Ratio}", "Ratio": NaN}'})
     assert (row["severity_number"], row["attributes"]["Ratio"]) == (9, "NaN")

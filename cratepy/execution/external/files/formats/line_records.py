@@ -28,6 +28,14 @@ TRACE_LINE: Final = (
     r"^(?:\s|$|Caused by: |Traceback \(|During handling of |The above exception |goroutine \d|created by "
     r"|[\w.$]*(?:Error|Exception)(?::|$)|[\w./()*]+\(.*\)$)"
 )
+#: Log records also know those of PHP, exceptions of any name, and the prefix of Docker Compose.
+RECORD_TRACE_LINE: Final = (
+    rf"^(?:[\w.-]+ +\| )?(?:{TRACE_LINE.removeprefix('^')}|#\d+ |\[stacktrace\]|Stack trace:|--- End of |\"?\}} ?$"
+    r"|(?:\w+\.){2,}[A-Z][\w$]*(?:: |$)|[\w.]*(?:Error|Exception) [\[(]\w+[\])]: )"
+)
+#: java.util.logging writes a record's level and message below a line like this.
+_JAVA_HEADER: Final = r"^\w{3} \d\d?, \d{4} [\d:]+.[AP]M \S+(?: \S+)?$"
+_JAVA_MESSAGE: Final = r"^(?:SEVERE|WARNING|INFO|CONFIG|FINE|FINER|FINEST): "
 #: With more lines than these for each line that looks like a record's first, the resemblance is taken for chance.
 _OTHER_LINES_PER_RECORD_MAX: Final = 10
 _MONTH_AND_DAY: Final = re.compile(rf"\b({'|'.join(MONTHS)}) +\d")
@@ -62,13 +70,13 @@ def detect_line_format(beginning: bytes, options: CopyOptions) -> LineFormat:
     elif options.multiline and options.pattern:
         starts = expand_pattern(options.pattern)
     elif options.multiline:
-        lines = sample_lines(beginning)
-        lines = lines.filter(pc.invert(pc.match_substring_regex(lines, TRACE_LINE)))
+        lines, trace_line = sample_lines(beginning), RECORD_TRACE_LINE if options.reads_log_records else TRACE_LINE
+        lines = lines.filter(pc.invert(pc.match_substring_regex(lines, trace_line)))
         is_logged = pc.match_substring_regex(lines, LOG_LINE).to_numpy(zero_copy_only=False)
         if options.reads_log_records:
             is_logged |= _mark_heads(lines)
         is_log = is_logged.sum() * _OTHER_LINES_PER_RECORD_MAX > len(lines)
-        starts, continuation = (LOG_LINE,) if is_log else (), TRACE_LINE
+        starts, continuation = (LOG_LINE,) if is_log else (), trace_line
     month = _MONTH_AND_DAY.search(beginning.decode("latin-1"))
     return LineFormat(
         ends_in_returns=_ends_in_returns(beginning),
@@ -115,6 +123,8 @@ def find_record_starts(lines: pa.Array, line_format: LineFormat) -> np.ndarray:
         is_start &= ~pc.match_substring_regex(lines, line_format.continuation).to_numpy(zero_copy_only=False)
     if line_format.reads_heads:  # A JSON object is a whole record.
         is_start[1:] |= pc.match_substring_regex(lines, r'^\{\s?".*\}$').to_numpy(zero_copy_only=False)[:-1]
+        is_header = pc.match_substring_regex(lines, _JAVA_HEADER).to_numpy(zero_copy_only=False)[:-1]
+        is_start[1:] &= ~(is_header & pc.match_substring_regex(lines, _JAVA_MESSAGE).to_numpy(zero_copy_only=False)[1:])
     indexes = np.arange(len(lines))
     lines_above = indexes - np.maximum.accumulate(np.where(is_start, indexes, 0))
     return np.flatnonzero(lines_above % limits.LOG_RECORD_LINES_MAX == 0)
