@@ -1843,14 +1843,14 @@ PROMQL_CHUNK_SERIES: Final = 16_384
 #: The values of a label that label_replace or label_join makes, over all series.
 PROMQL_LABEL_BYTES_MAX: Final = 256 * MIB
 #: The template of an alert: the length of its text and of its result, and the nesting of its blocks and parentheses.
-TEMPLATE_CHARS_MAX: Final = 64 * KIB
-TEMPLATE_DEPTH_MAX: Final = 50
+ALERT_TEMPLATE_CHARS_MAX: Final = 64 * KIB
+ALERT_TEMPLATE_DEPTH_MAX: Final = 50
 #: The steps of one expansion, of about two microseconds each, and its calls of ``query``.
-TEMPLATE_STEPS_MAX: Final = 50_000
-TEMPLATE_QUERIES_MAX: Final = 32
+ALERT_TEMPLATE_STEPS_MAX: Final = 50_000
+ALERT_TEMPLATE_QUERIES_MAX: Final = 32
 #: The steps that a regular expression counts as, and its length with the replacement, times that of its text.
-TEMPLATE_PATTERN_STEPS: Final = 200
-TEMPLATE_PATTERN_WORK_MAX: Final = MIB
+ALERT_TEMPLATE_PATTERN_STEPS: Final = 200
+ALERT_TEMPLATE_PATTERN_WORK_MAX: Final = MIB
 
 # --- rollups ---------------------------------------------------------------------------------------------------------
 

@@ -100,7 +100,7 @@ def _sort_by_label(name: str, samples: list[Struct]) -> list[Struct]:
 
 def _run_pattern(kernel: Callable[..., pa.Array], text: str, pattern: str, *options: str) -> Any:
     """Apply one of Arrow's kernels for RE2, which has Go's syntax and does not backtrack."""
-    if len(text) * (len(pattern) + sum(map(len, options))) > limits.TEMPLATE_PATTERN_WORK_MAX:
+    if len(text) * (len(pattern) + sum(map(len, options))) > limits.ALERT_TEMPLATE_PATTERN_WORK_MAX:
         raise Failure("the text is too long for this regular expression")
     announce_pattern(pattern, values := pa.array([text], pa.string()))
     try:
@@ -188,9 +188,9 @@ FUNCTIONS: Final[Mapping[str, Function]] = {
     "match": Function(
         lambda pattern, text: _run_pattern(pc.match_substring_regex, text, pattern),
         (str, str),
-        steps=limits.TEMPLATE_PATTERN_STEPS,
+        steps=limits.ALERT_TEMPLATE_PATTERN_STEPS,
     ),
-    "reReplaceAll": Function(_replace_all, (str, str, str), steps=limits.TEMPLATE_PATTERN_STEPS),
+    "reReplaceAll": Function(_replace_all, (str, str, str), steps=limits.ALERT_TEMPLATE_PATTERN_STEPS),
     "stripPort": Function(lambda address: _split_address(address)[0], _TEXT),
     "stripDomain": Function(_strip_domain, _TEXT),
     "graphLink": Function(lambda query: f"/graph?g0.expr={quote_plus(query)}&g0.tab=0", _TEXT),

@@ -205,5 +205,5 @@ class Parser:
 
 def check_depth(depth: int) -> None:
     """Raise Failure if blocks, parentheses and calls of templates are nested too deeply."""
-    if depth > limits.TEMPLATE_DEPTH_MAX:
-        raise Failure(f"the nesting is deeper than {limits.TEMPLATE_DEPTH_MAX} levels")
+    if depth > limits.ALERT_TEMPLATE_DEPTH_MAX:
+        raise Failure(f"the nesting is deeper than {limits.ALERT_TEMPLATE_DEPTH_MAX} levels")

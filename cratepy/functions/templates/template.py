@@ -62,8 +62,8 @@ class Template:
 
 def parse_template(text: str) -> Template:
     """Parse a template. Raises SQLParseError, which names what is wrong or not supported."""
-    if len(text) > limits.TEMPLATE_CHARS_MAX:
-        raise SQLParseError(f"Invalid template: it is longer than {limits.TEMPLATE_CHARS_MAX} characters")
+    if len(text) > limits.ALERT_TEMPLATE_CHARS_MAX:
+        raise SQLParseError(f"Invalid template: it is longer than {limits.ALERT_TEMPLATE_CHARS_MAX} characters")
     spend_work(len(text) * _STEP_NS // 2)
     try:
         parser = syntax.Parser(text)
@@ -104,8 +104,8 @@ class _Expansion:
 
     def _spend(self, steps: int) -> None:
         self._steps += steps
-        if self._steps > limits.TEMPLATE_STEPS_MAX:
-            raise Failure(f"the template takes more than {limits.TEMPLATE_STEPS_MAX} steps")
+        if self._steps > limits.ALERT_TEMPLATE_STEPS_MAX:
+            raise Failure(f"the template takes more than {limits.ALERT_TEMPLATE_STEPS_MAX} steps")
         spend_work(steps * _STEP_NS)
 
     def _write(self, text: str) -> None:
@@ -186,8 +186,8 @@ class _Expansion:
         self._queries += 1
         if self._query is None:
             raise Failure("no queries can be run here")
-        if self._queries > limits.TEMPLATE_QUERIES_MAX:
-            raise Failure(f"the template runs more than {limits.TEMPLATE_QUERIES_MAX} queries")
+        if self._queries > limits.ALERT_TEMPLATE_QUERIES_MAX:
+            raise Failure(f"the template runs more than {limits.ALERT_TEMPLATE_QUERIES_MAX} queries")
         self._spend(len(series := self._query(text)))
         return [Struct({"Labels": dict(labels), "Value": float(value)}) for labels, value in series]
 

@@ -55,5 +55,5 @@ def read_field(value: Any, name: str) -> Any:
 
 def check_length(length: int) -> None:
     """Raise Failure if a template may not make a string of this length."""
-    if length > limits.TEMPLATE_CHARS_MAX:
-        raise Failure(f"the result is longer than {limits.TEMPLATE_CHARS_MAX} characters")
+    if length > limits.ALERT_TEMPLATE_CHARS_MAX:
+        raise Failure(f"the result is longer than {limits.ALERT_TEMPLATE_CHARS_MAX} characters")
