@@ -14,12 +14,14 @@ copies are joined in rounds of pairs.
 from __future__ import annotations
 
 from collections.abc import Collection
+from itertools import pairwise
 from typing import Final
 
 import numpy as np
 
+from cratepy import limits
 from cratepy.functions.promql import labels as label_sets
-from cratepy.functions.promql.arrays import Floats, Indexes, Mask, expand_runs
+from cratepy.functions.promql.arrays import Floats, Indexes, Mask, expand_runs, to_offsets
 from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.series import STALE_BITS, Context, Samples, order_by_series_and_time
@@ -27,8 +29,8 @@ from cratepy.work_budget import spend_work
 
 #: The functions for which a falling value is the reset of a counter.
 COUNTER_FUNCTIONS: Final = frozenset({"rate", "irate", "increase", "resets"})
-#: The rough time in nanoseconds of a round, and the time and the memory that it takes for each sample.
-_ROUND_NS, _SAMPLE_NS, _SAMPLE_BYTES = 200_000, 150, 160
+#: The rough time in nanoseconds of a chunk, and the time and the memory that it takes for each sample.
+_CHUNK_NS, _SAMPLE_NS, _SAMPLE_BYTES = 200_000, 150, 160
 
 
 def group_replicas(labels: Labels, names: Collection[str]) -> tuple[Indexes, Indexes]:
@@ -48,28 +50,33 @@ def join_replicas(samples: Samples, names: Collection[str], context: Context, *,
         label_sets.drop(samples.labels, names), samples.offsets, samples.times, samples.values, samples.histograms
     )
     while (is_second := (np.arange(len(groups)) - groups.searchsorted(groups)) % 2 == 1).any():
-        context.check()
-        spend_work(_ROUND_NS + _SAMPLE_NS * len(samples.times))
-        context.reserve(_SAMPLE_BYTES * len(samples.times))
-        samples = _join_pairs(samples, rows, is_second, is_counter=is_counter)
+        samples = _join_pairs(samples, rows, is_second, context, is_counter=is_counter)
         rows, groups = np.arange(samples.labels.count), groups[~is_second]
     return samples
 
 
-def _join_pairs(samples: Samples, rows: Indexes, is_second: Mask, *, is_counter: bool) -> Samples:
-    """Join each of the rows that ``is_second`` marks into the row before it."""
-    labels = label_sets.take(samples.labels, rows[~is_second])
-    lengths = np.diff(samples.offsets)[rows]
-    positions = expand_runs(samples.offsets[rows], lengths)
-    pairs: Indexes = np.repeat((~is_second).cumsum() - 1, lengths)
-    values = samples.values
-    if len(positions):
+def _join_pairs(samples: Samples, rows: Indexes, is_second: Mask, context: Context, *, is_counter: bool) -> Samples:
+    """Join each of the rows that ``is_second`` marks into the row before it, a chunk of pairs at a time."""
+    firsts, lengths = (~is_second).nonzero()[0], np.diff(samples.offsets)[rows]
+    pair_of_row, offsets = (~is_second).cumsum() - 1, to_offsets(lengths)
+    starts = firsts[np.unique(offsets[firsts] // limits.PROMQL_CHUNK_SAMPLES, return_index=True)[1]]
+    chunks = [(rows[:0], rows[:0], samples.values[:0])]
+    for start, end in pairwise([*starts.tolist(), len(rows)]):
+        if not (count := int(offsets[end] - offsets[start])):
+            continue
+        context.check()
+        spend_work(_CHUNK_NS + _SAMPLE_NS * count)
+        context.reserve(_SAMPLE_BYTES * count)
+        positions = expand_runs(samples.offsets[rows[start:end]], lengths[start:end])
+        pairs, is_spare = (np.repeat(of_row[start:end], lengths[start:end]) for of_row in (pair_of_row, is_second))
         order = order_by_series_and_time(pairs, samples.times[positions])
         positions = positions[order]
-        line = _Timeline(pairs, samples.times[positions], values[positions], np.repeat(is_second, lengths)[order])
+        line = _Timeline(pairs, samples.times[positions], samples.values[positions], is_spare[order])
         kept = line.choose(has_markers=not is_counter)
-        values = line.level_counters(kept) if is_counter else values[positions[kept]]
-        positions, pairs = positions[kept], pairs[kept]
+        values = line.level_counters(kept) if is_counter else samples.values[positions[kept]]
+        chunks.append((positions[kept], pairs[kept], values))
+    positions, pairs, values = (np.concatenate(pieces) for pieces in zip(*chunks, strict=True))
+    labels = label_sets.take(samples.labels, rows[firsts])
     cells = samples.histograms and HistogramCells(samples.histograms.slots[positions], samples.histograms.table)
     return Samples(labels, pairs.searchsorted(np.arange(labels.count + 1)), samples.times[positions], values, cells)
 

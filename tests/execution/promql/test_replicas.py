@@ -112,4 +112,5 @@ async def _query_a_pair(world: World) -> None:
 @pytest.mark.parametrize("nodes", [1, 3])
 def test_queries_count_each_series_once(nodes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PROMQL_CHUNK_VALUES", 150)
+    monkeypatch.setattr(limits, "PROMQL_CHUNK_SAMPLES", 150)
     run_scenario(_query_a_pair, nodes=nodes)
