@@ -1035,3 +1035,36 @@ def test_a_value_without_neighbours_is_drawn(page, node):
     has_blue = """canvas => canvas.getContext('2d').getImageData(0, 0, canvas.width, canvas.height).data
         .some((red, at, all) => at % 4 == 0 && all[at + 2] > red + 150 && all[at + 3] > 200)"""
     assert any(page.locator("main canvas").evaluate(has_blue) for _ in polls(10, interval_s=0.5))
+
+
+def test_explore_makes_alerts_and_their_text_stays_text(page, node):
+    node.sql("CREATE TABLE watched.logs (time timestamptz, body text, attributes object, took double)")
+    for body in ("it's? down", "it's? down", "fine"):
+        node.sql("INSERT INTO watched.logs VALUES (now(), ?, ?, 7.5)", [body, {"host.name": MARKUP}])
+    node.sql("REFRESH TABLE watched.logs")
+    cases = {
+        MARKUP: ({"search": '"it\'s? down"', "split": '["attributes","host.name"]'}, f"2 on {MARKUP}"),
+        "Slow": ({"mode": "sql"}, "7.5 on"),
+        "High": ({"mode": "promql", "promql": "vector(40) + 2 # it's high"}, "42 on"),
+    }
+    for name, (parameters, summary) in cases.items():
+        page.goto(f"{node.url}/#explore?{urlencode({'schema': 'watched', 'table': 'logs', **parameters})}")
+        press(page, "New alert")
+        fields = {"Name": name, "Schema": "watched", "Summary": "{{ $value }} on {{ $labels.host_name }}"}
+        for label, text in (fields | {"Evaluate every": "often"}).items():
+            page.get_by_role("textbox", name=label, exact=True).fill(text)
+        press(page, "Create alert")
+        expect(page.get_by_role("alert")).to_contain_text("must be a duration")
+        page.get_by_label("Evaluate every").fill("1s")
+        sees(page, "has no receiver", "new-alert" if name == MARKUP else None)
+        press(page, "Create alert")
+        press(page, "Show it", "link")
+        sees(page, f"summary: {summary}")
+        expect(page.get_by_role("region", name="Chosen rule").locator("canvas")).to_be_visible()
+    page.get_by_role("link", name=MARKUP).first.click()
+    sees(page, "Firing alerts by time", "alerts")
+    expect(page.locator("main img, main mark, [role=alert]")).to_have_count(0)
+    for name in cases:
+        node.sql('DROP ALERT watched."{}"'.format(name.replace('"', '""')))
+    node.sql("DROP TABLE watched.logs")
+    sees(page, "No alert fires")

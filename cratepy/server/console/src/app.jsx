@@ -4,6 +4,7 @@ import { useEffect, useState } from "preact/hooks";
 import { select, setCredentials } from "./api.js";
 import { ErrorMessage } from "./components.jsx";
 import { Agents } from "./views/agents.jsx";
+import { Alerts } from "./views/alerts.jsx";
 import { Checks } from "./views/checks.jsx";
 import { Editor } from "./views/editor.jsx";
 import { Explore } from "./views/explore.jsx";
@@ -21,6 +22,7 @@ const VIEWS = [
   ["Overview", Overview, ["cluster", "cluster_health", "nodes", "missing_nodes", "load_history"]],
   ["SQL", Editor, []],
   ["Explore", Explore, []],
+  ["Alerts", Alerts, ["rules", "alerts", "alert_history", "receivers"]],
   ["Tables", Tables, []],
   ["Shards", Shards, ["shards", "nodes", "allocations"]],
   ["Statements", Statements, ["jobs"]],
@@ -72,8 +74,8 @@ function switchTheme() {
 function Console({ user, onLogout }) {
   const [hash, setHash] = useState(location.hash);
   const views = VIEWS.filter((view) => view[2].every((table) => user.reads[table]));
-  const numbered = views.filter(([name]) => name != "Explore");
-  const keyOf = (view) => (numbered.includes(view) ? (numbered.indexOf(view) + 1) % 10 : "E");
+  const numbered = views.filter(([name]) => name != "Explore" && name != "Alerts");
+  const keyOf = (view) => (numbered.includes(view) ? (numbered.indexOf(view) + 1) % 10 : view[0][0]);
   const [, requested, query] = hash.match(/^#?([^?]*)\??(.*)/s);
   const [title, View] = views.find(([name]) => name.toLowerCase() == requested) ?? views[0];
   useEffect(() => {

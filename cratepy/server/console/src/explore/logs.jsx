@@ -2,6 +2,7 @@
 import { useRef } from "preact/hooks";
 import { ErrorMessage, Warnings } from "../components.jsx";
 import { NO_CONTEXT, parseTime, readFilters, readPaths, TIME_MAX_MS, TIME_MIN_MS } from "./address.js";
+import { countAlertQuery } from "./alert-queries.js";
 import { describeLog, findSpans, hasColumns, isSpans, listTexts, useDefinition } from "./catalog.js";
 import { Context, writeContext } from "./context.jsx";
 import { EmptyRange } from "./empty-range.jsx";
@@ -10,6 +11,7 @@ import { FieldList } from "./field-list.jsx";
 import { nameFilter } from "./fields.js";
 import { Histogram, useCounts } from "./histogram.jsx";
 import { useFields } from "./known-fields.js";
+import { NewAlert } from "./new-alert.jsx";
 import { Pages, usePage } from "./pages.jsx";
 import { listUsualColumns, Records } from "./records.jsx";
 import { ShownSql } from "./results.jsx";
@@ -125,6 +127,13 @@ function Log({ table, definition, time, tables, query, range, round, user, isLiv
                 Oldest first
               </button>
             </div>
+            <NewAlert
+              user={user}
+              schema={table.schema}
+              subject="the number of records"
+              hasWindow
+              writeQuery={(...condition) => countAlertQuery(source, splitPath, ...condition)}
+            />
             {records.length > 0 && <Export source={source} paths={chosen.length ? chosen : null} />}
           </div>
           <Pages page={found} {...{ source, isLive, change }}>

@@ -3,8 +3,10 @@ import { useMemo, useState } from "preact/hooks";
 import { ErrorMessage, ResultTable, Warnings } from "../components.jsx";
 import { isTime, plural, TIMESTAMPTZ } from "../format.js";
 import { chooseAxes, Lines } from "../views/chart.jsx";
+import { chartAlertQuery, promqlAlertQuery } from "./alert-queries.js";
 import { suggestExpression, useLabels } from "./completion.js";
 import { EmptyRange } from "./empty-range.jsx";
+import { NewAlert } from "./new-alert.jsx";
 import { MetricList, PromqlEditor } from "./promql.jsx";
 import { chooseStep, fillRange, promqlQuery, suggestQuery } from "./queries.js";
 import { ShownSql, useResult } from "./results.jsx";
@@ -38,7 +40,7 @@ function listPoints(result, step) {
   return { ...result, cols: ["time", "series", "value"], col_types: [TIMESTAMPTZ, TEXT, DOUBLE], rows };
 }
 
-function Answer({ result: given, details: { isPromql, range, step }, onZoom }) {
+export function Answer({ result: given, details: { isPromql, range, step }, onZoom }) {
   const result = useMemo(() => (isPromql ? listPoints(given, step) : given), [given]);
   const axes = useMemo(
     () => (isPromql ? { x: 0, labels: [1], values: [2] } : result.cols.length > 0 && chooseAxes(result)),
@@ -63,7 +65,7 @@ function Answer({ result: given, details: { isPromql, range, step }, onZoom }) {
   );
 }
 
-export function SqlMetrics({ table, time, query, range, round, change, onZoom, onLoading }) {
+export function SqlMetrics({ table, time, query, range, round, user, change, onZoom, onLoading }) {
   const [, setRuns] = useState(0);
   const suggested = table ? suggestQuery(table, time) : "";
   const text = query.get("sql") ?? suggested;
@@ -72,6 +74,7 @@ export function SqlMetrics({ table, time, query, range, round, change, onZoom, o
   const statement = text.trim() && fillRange(text, range, step);
   const answer = useResult(mayRun && statement, round, { range, step });
   onLoading(answer.isLoading);
+  const axes = useMemo(() => answer.result?.cols.length > 0 && chooseAxes(answer.result), [answer.result]);
   function submit(event) {
     event.preventDefault();
     const entered = event.target.text.value;
@@ -114,12 +117,21 @@ export function SqlMetrics({ table, time, query, range, round, change, onZoom, o
       ) : (
         answer.result && <Answer {...answer} onZoom={onZoom} />
       )}
+      {mayRun && statement && axes.values?.length > 0 && (
+        <NewAlert
+          user={user}
+          schema={table?.schema ?? "doc"}
+          subject="a line's average"
+          hasWindow
+          writeQuery={(...condition) => chartAlertQuery(text, step, answer.result.cols, axes, ...condition)}
+        />
+      )}
       {mayRun && statement && <ShownSql statements={[statement]} />}
     </>
   );
 }
 
-export function Promql({ query, range, round, change, onZoom, onLoading }) {
+export function Promql({ query, range, round, user, change, onZoom, onLoading }) {
   const text = query.get("promql") ?? "";
   const step = chooseStep(range, POINTS_MAX);
   const statement = text.trim() && promqlQuery(text, range, step);
@@ -135,6 +147,14 @@ export function Promql({ query, range, round, change, onZoom, onLoading }) {
         <MetricList listLabels={listLabels} onChoose={(name) => draw(suggestExpression(name, step))} />
         <div>
           {answer.result && <Answer {...answer} onZoom={onZoom} />}
+          {answer.result && (
+            <NewAlert
+              user={user}
+              schema="prometheus"
+              subject="a value"
+              writeQuery={(test) => promqlAlertQuery(text, test)}
+            />
+          )}
           {statement ? (
             <ShownSql statements={[statement]} />
           ) : (

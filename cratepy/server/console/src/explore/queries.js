@@ -33,7 +33,7 @@ const keyText = (path, { isUpgraded }) =>
     : `(${quoteJsonPath(path.slice(0, -1))} ->> ${quoteText(path.at(-1))})`;
 
 /** Returns a field's value. With `isText` or `isJson` that is its text or JSON, whatever a sub-column holds of it. */
-function fieldValue({ path, isJson, isText }, source) {
+export function fieldValue({ path, isJson, isText }, source) {
   if (isText && path.length > 1) return keyText(path, source);
   return isJson ? `nullif((${quoteJsonPath(path)})::text, 'null')` : quotePath(path);
 }
@@ -74,8 +74,9 @@ export const isSearched = (source) => Boolean(source.search?.trim() && searchedT
 /** Returns the clauses that find a source's rows, between two other parts of a statement, as {stmt, args}. */
 export function withRows(source, before, after) {
   const { table, time, range, filters, conditions = [] } = source;
+  const [from, to] = source.bounds ?? [quoteTime(range.from), quoteTime(range.to)];
   const all = [
-    `${quoteName(time)} >= ${quoteTime(range.from)} AND ${quoteName(time)} < ${quoteTime(range.to)}`,
+    `${quoteName(time)} >= ${from} AND ${quoteName(time)} < ${to}`,
     ...(isSearched(source) ? [`${source.isWhole ? "search_record" : "search"}(${searchedText(source)}, ?)`] : []),
     ...filters.map((filter) => filterCondition(filter, source)),
     ...conditions,
@@ -177,9 +178,10 @@ export const labelsQuery = (selector, label, { from, to }, limit) =>
   `${quoteTime(to)}::timestamptz, ${label ? `values_of => ${quoteText(label)}` : "names_only => true"}) LIMIT ${limit}`;
 
 /** Returns the query of a PromQL expression. Its steps are multiples of their width, so they stay as time passes. */
-export function promqlQuery(expression, { from, to }, step) {
+export function promqlQuery(expression, { from, to }, step, schemas) {
+  const chosen = schemas?.length ? `, schema => [${schemas.map(quoteText).join(", ")}]` : "";
   const times = [Math.ceil(from / step) * step, to].map((ms) => `${quoteTime(ms)}::timestamptz`);
-  return `SELECT labels, times, "values"\nFROM promql_arrays(${quoteText(expression)}, ${times.join(", ")}, ${step / 1000})`;
+  return `SELECT labels, times, "values"\nFROM promql_arrays(${quoteText(expression)}, ${times.join(", ")}, ${step / 1000}${chosen})`;
 }
 
 /** Replaces $from, $to and $step in a user's query. */

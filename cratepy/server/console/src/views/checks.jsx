@@ -23,6 +23,8 @@ const ADVICE = {
     113: "See the reason in the Maintenance view, and check the publisher and the network.",
     114: "See the reason in the Maintenance view. Open the table or lift its block.",
     115: "See the reason in the Maintenance view. Free disk space, or end the statement with KILL.",
+    130: "See the rule's error in the Alerts view. Its alerts keep their state until it works again.",
+    131: "See the error in the Alerts view, and check the receiver and the network.",
   },
   node: {
     5: DISK,
