@@ -72,6 +72,7 @@ def _list_live_links(url: str) -> dict[str, str]:
         "Logs and traces": f"{url}/#explore?live=1",
         "Processor usage": f"{url}/#explore?live=1&mode=sql&schema=telegraf&table=cpu",
         "Requests, in PromQL": f"{url}/#explore?live=1&mode=promql&{urlencode({'promql': live.RATES})}",
+        "Alerts": f"{url}/#alerts",
         "Grafana's data source": f"Prometheus, at {url}",
     }
 

@@ -1,4 +1,4 @@
-"""The first tour: a rollup, PromQL, a log search and the loss of a node, while the agents keep sending.
+"""The first tour: a rollup, PromQL, a log search, an alert and the loss of a node, while the agents keep sending.
 
 Each answer is compared with one that is computed from what the agents have sent.
 """
@@ -15,7 +15,7 @@ from typing import Any, Final
 from demo.printing import print_rows, print_title
 from harness.agents import Agents
 from harness.answers import difference
-from harness.processes import Cluster, Node
+from harness.processes import Cluster, Node, polls
 from harness.shop import TICK_MS, TROUBLED_HOST, Tick
 
 TABLES: Final = "telegraf.cpu, prometheus.samples, otel.spans, otel.logs"
@@ -28,7 +28,7 @@ def run_tour(cluster: Cluster, agents: Agents) -> list[bool]:
     """Show each step, and return for each check whether it has passed."""
     node = cluster.nodes[0]
     return [
-        *(show(node, _wait_for_now(node, agents)) for show in (_show_rollup, _show_promql, _show_search)),
+        *(show(node, _wait_for_now(node, agents)) for show in (_show_rollup, _show_promql, _show_search, _show_alert)),
         *_kill_a_node(cluster, agents),
     ]
 
@@ -104,6 +104,25 @@ def _show_search(node: Node, ticks: list[Tick]) -> bool:
         f"AND l.time < '{_format_time(ticks[-1].time_ms)}' ORDER BY l.time DESC LIMIT 3"
     )
     return _ask(node, query, rows[:3])
+
+
+def _show_alert(node: Node, ticks: list[Tick]) -> bool:
+    print_title("An alert", f"watches the logs, and the console shows it at {node.url}/#alerts")
+    alert = (
+        "CREATE ALERT otel.timeouts WITH (interval = '2s',\n"
+        "  annotations = {summary = '{{ $labels.service }} cannot reach {{ $labels.host }}'}) AS\n"
+        "SELECT service, field_text(attributes, 'db.host') AS host, count(*) AS value FROM otel.logs\n"
+        "WHERE search(body, 'timeout level:error') AND time > now() - INTERVAL '10 minutes' GROUP BY 1, 2"
+    )
+    print("   " + alert.replace("\n", "\n   ") + ";")
+    node.sql(alert)
+    logs = (log for tick in ticks for log in tick.logs if "Timeout" in log.body)
+    summaries = {f"{log.span.service} cannot reach {log.attributes['db.host']}" for log in logs}
+    query = "SELECT name, state, annotations['summary']::text AS summary FROM sys.alerts ORDER BY 3"
+    for _ in polls(60, interval_s=0.3):
+        if node.sql(query)["rows"]:
+            break
+    return _ask(node, query, [("timeouts", "firing", summary) for summary in sorted(summaries)])
 
 
 def _kill_a_node(cluster: Cluster, agents: Agents) -> list[bool]:
