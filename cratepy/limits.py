@@ -1851,6 +1851,11 @@ ALERT_TEMPLATE_QUERIES_MAX: Final = 32
 #: The steps that a regular expression counts as, and its length with the replacement, times that of its text.
 ALERT_TEMPLATE_PATTERN_STEPS: Final = 200
 ALERT_TEMPLATE_PATTERN_WORK_MAX: Final = MIB
+#: A rule file of Prometheus: its size, also with its aliases written out, and the nesting of its values.
+RULE_FILE_BYTES_MAX: Final = 16 * MIB
+RULE_FILE_DEPTH_MAX: Final = 50
+#: How long ``cratepy rules`` waits for the answer to one statement.
+RULE_FILE_TIMEOUT_S: Final = 120.0
 
 # --- rollups ---------------------------------------------------------------------------------------------------------
 

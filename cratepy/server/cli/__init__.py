@@ -36,6 +36,7 @@ from cratepy.server.processes import layout
 from cratepy.server.processes.systemd import ServiceManager, take_service_manager
 
 if TYPE_CHECKING:
+    from cratepy.server.cli.commands.client import NodeClient
     from cratepy.server.processes.supervisor import Assignment
 
 log = logging.getLogger("cratepy.node")
@@ -64,7 +65,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from cratepy.server.cli.node_tools import run_tool
 
         return run_tool(parsed, SystemClock())
-    if parsed.command in ("config", "shell", "wait", "import-prometheus"):
+    if parsed.command in ("config", "shell", "wait", "import-prometheus", "rules"):
         try:
             status = _list_settings(parsed.word) if parsed.command == "config" else _run_client_command(parsed)
             sys.stdout.flush()
@@ -119,7 +120,7 @@ def _build_parser() -> argparse.ArgumentParser:
     history.add_argument("--end", metavar="TIME", help="default: now")
     history.add_argument("--match", default="{}", metavar="SELECTOR", help="copy only these series")
     history.add_argument("--schema", help="default: prometheus")
-    for client in (shell, wait, history):
+    for client in (shell, wait, history, _add_rules_parser(commands)):
         client.add_argument("--url", default="http://127.0.0.1:4200", help="default: %(default)s")
         client.add_argument("--user", "-U", help="the password is taken from CRATEPY_PASSWORD; the shell asks for it")
     config = commands.add_parser("config", help="list the settings with type, default, unit and description")
@@ -127,6 +128,24 @@ def _build_parser() -> argparse.ArgumentParser:
     _add_node_parser(commands)
     start.add_argument("--verbose", action="store_true", help="log at level DEBUG")
     return parser
+
+
+def _add_rules_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> argparse.ArgumentParser:
+    """Add the ``rules`` subcommand to the argument parser, and return its parser."""
+    rules = commands.add_parser(
+        "rules",
+        help="load the rule files of Prometheus",
+        description="Load rule files of Prometheus, and remove the groups that they had before and no longer have.",
+    )
+    rules.add_argument("paths", type=Path, nargs="+", metavar="PATH", help="a rule file, or a directory of them")
+    rules.add_argument("--schema", default="prometheus", help="the schema of the groups (default: %(default)s)")
+    rules.add_argument("--set", metavar="NAME", help="these are all files of a named set, wherever they lie")
+    rules.add_argument("--interval", metavar="DURATION", help="for the groups that have none (default: 1m)")
+    for option, value, text in (("source", "SCHEMA", "read metrics from"), ("receiver", "NAME", "send alerts only to")):
+        rules.add_argument(f"--{option}", action="append", metavar=value, help=f"{text} this one; may be repeated")
+    rules.add_argument("--replace", action="store_true", help="take over groups of the same names from elsewhere")
+    rules.add_argument("--check", action="store_true", help="check the files, and change nothing")
+    return rules
 
 
 def _add_node_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -171,6 +190,9 @@ def _run_client_command(parsed: argparse.Namespace) -> int:
             Shell(NodeClient(*login), is_json=parsed.json, is_expanded=parsed.expanded).run(parsed.script)
         elif parsed.command == "import-prometheus":
             _import_prometheus(parsed, password=login[2])
+        elif parsed.command == "rules":
+            with contextlib.closing(NodeClient(*login, limits.RULE_FILE_TIMEOUT_S)) as client:
+                _load_rules(parsed, client)
         else:
             wait_until_ready(NodeClient(*login, limits.JOB_MESSAGE_TIMEOUT_S), parsed.level, parsed.timeout)
     except (RequestFailed, CrateError) as error:
@@ -179,6 +201,15 @@ def _run_client_command(parsed: argparse.Namespace) -> int:
     except KeyboardInterrupt:
         return 130
     return 0
+
+
+def _load_rules(parsed: argparse.Namespace, client: NodeClient) -> None:
+    from cratepy.server.cli.commands.rule_loading import RuleSource, load_rules
+
+    options = {"interval": parsed.interval, "sources": parsed.source, "receivers": parsed.receiver}
+    defaults = {name: value for name, value in options.items() if value is not None}
+    source = RuleSource(parsed.paths, parsed.set)
+    load_rules(client, source, schema=parsed.schema, defaults=defaults, replaces=parsed.replace, is_check=parsed.check)
 
 
 def _import_prometheus(parsed: argparse.Namespace, *, password: str) -> None:

@@ -19,11 +19,14 @@ from typing import Final, assert_never
 import msgspec
 
 from cratepy.errors import NO_MASTER, NoMaster, ShardUnavailable, UnsupportedFeature, VersioningValidation
+from cratepy.model.catalog.catalog_objects import RuleGroup
+from cratepy.model.cluster.commands import PutObjects
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.plans import (
     UNSHARED,
+    CommandPlan,
     CreateTableAsPlan,
     DeclarePlan,
     DeletePlan,
@@ -452,6 +455,11 @@ def _plan_explain(statement: AnalyzedExplain, context: PlannerContext) -> Planne
         return _explain_without_query(
             statement, "COPY", mask_secrets(f"CopyFrom[{copy.table} | {expression_text(copy.uris)} | {options}]")
         )
+    match statement.statement:
+        case AnalyzedDirect(plan=CommandPlan(command=PutObjects(objects=(RuleGroup() as group,)))):
+            # The analyzer has checked all rules, so this validates a group without storing it.
+            names = ", ".join(rule.name for rule in group.rules)
+            return _explain_without_query(statement, "rules", f"RuleGroup[{group.name} | {names}]")
     head, query = _find_explained_query(statement.statement)
     if statement.is_analyze and head is not None:
         raise UnsupportedFeature(f"EXPLAIN ANALYZE is not supported for {head.split('[')[0].upper()}")
@@ -522,7 +530,7 @@ def _find_explained_query(statement: AnalyzedStatement) -> tuple[str | None, Ana
         case AnalyzedDelete():
             return f"Delete[{statement.table}]", statement.find
         case _:
-            raise UnsupportedFeature("EXPLAIN is supported for queries, INSERT, UPDATE, DELETE and COPY only")
+            raise UnsupportedFeature("EXPLAIN is supported for queries, INSERT, UPDATE, DELETE, COPY and rules only")
 
 
 def _estimate_rows(relation: Relation, estimates: Estimates) -> float | None:
