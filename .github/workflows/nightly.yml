@@ -53,8 +53,8 @@ jobs:
       - if: startsWith(matrix.part, 'tests-')
         run: |
           make drivers
-          sudo apt-get install -qy --no-install-recommends prometheus victoria-metrics
-          sudo systemctl stop prometheus victoria-metrics # The tests start their own servers.
+          sudo apt-get install -qy --no-install-recommends prometheus prometheus-alertmanager victoria-metrics
+          sudo systemctl stop prometheus prometheus-alertmanager victoria-metrics # The tests start their own servers.
       - if: startsWith(matrix.part, 'fuzz')
         run: sudo apt-get install -qy sqlsmith
       # Network namespaces and small file systems need root. Docker's rules would drop the packets between the nodes.
