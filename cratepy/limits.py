@@ -869,7 +869,7 @@ INGEST_PLACE_BYTES: Final = 2 * KIB
 INGEST_PACKED_FACTOR: Final = 4
 #: This many requests fit at once, however large they are.
 INGEST_LARGE_MAX: Final = 4
-#: The places of a decoded request are divided by this, unless senders are giving up.
+#: The places of a decoded request are divided by this, unless its user is in a hurry.
 INGEST_DECODED_PLACES_FRACTION: Final = 4
 #: If no request has ended for this long and none is being decoded, those that run keep only one place each.
 INGEST_STALL_S: Final = 0.5
@@ -881,6 +881,8 @@ INGEST_PATIENCE_SHARE: Final = 0.5
 INGEST_PATIENCE_S_MIN: Final = 0.05
 #: The part of that wait which may be predicted for a new request, so that few are deferred after they have waited.
 INGEST_PREDICTED_SHARE: Final = 0.6
+#: A user is in a hurry while their requests run for more than this part of that wait. Each then takes twice the places.
+INGEST_HURRY_SHARE: Final = 0.15
 #: The last starts of a user's requests from which the wait of the next is predicted.
 INGEST_PACE_SAMPLES: Final = 64
 #: The largest ``max_rows_per_second`` and ``max_active_series``.
@@ -1104,7 +1106,7 @@ ENGINE_SPARE_THREAD_BYTES: Final = 96 * MIB
 ENGINE_SPARE_THREADS_FROM_BYTES: Final = 512 * MIB
 ENGINE_SPARE_THREADS_MAX: Final = 16
 #: The share of its time for which a thread may stand still while the event loop is working.
-GIVE_WAY_SHARE: Final = 0.5
+GIVE_WAY_SHARE: Final = 0.33
 #: New containers that start a garbage collection. At Python's 700, the rows of each bulk request are traversed and
 #: promoted although they die with it.
 GC_YOUNG_OBJECTS: Final = 10_000

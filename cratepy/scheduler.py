@@ -178,6 +178,10 @@ class Lane:
             self._end_wait(turn)
             self._start(turn)
 
+    def measure_turn_s(self, holder: object) -> float:
+        """Return how long the holder's turn has been running."""
+        return trio.current_time() - self._turns[holder].since
+
     def resize(self, places: int) -> None:
         """Change the number of places."""
         self.places = places

@@ -187,7 +187,7 @@ class StatementServices:
             audit=AuditRecorder(clock),
         )
         files = RealFileSystem() if files is None else files
-        self.ingest_load = IngestLoad(self.for_sessions.client_memory)
+        self.ingest_load = IngestLoad(self.for_sessions.client_memory, scheduler)
         self.rules = RuleService(cluster, self.for_sessions, self.ingest_load, outside, files=files, path=path)
         saved_entries = SavedEntries(files, path)
         self.audit = AuditWriter(cluster, self.for_sessions, self.execution.jobs, saved_entries)

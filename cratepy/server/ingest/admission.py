@@ -61,14 +61,10 @@ class _Senders:
 
     def __init__(self) -> None:
         self.patience = _Patience()
+        #: How long the last request ran that others waited for. It is unknown, and infinite, after a departure.
+        self.run_s = math.inf
         #: When the queue began, and when the last requests left it to start.
         self.starts: deque[float] = deque(maxlen=limits.INGEST_PACE_SAMPLES)
-
-
-def count_places(request: Request) -> int:
-    """Return the places that a request takes while it is decoded and written."""
-    size_bytes = len(request.body) * (limits.INGEST_PACKED_FACTOR if "content-encoding" in request.headers else 1)
-    return max(min(size_bytes // limits.INGEST_PLACE_BYTES, limits.INGEST_REQUESTS_MAX // limits.INGEST_LARGE_MAX), 1)
 
 
 class Admission:
@@ -82,6 +78,12 @@ class Admission:
         self._moved_at = -math.inf
         #: How often the lane is filled anew at the next stall. This grows for as long as no request ends.
         self._stall_rounds = 1
+
+    def count_places(self, request: Request) -> int:
+        """Return the places that a request takes. With fewer requests at a time, each ends sooner."""
+        size_bytes = len(request.body) * (limits.INGEST_PACKED_FACTOR if "content-encoding" in request.headers else 1)
+        places = min(size_bytes // limits.INGEST_PLACE_BYTES, limits.INGEST_REQUESTS_MAX // limits.INGEST_LARGE_MAX)
+        return 2 * places if places and self._is_hurried() else max(places, 1)
 
     def check_arrival(self, arrival: Arrival) -> None:
         """Raise TooManyRequests if a further request would not be finished in time. An idle node tries any."""
@@ -97,7 +99,7 @@ class Admission:
             if wait_s > min(self._read_patience_s(senders) * limits.INGEST_PREDICTED_SHARE, limits.INGEST_WAIT_S):
                 raise _overloaded()
 
-    async def wait_admitted(self, holder: object, places: int, *, delay_s: float) -> None:
+    async def wait_admitted(self, holder: object, request: Request, *, delay_s: float) -> None:
         """Wait for places that are not free now. Raises TooManyRequests. The caller must release them in any case."""
         account, arrived = self.lane.open_account(), trio.current_time()
         senders = self._find_senders(account)
@@ -107,7 +109,7 @@ class Admission:
             senders.starts.clear()
             senders.starts.append(arrived)
         has_started, check_s = trio.Event(), limits.INGEST_STALL_S
-        self.lane.enqueue(holder, has_started.set, places)
+        self.lane.enqueue(holder, has_started.set, self.count_places(request))
         while not has_started.is_set():
             with trio.move_on_after(min(check_s, self._read_patience_s(senders))):
                 await has_started.wait()
@@ -120,20 +122,27 @@ class Admission:
 
     def note_decoded(self, holder: object) -> None:
         """Let more requests start, to hide this one's wait for disks and replicas, unless each has to end soon."""
-        if self._read_patience_s(self._find_senders(self.lane.open_account())) == math.inf:
+        if not self._is_hurried():
             self.lane.shrink(holder, limits.INGEST_DECODED_PLACES_FRACTION)
 
-    def note_end(self) -> None:
+    def note_end(self, holder: object) -> None:
         """Note that a request which had started has been served."""
         if self.lane.waiting:
             self._moved_at, self._stall_rounds = trio.current_time(), 1
+            self._find_senders(self.lane.open_account()).run_s = self.lane.measure_turn_s(holder)
 
     def note_departure(self, waited_s: float) -> None:
         """Learn from a sender that had to wait, and has given up this long after its request arrived."""
         account = self.lane.open_account()
         departure = _Departure(trio.current_time(), waited_s, id(account))
-        self._find_senders(account).patience.add(departure)
+        senders = self._find_senders(account)
+        senders.patience.add(departure)
+        senders.run_s = math.inf
         self._shared_patience.add(departure)
+
+    def _is_hurried(self) -> bool:
+        senders = self._find_senders(self.lane.open_account())
+        return senders.run_s > self._read_patience_s(senders) * limits.INGEST_HURRY_SHARE
 
     def _find_senders(self, account: Account) -> _Senders:
         return self._senders.get(account) or self._senders.setdefault(account, _Senders())

@@ -35,7 +35,7 @@ from cratepy.protocols.ingest.series_cache import KnownSeries, SeriesCache
 from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write
 from cratepy.scheduler import CURRENT_USER, Lane, Scheduler
 from cratepy.server.client_memory import ClientMemory
-from cratepy.server.ingest.admission import PROMPT, Admission, Arrival, count_places
+from cratepy.server.ingest.admission import PROMPT, Admission, Arrival
 from cratepy.server.ingest.forecast import Forecast
 from cratepy.server.ingest.future_rows import refuse_future_rows
 from cratepy.server.ingest.inserts import InsertPlans
@@ -109,7 +109,7 @@ class IngestLoad:
             self._check_room()
             yield
             if call.has_turn:
-                self.admission.note_end()
+                self.admission.note_end(call)
         except TooManyRequests as error:
             call.lane.open_account().count_deferral(error.message)
             raise
@@ -266,7 +266,9 @@ class Call:
 
     def _try_turn(self) -> bool:
         """Take a turn unless the request has one or has to wait. Return True if it has one then."""
-        self.has_turn = self.has_turn or self.load.turns.try_acquire(self, count_places(self.request))
+        self.has_turn = self.has_turn or self.load.turns.try_acquire(
+            self, self.load.admission.count_places(self.request)
+        )
         return self.has_turn
 
     async def take_turn(self) -> None:
@@ -278,7 +280,7 @@ class Call:
         if self.has_turn:
             return
         with self._limit_wait():
-            await self.load.admission.wait_admitted(self, count_places(self.request), delay_s=self.arrival.delay_s)
+            await self.load.admission.wait_admitted(self, self.request, delay_s=self.arrival.delay_s)
         self.has_turn = True
         if self._quota is not None:
             self._quota.check_rate()
