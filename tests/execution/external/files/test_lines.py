@@ -69,6 +69,12 @@ def test_the_lines_of_no_logger_are_read_as_csv(tmp_path: Path, banner: str, mes
     assert [name for name in formats if formats[name] != "lines"] == []
 
 
+@pytest.mark.parametrize("mark", ",;")
+def test_a_cell_that_begins_with_a_level_makes_no_log(tmp_path: Path, mark: str) -> None:
+    text = "".join(f"2026-03-23 09:00:0{n}{mark}error in pump{mark}{n}\n" for n in range(4))
+    assert describe(write(tmp_path, "a", text)).options["format"] == "csv"
+
+
 @pytest.mark.parametrize("name", [*TABLES, *DOUBTFUL_TABLES])
 def test_csv_that_resembles_a_log_is_csv(tmp_path: Path, name: str) -> None:
     found = describe(write(tmp_path, "a", (TABLES | DOUBTFUL_TABLES)[name]))

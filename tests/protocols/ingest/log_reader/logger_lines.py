@@ -79,7 +79,6 @@ COMPLETE: Final = {
     "python thread": f"{LOCAL},120 shop MainThread WARNING @!",
     "python dashes": f"{LOCAL},120-shop-WARNING-@!",
     "python long name": f"{LOCAL},120 - my shop - WARNING - @!",
-    "python semicolons": f"{LOCAL},120;shop;WARNING;@!",
     "python json": '{"created":1774256401.12,"levelname":"WARNING","message":"@!"}',
     "weblogic thread": f"{LOCAL},120 [[ACTIVE] ExecuteThread: '1'] WARN @!",
     "log4j thread": f"[{LOCAL}] [Server thread/WARN]: @!",

@@ -165,6 +165,10 @@ def test_a_line_is_read_within_the_envelope_of_its_shipper():
     assert decode_one({"message": f'log="{LOCAL} WARN slow"'})["severity_text"] == "WARN"
 
 
+def test_a_line_that_is_also_a_row_of_csv_has_a_level():
+    assert decode_one({"message": f"{LOCAL},120;shop;WARNING;slow"})["severity_text"] == "WARNING"
+
+
 def test_a_body_may_have_nan_and_may_leave_out_serilogs_usual_level():
     row = decode_one({"message": '{"@mt": "took {Ratio}", "Ratio": NaN}'})
     assert (row["severity_number"], row["attributes"]["Ratio"]) == (9, "NaN")

@@ -39,7 +39,7 @@ _LOG_LINE: Final = re.compile(LOG_LINE)
 _LOG_COMMENT: Final = re.compile(
     r"\A(?:#[^\n]*+\n)*?(?:# User@Host: |# Query_time: |#Fields: )|\A[^\n]*started with:\n|\n# User@Host: "
 )
-_TEXT_AFTER_TIME: Final = re.compile(r"\]| [a-z]| ++[^\s,;|]++ ++[^\s,;|]| ?\| ++\d{3} \|")
+_TEXT_AFTER_TIME: Final = re.compile(r"\]|:? [a-z]|-[\w.]++-[A-Z]++-| ++[^\s,;|]++ ++[^\s,;|]| ?\| ++\d{3} \|")
 #: Parts of records that are rare in the name of a column: a time of day, a date, an address, a key with its value.
 _RECORD_PART: Final = re.compile(r"\d:\d\d:\d\d|\d{4}[-/.]\d\d[-/.]\d\d|\d+(?:\.\d+){3}|\w=\w")
 #: The delimiter and the header are found from this many records.
@@ -169,12 +169,12 @@ def _is_logged(line: str) -> bool:
     if _LOG_LINE.match(line) or line.startswith('{"'):
         return True
     head = read_head(line)
-    if head.container:
+    if head.container or (head.time_end and head.payload.startswith((",", ";"), head.time_end)):
         return False
     if head.time and _TEXT_AFTER_TIME.match(head.payload, head.time_end):
         return True
     before, _, after = head.payload.partition(head.level or "\n")
-    return after.startswith((":", "]", "[")) or (bool(before) and after.startswith((" ", "|", "\t")))
+    return after.startswith((":", "]", "[")) or (bool(before) and after.startswith((" ", "|", "\t", "*")))
 
 
 def _is_from_containers(lines: Sequence[str]) -> bool:
