@@ -1134,6 +1134,8 @@ REPLICA_RETRY_FIRST_S: Final = 0.02
 REPLICA_RETRY_MAX_S: Final = 1.0
 #: The average delay after which a replica is sent the global checkpoint when no new operations carry it.
 REPLICA_NEWS_S: Final = 0.05
+#: The same for a table of logs. Its shippers would otherwise cause a second message for nearly every request.
+REPLICA_LOG_NEWS_S: Final = 0.3
 #: Bytes of operations sent to a replica in one frame. A larger operation is sent alone.
 REPLICA_FRAME_BYTES: Final = 1 * MIB
 #: A replica writes larger frames to its translog on a worker thread; and the number of such threads.

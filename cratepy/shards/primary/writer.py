@@ -145,7 +145,9 @@ class PrimaryWriter:
         durability. Small writes run on the event loop and others on a worker thread.
         """
         rows = sum(len(batch.ids) for _, batch in batches)
-        is_small = rows <= limits.WRITE_INLINE_ROWS and _fit_inline(batches)
+        # A shard without replicas takes this many new rows on the event loop too.
+        is_few = len(batches) == 1 and batches[0][1].kind == "insert" and rows <= limits.FEW_ROWS_MAX
+        is_small = (is_few or rows <= limits.WRITE_INLINE_ROWS) and _fit_inline(batches)
         is_small = is_small and not any(copy.is_idle for copy, _ in batches)
         for copy, _ in batches if is_small else batches[:1]:
             await self._wait_for_capacity(copy, is_small=is_small)

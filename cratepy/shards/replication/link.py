@@ -43,6 +43,7 @@ from cratepy.shards.replication.replica_messages import (
 )
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.segment.segment import files_of
+from cratepy.storage.segment.word_filter_writing import holds_logs
 from cratepy.storage.translog.log_batches import HistoryTrimmed, LogBatch
 from cratepy.storage.translog.log_reader import LogReader
 from cratepy.tasks import run_in_turns
@@ -181,6 +182,8 @@ class ReplicaLink:
         self._sent_checkpoint, self._is_sending, self._failure = -1, False, None
         if self._transport.message_version(self.node_id) >= Capability.SERIES_REFERENCES:
             reader.references_after = reader.after
+        # A refresh sends the checkpoint at once. Only PromQL, and the first query of an idle copy, depend on the delay.
+        delay_s = limits.REPLICA_LOG_NEWS_S if holds_logs(self.group.shard.definition) else limits.REPLICA_NEWS_S
         while True:
             self._wakeup = trio.Event()
             if self._failure is not None:
@@ -192,7 +195,7 @@ class ReplicaLink:
                     continue
             # Usually the next operations carry the new global checkpoint, so no separate message is needed.
             has_update = self._is_sending or self._sent_checkpoint < self.group.global_checkpoint
-            with trio.move_on_at(_next_update_time() if has_update else math.inf) as pause:
+            with trio.move_on_at(_next_update_time(delay_s) if has_update else math.inf) as pause:
                 await self._wakeup.wait()
             if pause.cancelled_caught and not self._is_sending and self._sent_checkpoint < self.group.global_checkpoint:
                 await self._send(None, reader)
@@ -373,9 +376,9 @@ def _find_translog_format(protocol_level: int) -> int:
     return 2 if protocol_level >= Capability.TRANSLOG_FORMAT_2 else 1
 
 
-def _next_update_time() -> float:
+def _next_update_time(delay_s: float) -> float:
     """Return when to send a checkpoint update. All links use the same ticks, so that their updates travel together."""
-    return round(trio.current_time() / limits.REPLICA_NEWS_S + 1) * limits.REPLICA_NEWS_S
+    return round(trio.current_time() / delay_s + 1) * delay_s
 
 
 def _check_reply(reply: Reply) -> Reply:
