@@ -61,6 +61,17 @@ _WORKING = {
     "abc": ("*:*", "status:*", "status:[* TO *]", '{path=~".*"}'),
     "": ("level:=error", "service:=web", "service=web", '{service="web"}', "status:50", "status>502"),
 }
+#: Those of them that are valid in the basic syntax, in which ``search`` reads them.
+_TEXT_FOR_SEARCH = (
+    *("service:api and timeout", 'service : "api"', "service :api", "+timeout -refused", "timeout and not refused"),
+    *("log.level: Error", "_exists_:path", r"path:\/a\/b", '{service="api"}', '{service=~"a.i|d"}', '{path=""}'),
+    *('{ service_name = "api", level != "info" } |= "meou"', '_stream:{service="api"} _msg:timeout', "*:*"),
+    *('{service!=""} != "refused" !~ `fail.d`', '{level=~"error|fatal"}', "\u201cconnection refused\u201d"),
+    *('{service=~".+"} | json | __error__="" | status >= 500', '|~ "(?i)REF"', "connection refused and service:db"),
+    *('{service="db"} | level="warn" or level="error"', '"status": 502', "timeout or refused", "service:(api or db)"),
+    *('|= "time" or "refu"', "not service:api", "!service:api", "service:(not api)", "not (timeout)", '{path=~".*"}'),
+    '{service="web"}',
+)
 #: A part of the notice or of the error for each search that does not work here.
 _EXPLAINED = {
     "write NOT": ("not timeout", "timeout not refused"),
@@ -74,11 +85,12 @@ _EXPLAINED = {
     "SQL": ("timeout | stats count()", '{service="api"} | line_format "x"', 'rate({service="api"}[5m])'),
     "2026-03-01T": ("_time:5m", "@timestamp>now-1h", "time:[now-1h TO now]"),
     "-word": ("!timeout",),
+    "compared as texts": ("ratio>high",),
     "without units": ("ratio>1s",),
     "no wildcards": ("stat*:502",),
     "outer.inner": ("error:{ code:5 }",),
     "selector": ("{service=api}", '{service="api"'),
-    "Did you mean": ("sevrice:api", "service.keyword:api", "stauts:502", '{stack_trase="x"}'),
+    "Did you mean": ("sevrice:api", "service.keyword:api", "stauts:502", '{stack_trase="x"} && a'),
     "no field": ("nothing : 5", "nothing: x", "nothing > 5", "_exists_:nothing", "attributes.nothing:1"),
 }
 _PASTED = (
@@ -121,7 +133,14 @@ def test_the_forms_of_other_languages_work_or_are_explained(tmp_path: Path, form
     async def script(node: LocalNode) -> None:
         await create_logs(node)
         found = [(text, wanted, await ask(node, form, text)) for wanted, texts in _WORKING.items() for text in texts]
-        wrong = [(text, answer) for text, wanted, answer in found if answer[0] != wanted]
+        kept = _TEXT_FOR_SEARCH if form == "search" else ()
+        wrong = [
+            (text, answer)
+            for text, _, answer in found
+            if text in kept and (answer[0] != "" or "write" not in answer[1])
+        ]
+        found = [entry for entry in found if entry[0] not in kept]
+        wrong += [(text, answer) for text, wanted, answer in found if answer[0] != wanted]
         wrong += [(text, answer) for text, _, answer in found if answer[1] and "mixed" not in text]
         found = [(text, part, await ask(node, form, text)) for part, texts in _EXPLAINED.items() for text in texts]
         wrong += [(text, answer) for text, part, answer in found if part not in answer[1]]
@@ -140,6 +159,39 @@ def test_a_pasted_line_finds_itself(tmp_path: Path, form: str, fields_max: int) 
         found = [(await ask(node, form, line))[0] or "" for line in _PASTED]
         assert not [line for at, line in enumerate(_PASTED) if f"<{at}>" not in found[at]]
         assert found[3] == "<3>"
+
+    run_local_script(script, tmp_path)
+
+
+@pytest.mark.parametrize("fields_max", [1000, 10])
+def test_search_keeps_the_meaning_of_a_basic_text(tmp_path: Path, fields_max: int) -> None:
+    lines = (
+        *("timeout or refused", "login and failed", "not (timeout)", "+timeout", '{service="api"}', "message: login"),
+        *("service : db", "Message<zone>", "msg=login", "*:*", "level = info", "!(login)", '|~ "("', "level<>info"),
+    )
+    #: These also name a field of the first record.
+    named = ("level:error", "lvl=error", "level>warn", "service:=api", "traceId:f0")
+
+    async def script(node: LocalNode) -> None:
+        await create_logs(node, fields_max)
+        for line in (*lines, *named):
+            await node.sql(f"INSERT INTO logs (span_id, body) VALUES ('x', {quote_literal(line)})")
+            await node.sql("REFRESH TABLE logs")
+            assert (await ask(node, "search", line))[0] == ("ax" if line in named else "x"), line
+            await node.sql(
+                f"DELETE FROM logs WHERE search(body, {quote_literal(line + ' -timeout' * (line in named))})"
+            )
+            await node.sql("REFRESH TABLE logs")
+            assert await ask(node, "search", "") == ("abc", ""), line
+        found, notice = await ask(node, "search", 'service:~"(?<)"')
+        assert (found, "searched as text" in notice) == ("", True)
+        assert "column body" in (await ask(node, "search", "log:login"))[1]
+        assert (await ask(node, "search_record", "Message<zone>"))[0] == ""
+
+        await node.sql("CREATE TABLE floors AS SELECT unnest(['b', 'B', 'WARN']) AS level, '' AS note")
+        await node.sql("REFRESH TABLE floors")
+        query = "SELECT level FROM floors WHERE search(note, 'level:(b OR warn)') ORDER BY 1"
+        assert await run(node, query) == ["WARN", "b"]
 
     run_local_script(script, tmp_path)
 
@@ -195,7 +247,7 @@ def test_the_search_of_a_view_keeps_its_meaning(tmp_path: Path) -> None:
             for form, expected in zip(_FORMS, ([], [("a",)]), strict=True):
                 await node.sql(create.format(form, text))
                 assert await fetch(node, "SELECT * FROM v") == expected, (form, text)
-        assert "search_record" in (await session.compile(create.format("search", "a or b"))).notices[0]
+        assert "search_record" in (await session.compile(create.format("search", "+a"))).notices[0]
         with pytest.raises(CrateError, match="search_record"):
             await node.sql(create.format("search", "level:error"))
         with pytest.raises(CrateError, match="there is no field"):
@@ -208,7 +260,7 @@ def test_older_nodes_get_no_new_function(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         await create_logs(node)
         with mock.patch.object(node.statements.for_sessions.compiler, "protocol_level", return_value=17):
-            for text in ("status:502", "status>=500", "level:WARN", '{service=~"d."} |= "refu"', "ratio:0.5"):
+            for text in ("status:502", "status>=500", "level:WARN", 'service=~"d." |= "refu"', "ratio:0.5"):
                 assert await ask(node, "search", text) == ("b", "")
             for call in ("search_record(body, 'a')", "field_text(attributes, 'a')"):
                 with pytest.raises(UnsupportedFeature, match="upgraded"):

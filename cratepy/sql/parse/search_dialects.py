@@ -5,7 +5,7 @@ search from finding nothing without a word (decision 0128):
 
 1. What has two readings finds the rows of both, as ``error: timeout`` does.
 2. What is only searched as text, but looks like more, gets a notice (:mod:`cratepy.sql.parse.search_hints`).
-3. A text that is valid in the basic syntax is never refused. The mistake becomes a notice.
+3. A text that is valid in the basic syntax is never refused (:mod:`cratepy.sql.parse.search_readings`).
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ import re
 from collections.abc import Collection, Iterator
 from typing import Final, Protocol
 
-from cratepy.errors import InvalidSearch
 from cratepy.sql.parse.search_hints import find_hint
 from cratepy.sql.parse.search_syntax import (
     EXACT,
@@ -32,7 +31,6 @@ from cratepy.sql.parse.search_syntax import (
     Term,
     find_misspelled,
     mark_terms,
-    parse_search,
     unescape,
 )
 
@@ -46,6 +44,8 @@ _EVERYTHING: Final = re.compile(r"\*:\*(?![^\s)])")
 _ODD_NAME: Final = re.compile(r'(?![0-9.]++:)[^\s:=<>!()"]++')
 _FIELD_OPERATOR: Final = re.compile(r':!?=|(?::!?~|\s*+[=!]~\s*+)(?=["`])')
 _SPACED_COLON: Final = re.compile(r"(?:\s*+:\s++|\s++:(?![:=]))([<>]=?)?")
+#: What follows the name in ``Message<String>`` or ``msg>late</msg>``.
+_TYPE_ARGUMENT: Final = re.compile(r"<[^\s>=,]++[>,]|>[^\s<]*+</")
 _BOUND: Final = rf"{QUOTED.pattern}|[^\s\]}}]++"
 _RANGE: Final = re.compile(rf"[\[{{]\s*+(?P<low>{_BOUND})\s++(?i:TO)\s++(?P<high>{_BOUND})\s*+[\]}}]")
 _STRING: Final = re.compile(rf"{QUOTED.pattern}|`([^`]*+)`|'([^']*+)'", re.DOTALL)
@@ -81,27 +81,12 @@ class FieldNames(Protocol):
     def may_be_text(self, name: str, *, follows_word: bool) -> bool:
         """Return True if ``name:value`` may be a piece of a line, although a column answers to the name."""
 
+    def is_searched_message(self, name: str) -> bool:
+        """Return True for a name like ``msg``, which stands only for the searched column."""
+
     def __contains__(self, name: object, /) -> bool: ...
     def __iter__(self) -> Iterator[str]: ...
     def __len__(self) -> int: ...
-
-
-def read_search(text: str, fields: FieldNames, *, is_stored: bool = False) -> tuple[Condition, list[str]]:
-    """Parse a search with all forms, and return it with its notices. Raises InvalidSearch."""
-    try:
-        parser = _Parser(text, fields, is_stored=is_stored, is_sentence=False)
-        condition = parser.parse()
-        if parser.has_adjacent_words:
-            parser = _Parser(text, fields, is_stored=is_stored, is_sentence=True)
-            condition = parser.parse()
-    except InvalidSearch as error:
-        try:
-            return parse_search(text, fields.declared, is_stored=is_stored), [
-                f"{error.message}. It is searched as text"
-            ]
-        except InvalidSearch:
-            raise error from None
-    return condition, list(dict.fromkeys(parser.notices))
 
 
 def escape_regex(text: str) -> str:
@@ -115,7 +100,7 @@ def anchor_regex(regex: str) -> str:
     return rf"{flags}(?:\A|\x0c)(?:{regex.removeprefix(flags)})(?:\Z|\x0c)"
 
 
-class _Parser(BasicParser):
+class DialectParser(BasicParser):
     """The parser of all forms. In a sentence, such as ``no such file or directory``, an ``or`` among words is one."""
 
     def __init__(self, text: str, fields: FieldNames, *, is_stored: bool, is_sentence: bool) -> None:
@@ -127,7 +112,23 @@ class _Parser(BasicParser):
         self._operand_end = self._word_end = self._connective_end = -1
         self._is_in_pipeline = False
         self.has_adjacent_words = False
+        #: True after ``field:~"…"``, ``field:!~"…"`` or ``field:!=…``, whose basic readings make no sense.
+        self.has_further_operator = False
         self.notices: list[str] = []
+        #: The tests of fields, by their position and their text.
+        self._field_tests: dict[tuple[int, str], Condition] = {}
+
+    def get_field_test(self, word: Term) -> Condition | None:
+        """Return the test of a field that was parsed where the basic syntax has only a word, unless it negates."""
+        test = self._field_tests.get((word.position, word.value))
+        if isinstance(test, Not) or (isinstance(test, AnyOf) and self._is_basic_test(test, word)):
+            return None
+        return test
+
+    def _is_basic_test(self, test: AnyOf, word: Term) -> bool:
+        """Return True for ``status=500`` with a declared name, to which the basic syntax gives both readings itself."""
+        first = test.operands[0]
+        return word in test.operands and isinstance(first, Term) and first.field in self._names.declared
 
     # --- operators ---
 
@@ -200,9 +201,15 @@ class _Parser(BasicParser):
     # --- fields ---
 
     def _parse_field_test(self) -> Condition | None:
-        text, start = self._text, self._at
+        start = self._at
         if (special := self._parse_loki() or self._parse_existence()) is not None:
             return special
+        if (test := self._parse_named_test()) is not None:
+            self._field_tests[start + 1, self._text[start : self._at]] = test
+        return test
+
+    def _parse_named_test(self) -> Condition | None:
+        text, start = self._text, self._at
         written = QUOTED.match(text, start) or NAME.match(text, start)
         odd = _ODD_NAME.match(text, start)
         if odd and text.startswith(":", odd.end()) and odd[0] in self._names:
@@ -219,6 +226,9 @@ class _Parser(BasicParser):
             return None if follows_word else super()._parse_field_test()
         if name not in self._names:
             return self._parse_unknown_field(name, found)
+        if _TYPE_ARGUMENT.match(text, end) and name not in self._names.declared:
+            return None
+        self.has_further_operator |= found[0] in (":~", ":!~", ":!=")
         may_be_text = found.re is _SPACED_COLON or self._names.may_be_text(name, follows_word=follows_word)
         # The basic syntax takes only one value after `"user agent":` or `status=`.
         takes_one = found[0] in ("=", "==") or (written.re is QUOTED and found[0] == ":")

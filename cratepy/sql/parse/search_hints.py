@@ -38,7 +38,7 @@ _FOR_WORDS: Final = (
         r"[\w.\\]*+\*[\w.*]*+:.*",
         "The name of a field has no wildcards. In search_record, a word is found in all fields",
     ),
-    (r"\{(?:[\w.]*+|[\w.]++[=!:].*)", 'For a selector, write {service="api"} or service:api'),
+    (r"\{(?:[\w.]*+|[\w.]++[=!:].*)", 'For a selector, write service:api, or in search_record {service="api"}'),
     (r"TO|BETWEEN|[<>]=?[0-9.]*+", _RANGES),
     (r"IN|IS|LIKE|EXISTS", "Write field:(a OR b), field:a*, or field:* for any value"),
     (r"\w++\\", 'Put a name or a value with blanks in double quotes, as in "first name":"Ann Lee"'),

@@ -38,6 +38,10 @@ _SENT_NAMES: Final = {
 _KEY_NS: Final = 100
 #: These names mean only their keys in a table that has such keys.
 _DOUBTFUL_NAMES: Final = frozenset(usual.DOUBTFUL_TIME_FIELDS)
+#: The names of a message that often mean something else, such as ``event``.
+_VAGUE_MESSAGE_NAMES: Final = frozenset(
+    name for name in usual.MESSAGE_FIELDS if "message" not in name.lower() and "msg" not in name
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,7 +128,7 @@ class Fields:
             field for field in self._open_objects if not field.keys and (is_at_limit or field.type.has_untyped_keys)
         ]
 
-    @property
+    @functools.cached_property
     def declared(self) -> Fields:
         return Fields(self._a, self._column, is_record=self.is_record, is_basic=True)
 
@@ -141,6 +145,11 @@ class Fields:
         if name not in self._sent or self._find_short(name):
             return False
         return follows_word or _SENT_NAMES[name] not in (BODY, SEVERITY_TEXT)
+
+    def is_searched_message(self, name: str) -> bool:
+        """Return True for a name like ``msg``, which stands only for the searched column."""
+        is_body = isinstance(self._column, tree.Name) and self._column.parts[-1] == BODY
+        return is_body and name in self._sent and _SENT_NAMES[name] == BODY and not self._find_short(name)
 
     def is_column(self, name: str) -> bool:
         """Return True if a column answers to the name."""
@@ -211,10 +220,13 @@ class Fields:
         """Return True if the field has the name of a severity, whose case does not matter."""
         return not self.is_basic and (".".join(field.keys) or field.column[-1]) in usual.SEVERITY_FIELDS
 
+    def is_vague_name(self, name: str) -> bool:
+        """Return True for a name like ``event`` or ``date``, which stands for a column because no key has it."""
+        return name in _VAGUE_MESSAGE_NAMES | _DOUBTFUL_NAMES and name in self._sent and not self._find_short(name)
+
     def is_doubtful(self, name: str) -> bool:
         """Return True for a name like ``event``, which fills a column for some programs and is a key of this table."""
-        is_message = _SENT_NAMES.get(name) == BODY and "message" not in name.lower() and "msg" not in name
-        is_doubtful = is_message or name in usual.DOUBTFUL_SEVERITY_FIELDS
+        is_doubtful = name in _VAGUE_MESSAGE_NAMES or name in usual.DOUBTFUL_SEVERITY_FIELDS
         return is_doubtful and name in self._sent and bool(self._find_short(name))
 
 

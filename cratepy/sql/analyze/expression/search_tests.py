@@ -186,7 +186,21 @@ class RowTests:
             self.notices.append(f"In this search, {problem}")
         tests += [test for field in others for test in self._test_field(field, term, is_wanted=is_wanted)]
         if not tests and not term.is_tentative:
+            if term.value in ("and", "or", "not"):
+                problem += f". For the operator, write {term.value.upper()}"
             raise InvalidSearch.at(term.position, problem)
+        self._note_surprises(name, term, fields)
+        return _any_of(tests)
+
+    def _note_surprises(self, name: str, term: Term, fields: Sequence[Field]) -> None:
+        """Add a notice if the test of a name's fields may find other records than its author expects."""
+        first = fields[0]
+        if term.operator in ORDERINGS and not (term.is_tentative or NUMBER.fullmatch(term.value)):
+            if first.type.is_numeric:
+                self.notices.append(f'{name} has numbers, but "{term.value}" is none, so they are compared as texts')
+        if not self._fields.is_record and not term.is_quoted and self._fields.is_vague_name(name):
+            advice = "To search only for this text, put it in double quotes"
+            self.notices.append(f"{name} stands for the column {first.column[-1]} here. {advice}")
         if all(field.type == UNDEFINED for field in fields) and not self._fields.is_full and name in self._fields:
             if self._fields.is_of_logs and not name.startswith("scope"):
                 self.notices.append(f"There is no field {name} in the schema, so few records can have it")
@@ -194,7 +208,6 @@ class RowTests:
             if term.operator == ":" and not (term.has_wildcards or term.is_whole or term.is_tentative):
                 advice = f"For a part of it, write {name}:*part*, or use search_record"
                 self.notices.append(f"search compares the whole value of {name}. {advice}")
-        return _any_of(tests)
 
     def _test_field(self, field: Field, term: Term, *, is_wanted: bool, is_alone: bool = False) -> list[Expression]:
         """Return tests of which one holds if a field has the value. There are none if it cannot have such a value."""
@@ -203,6 +216,8 @@ class RowTests:
             if term.has_wildcards or term.operator not in (":", EXACT):
                 return []
             term = replace(term, operator=EXACT)
+        elif term.is_whole and term.operator == ":" and fields.is_searched_message(term.field or ""):
+            term = replace(term, operator=EXACT)  # A pasted "event=login" does not mean each line with that word.
         if fields.is_of_logs and field == fields.columns[SEVERITY_TEXT] and not _is_any_value(term):
             if field.type == TEXT and not self._has_words(field):
                 return self._test_severity(field, term)
@@ -321,7 +336,9 @@ class RowTests:
             node = tree.CastNode(node, tree.TypeName("text"), is_try=True)
         value = a.analyze(node)
         if value.type.kind == TypeKind.TEXT and self._fields.is_level(field) and term.operator in (":", REGEX):
-            return self._test_text(value, term, is_level=True)
+            # In other tables than logs, a level may be anything, such as the floors "b" and "B".
+            if self._fields.is_record or self._fields.is_of_logs or _names_severity(term):
+                return self._test_text(value, term, is_level=True)
         if self._wants_words(term) and kind in _PROSE_KINDS:
             is_text = value.type.kind == TypeKind.TEXT
             return self._test_text(value, term, is_level=False) if is_text else self._has_term(value, term)
@@ -376,6 +393,10 @@ def _any_of(tests: Sequence[Expression]) -> Expression:
 
 def _all_of(tests: Sequence[Expression]) -> Expression:
     return build_balanced_tree("op_and", list(tests))
+
+
+def _names_severity(term: Term) -> bool:
+    return len(term.value) > 1 and number_severity(term.value) is not None
 
 
 def _is_any_value(term: Term) -> bool:

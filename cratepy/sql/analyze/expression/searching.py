@@ -24,7 +24,7 @@ from cratepy.sql.analyze.expression.matching import add_index_lookup, find_index
 from cratepy.sql.analyze.expression.search_fields import Fields
 from cratepy.sql.analyze.expression.search_tests import PLAIN_ANALYZERS, RowTests, is_blank, record_for_highlight
 from cratepy.sql.parse import tree
-from cratepy.sql.parse.search_dialects import read_search
+from cratepy.sql.parse.search_readings import read_despite, read_search
 from cratepy.sql.parse.search_syntax import AllOf, AnyOf, Condition, Not, Term, parse_search
 from cratepy.types.data_types import (
     BOOLEAN,
@@ -69,9 +69,15 @@ def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     if fields.is_basic:
         condition, notices = _read_stored_search(a, column, text.value, fields)
     else:
-        condition, notices = read_search(text.value, fields, is_stored=is_stored)
+        condition, notices = read_search(text.value, fields, is_record=is_record, is_stored=is_stored)
     tests = RowTests(a, column, fields)
-    expression = _Translator(a, column, fields, tests).translate(condition)
+    try:
+        expression = _Translator(a, column, fields, tests).translate(condition)
+    except InvalidSearch as error:
+        if is_record or is_stored:
+            raise
+        condition, notices = read_despite(error, text.value, fields, is_stored=False)
+        expression = _Translator(a, column, fields, tests).translate(condition)
     if not a.context.open_views:
         a.context.notices.extend(dict.fromkeys((*notices, *tests.notices)))
     return expression
@@ -83,7 +89,9 @@ def _read_stored_search(
     """Parse the ``search`` of a view, and tell its author if the text means something else in a query."""
     if a.context.open_views:
         return parse_search(text, fields, is_stored=True), []
-    in_query, notices = read_search(text, Fields(a, column, is_record=False, is_basic=False), is_stored=True)
+    in_query, notices = read_search(
+        text, Fields(a, column, is_record=False, is_basic=False), is_record=False, is_stored=True
+    )
     advice = "In a view, search has only the basic syntax and the declared names. Use search_record for the others"
     try:
         condition = parse_search(text, fields, is_stored=True)
