@@ -54,7 +54,7 @@ def _test_value(value: str, symbol: str, operand: str) -> bool:
         return _is_like(_lower(value), _lower(operand))
     if symbol == "words" and NUMBER.fullmatch(operand.rstrip("*")):
         return NUMBER.fullmatch(value) is None and has_term(value, operand, "*" in operand)
-    return value in _list_spellings(operand)
+    return value in list_spellings(operand)
 
 
 def _read_number(text: str) -> float:
@@ -65,7 +65,10 @@ def _lower(text: str) -> str:
     return text.encode().lower().decode()
 
 
-def _list_spellings(operand: str) -> list[str]:
+def list_spellings(operand: str) -> list[str]:
+    """Return the texts that ``=`` takes for an operand."""
+    if operand == "0":
+        return ["0", "0.0", "-0.0"]
     return [operand, f"{operand}.0"] if INTEGER.fullmatch(operand) else [operand]
 
 
@@ -108,7 +111,7 @@ def _test_values(values: pa.Array, symbol: str, operand: str) -> np.ndarray:
         passes = match_values(values, get_term(operand, "*" in operand), is_json=False)
         passes[passes] = ~to_mask(_are_numbers(values.filter(pa.array(passes))))
         return passes
-    return to_mask(pc.is_in(values, pa.array(_list_spellings(operand), values.type)))
+    return to_mask(pc.is_in(values, pa.array(list_spellings(operand), values.type)))
 
 
 def _are_numbers(values: pa.Array) -> pa.Array:

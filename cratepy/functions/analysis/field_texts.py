@@ -22,6 +22,8 @@ from cratepy.types import lazy_compute as pc
 
 FIELD_TEXT: Final = "field_text"
 SEPARATOR: Final = "\f"
+#: This stands for a form feed within a string, which would otherwise count as two values.
+INNER_SEPARATOR: Final = "\v"
 #: With this ending, ``err`` also names keys like ``err.stack``, which is how shipped objects are stored.
 AND_BELOW: Final = ".*"
 #: The JSON values whose text is the same after they have been decoded.
@@ -53,7 +55,8 @@ def read_field_text(document: Any, name: str) -> str | None:
                     pending.append((value[rest[:dot]], rest[dot + 1 :]))
             pending.append((value.get(rest), None))
         elif rest is None and value is not None:
-            texts.append(msgspec.json.encode(value).decode() if isinstance(value, int | float) else str(value))
+            text = msgspec.json.encode(value).decode() if isinstance(value, int | float) else str(value)
+            texts.append(text.replace(SEPARATOR, INNER_SEPARATOR))
     return SEPARATOR.join(texts) if is_present else None
 
 

@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol, TypeVar
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.analysis.field_texts import is_within_field
+from cratepy.functions.analysis.field_texts import INNER_SEPARATOR, SEPARATOR, is_within_field
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.subcolumns import Subcolumn, split_path
 from cratepy.records import dataclass
@@ -152,9 +152,18 @@ def _resolve(block: ObjectBlock, subcolumn: Subcolumn) -> _ResolvedKey:
     return block.cached((subcolumn.source, f"key {element.kind} {element.precision}"), make)
 
 
-def _extract(block: ObjectBlock, subcolumn: Subcolumn) -> _ResolvedKey:
-    """Extract a key from each distinct text of a block, and describe its values."""
-    texts = _text_codes(block, subcolumn)
+def list_shape_values(block: ObjectBlock, field: Subcolumn) -> pa.Array:
+    """Return the distinct texts that a field has in the shapes of a block, which lack the values of its chunks."""
+
+    def make() -> tuple[pa.Array, int]:
+        values = _shred_texts(block, field, _text_codes(block, field)).drop_null().unique()
+        return values, values.get_total_buffer_size() + _ENTRY_BYTES
+
+    return block.cached((field.source, "in shapes"), make)
+
+
+def _shred_texts(block: ObjectBlock, subcolumn: Subcolumn, texts: Codes | None) -> pa.Array:
+    """Return a key's value in each distinct text of a block, or in each row if the texts have no dictionary."""
     if (stored := block.chunk_metadata(_text_source(block, subcolumn))) is not None:
         spend_bytes(_EXTRACTION_NS + _EXTRACTION_BYTE_NS * max(stored.size, stored.raw_size))
     if texts is None or texts.dictionary is None:
@@ -164,7 +173,14 @@ def _extract(block: ObjectBlock, subcolumn: Subcolumn) -> _ResolvedKey:
         if distinct.null_count:  # The dictionary may also have an empty string for NULL, which is not JSON.
             distinct = pc.if_else(pc.binary_length(distinct).cast(pa.bool_()), distinct, pa.scalar(None, pa.string()))
         (values,) = shred(distinct, [subcolumn], are_distinct=True)
-    if subcolumn.is_field and (sources := _list_field_chunks(block, subcolumn)):
+    return values
+
+
+def _extract(block: ObjectBlock, subcolumn: Subcolumn) -> _ResolvedKey:
+    """Extract a key from each distinct text of a block, and describe its values."""
+    texts = _text_codes(block, subcolumn)
+    values = _shred_texts(block, subcolumn, texts)
+    if subcolumn.is_field and (sources := list_field_chunks(block, subcolumn)):
         in_shapes = values if texts is None or texts.dictionary is None else values.take(texts.numbers)
         values, texts = _add_chunk_values(block, subcolumn, in_shapes, sources), None
     kind, nulls = values.type, values.null_count
@@ -187,7 +203,7 @@ def _extract(block: ObjectBlock, subcolumn: Subcolumn) -> _ResolvedKey:
     return _ResolvedKey(chunk, values.cast(arrow_type(subcolumn.type)), by_text, texts is None)
 
 
-def _list_field_chunks(block: ObjectBlock, field: Subcolumn) -> list[str]:
+def list_field_chunks(block: ObjectBlock, field: Subcolumn) -> list[str]:
     """Return the sources of the chunks whose values were cut out of the shapes at or below a field's name."""
     if not block.has(field.base + SHAPES_SUFFIX):
         return []
@@ -207,6 +223,8 @@ def _add_chunk_values(block: ObjectBlock, field: Subcolumn, in_shapes: pa.Array,
         if typed.type != pa.string():
             distinct = typed.dictionary_encode()
             typed = format_json(distinct.dictionary).take(distinct.indices)
+        elif (np.frombuffer(typed.buffers()[2] or b"", np.uint8) == ord(SEPARATOR)).any():
+            typed = pc.replace_substring(typed, SEPARATOR, INNER_SEPARATOR)
         texts = pc.coalesce(in_shapes, typed)
     # Arrays, objects and names with several values are put back into their shapes, without the other keys.
     rows = np.flatnonzero(is_mixed.to_numpy(zero_copy_only=False))

@@ -6,16 +6,19 @@ The table has a merged segment, a flushed one and buffered rows, each with delet
 from __future__ import annotations
 
 import itertools
+import json
 import random
 import re
 from pathlib import Path
 from typing import Any, Final
+from unittest import mock
 
 import pytest
 
 from cratepy import limits
 from cratepy.functions.analysis.term_tests import has_term
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.storage.segment import object_keys
 from tests import effort
 from tests.execution.scan.test_indexes import list_notes
 from tests.execution.scan.test_series_filters import Run, connect
@@ -107,6 +110,39 @@ def test_no_index_changes_the_result_of_a_search(tmp_path: Path, seed: int) -> N
         left = await count_left("SELECT n FROM logs WHERE _has_term(body, 'row100', false) AND n < 360")
         assert int(left["word_filters"]) <= limits.WORD_FILTER_SLICE_ROWS
         assert left["term_tests"] == "1"
+
+    run_local_script(script, tmp_path)
+
+
+def test_filters_of_values_serve_a_key_of_any_type_without_filters_of_words(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "TERM_TEST_ROWS_MAX", 10_000)
+    records: list[Any] = [{"user_id": n * 7919 % 10007, "name": f"u-{n * 7919 % 10007}"} for n in range(768)]
+    records[200] = {"user_id": "7919", "name": ["x", "u-7919"]}
+    records[400] = {"user_id": {"old": 7919.0}, "name": "u-7919\fx", "zero": -0.0}
+    expected = {"user_id:7919": [1, 200, 400], "name:u-7919": [1, 200], 'name:"u-7919\fx"': [400], "zero:0": [400]}
+
+    async def script(node: LocalNode) -> None:
+        run = connect(node)
+        await run(
+            'CREATE TABLE t (n int, s text, o object) CLUSTERED INTO 1 SHARDS WITH ("mapping.keep_conflicts" = true)'
+        )
+        rows = [f"({n}, '', {quote_literal(json.dumps(record))})" for n, record in enumerate(records)]
+        for part in (rows[:128], rows[128:]):
+            await run(f"INSERT INTO t VALUES {', '.join(part)}")
+            await run("OPTIMIZE TABLE t WITH (max_num_segments = 1)")
+
+        async def find(text: str) -> list[int]:
+            return sorted(n for (n,) in await run(f"SELECT n FROM t WHERE search(s, '{text}')"))
+
+        for text in ("user_id:5831", "name:u-5831"):
+            with mock.patch.object(object_keys, "_add_chunk_values", wraps=object_keys._add_chunk_values) as read:
+                assert (await find(text), read.call_count) == ([2], 1)
+        for closed in ("", "word_filters, term_tests"):
+            await run(f"SET closed_access_paths = '{closed}'")
+            assert {text: await find(text) for text in expected} == expected
+            assert len(await find("-user_id:7919")) == len(records) - 3
 
     run_local_script(script, tmp_path)
 

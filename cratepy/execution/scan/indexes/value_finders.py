@@ -13,6 +13,7 @@ from cratepy.functions.analysis.field_comparisons import COMPARE_FIELD, ORDERS, 
 from cratepy.functions.kernel_utils import to_mask, to_numbers
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
+from cratepy.storage.read.field_lookups import lacks_field_value
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.word_filters import ALL_SLICES
@@ -23,8 +24,8 @@ _COMPARISONS: Final = {"op_=": operator.eq} | {f"op_{symbol}": holds for symbol,
 class ValueFinder:
     """Has the methods of a ``TermFinder`` for a test of values, which NULL never passes."""
 
-    def __init__(self, test: Callable[[pa.Array], np.ndarray]) -> None:
-        self._test = test
+    def __init__(self, test: Callable[[pa.Array], np.ndarray], equal_to: str | None = None) -> None:
+        self._test, self._equal_to = test, equal_to
 
     def find_slices(self, _live: SearchableSegment, _index: int, _source: str, _layout: Layout) -> int:
         """Return all slices of a block, because its filter knows only words."""
@@ -33,6 +34,8 @@ class ValueFinder:
     def find_rows(self, block: LiveBlock, source: str, among: np.ndarray, *, uses_filters: bool) -> np.ndarray:
         """Return a mask of those of some stored rows, which are live, whose value in a column passes."""
         found = np.zeros_like(among)
+        if uses_filters and self._equal_to is not None and lacks_field_value(block, source, self._equal_to):
+            return found
         if (chunk := block.chunk_metadata(source)) is not None and chunk.null_count == len(among):
             return found
         rows = np.flatnonzero(among)
@@ -49,7 +52,7 @@ def make_value_finder(call: Call) -> ValueFinder | None:
     """Return the finder for a call that compares a field, or a column of integers, with a constant."""
     match call.arguments:
         case _, Literal(value=str(symbol)), Literal(value=str(operand)) if call.function == COMPARE_FIELD:
-            return ValueFinder(lambda texts: compare_fields(texts, symbol, operand))
+            return ValueFinder(lambda texts: compare_fields(texts, symbol, operand), operand if symbol == "=" else None)
         case column, Literal(value=int(number)) if column.type.is_integer and call.function in _COMPARISONS:
             holds = _COMPARISONS[call.function]
             return ValueFinder(lambda values: holds(to_numbers(values), number) & to_mask(values.is_valid()))

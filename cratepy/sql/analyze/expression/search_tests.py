@@ -10,7 +10,7 @@ from typing import Final, assert_never
 from cratepy.errors import CrateError, InvalidSearch
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS, LOGS_ANALYZER
 from cratepy.functions.analysis.field_comparisons import COMPARE_FIELD, INTEGER, NUMBER
-from cratepy.functions.analysis.field_texts import AND_BELOW, FIELD_TEXT, SEPARATOR
+from cratepy.functions.analysis.field_texts import AND_BELOW, FIELD_TEXT, INNER_SEPARATOR, SEPARATOR
 from cratepy.functions.analysis.search_terms import HAS_TERM, analyze_term
 from cratepy.functions.analysis.tokenizers import COLORS, ESCAPE
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
@@ -273,7 +273,8 @@ class RowTests:
         symbol = "like" if term.has_wildcards else "="
         if ignores_case and (term.has_wildcards or "*" not in term.value):
             symbol = "ilike"
-        is_equal = self._compare_text(text, symbol, term.value)
+        spellings = dict.fromkeys([term.value, term.value.replace(SEPARATOR, INNER_SEPARATOR)])
+        is_equal = _any_of([self._compare_text(text, symbol, spelling) for spelling in spellings])
         if is_level or not self._wants_words(term):
             # The test of words decides nothing here, but the filters of blocks can answer it.
             has_words = self._is_upgraded and symbol == "=" and term.value.isprintable() and not is_blank(term)
