@@ -358,6 +358,8 @@ GROUP_HISTORY_BYTES_MAX: Final = 128 * KIB
 GROUP_TABLES_MAX: Final = 256
 #: The groups of one owner that a node evaluates at once.
 OWNER_EVALUATIONS_MAX: Final = 4
+#: The groups whose state a node fetches from the others at once.
+RULE_TAKEOVERS_MAX: Final = 16
 #: The plans in the cache that a node has for rules.
 RULE_PLANS_MAX: Final = 8_192
 #: The rows of a rule that are converted on the event loop, and the series in one write.

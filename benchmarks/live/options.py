@@ -12,7 +12,7 @@ from benchmarks.logs.stores import VictoriaLogs
 from benchmarks.promql.report import PEERS
 from benchmarks.size import options as size_options
 
-#: The part ``million`` runs only if it is named.
+#: The parts ``million`` and ``rules`` run only if they are named.
 _USUAL_PARTS: Final = ("day", "lines", "pods")
 #: The defaults that ``--quick`` changes. The day keeps its series and its pace.
 _QUICK: Final = {"seconds": 75, "heads": 2, "pods": 200}

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.common import Claim
-from benchmarks.live import day, fresh_lines, million
+from benchmarks.live import day, fresh_lines, million, rules
 from benchmarks.live.day import Outcome
 from benchmarks.live.log_traffic import LINES, SEARCH
 from benchmarks.live.options import Options
@@ -67,7 +67,7 @@ class Row:
 def run(options: Options | None = None) -> list[Claim]:
     """Print the table, and return a claim for each aim. Raises WrongData if a server has lost data."""
     options = options or Options()
-    if set(options.parts) - {"million", "lines"}:
+    if set(options.parts) - {"million", "rules", "lines"}:
         try:
             programs.require(program for name, program in PEERS.items() if name not in options.without)
         except programs.MissingPrograms as error:
@@ -284,9 +284,22 @@ def _million(options: Options) -> Iterator[Row]:
     yield Row("any metric of a pod: later runs", "ms", collect(lambda found: found.panel.later_ms))
 
 
+def _rules(options: Options) -> Iterator[Row]:
+    server = options.create_cratepy(
+        _make_empty_directory(options, OURS, "rules"), nodes=options.nodes, memory_limit=MEMORY_LIMIT
+    )
+    outcome = rules.measure(server, options)
+    print(f"  {rules.RULES:,} rules every {rules.INTERVAL_S} s over {outcome.series:,} series")
+    yield Row("a thousand rules, with the writes of the series", "cores", {OURS: outcome.cores}, Aim(bound=0.5))
+    yield Row("creating them and their first evaluation", "CPU s", {OURS: outcome.first_cpu_s})
+    yield Row("active alerts", "", {OURS: outcome.alerts})
+    yield Row("recorded series", "", {OURS: outcome.recorded})
+
+
 PARTS: Final[dict[str, Callable[[Options], Iterator[Row]]]] = {
     "day": _day,
     "lines": _lines,
     "pods": _pods,
     "million": _million,
+    "rules": _rules,
 }

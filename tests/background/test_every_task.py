@@ -81,6 +81,7 @@ def run_script(node, publisher):
     node.sql("INSERT INTO saved VALUES (5)")
     node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
     node.sql("CREATE SNAPSHOT POLICY hourly REPOSITORY r TABLE t WITH (schedule = '1 hour')")
+    node.sql("CREATE ALERT a WITH (interval = '1s') AS SELECT 1 AS value")
     node.sql("CREATE SNAPSHOT r.manual TABLE saved WITH (wait_for_completion = true)")
     node.sql("DROP TABLE saved")
     for _ in polls(60):  # A restore fails if a download does, and each node's first download does.

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 import json
+import re
+import shutil
 from collections.abc import Awaitable, Callable
 from typing import Any
 from unittest import mock
@@ -12,8 +14,11 @@ import pytest
 import trio
 
 from cratepy import limits
+from cratepy.cluster.state.features import find_unknown_feature
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.rules.state_files import StateFiles
 from tests.simulation.database.disks import Disks
+from tests.simulation.nodes.postgres_tools import run_tool
 from tests.simulation.nodes.protocol_clients import HttpClient, Refused
 from tests.simulation.nodes.receivers import Receivers
 from tests.simulation.nodes.scenarios import find_master, isolate, wait_all_started, wait_members, wait_until
@@ -236,6 +241,32 @@ def test_a_user_learns_nothing_about_another_schema() -> None:
     _play(script)
 
 
+@pytest.mark.skipif(not (shutil.which("pg_dump") and shutil.which("psql")), reason="needs PostgreSQL's tools")
+def test_a_dump_has_the_rules_with_their_owners_and_no_receiver() -> None:
+    async def script(scene: _Scene) -> None:
+        await scene.sql("CREATE USER u", "GRANT ALL ON SCHEMA doc, prometheus TO u")
+        await scene.sql_as(
+            "u",
+            """CREATE RULE GROUP "a ""b"" */" WITH (interval = '1h30m', receivers = []) AS RECORD m AS PROMQL '2 * 3',
+            ALERT a WITH (annotations = {text = 'it''s\n$$ 5% \\ ü'}) AS (SELECT count(*) AS value FROM t)""",
+        )
+        await scene.sql("SET compatibility = postgres", "CREATE ALERT p AS SELECT 1 AS value -- end", "RESET ALL")
+        await scene.wait_for("SELECT DISTINCT health FROM sys.rules", ("ok",))
+        query = "SELECT owner, definition, annotations FROM sys.rules ORDER BY name"
+        before, node = await scene.sql(query), scene.world.living[0]
+        dump = await run_tool(node, ["pg_dump"])
+        assert b"hidden" not in dump
+        assert dump.index(b"CREATE TABLE prometheus.samples") < dump.index(b"RECORD")
+        carriers = re.findall(r"CREATE (FUNCTION \S+)", dump.decode())
+        await scene.sql(*(f"DROP {carrier}" for carrier in carriers), "DROP TABLE t")
+        await trio.sleep(2)
+        assert not await scene.sql("DROP SCHEMA prometheus CASCADE", query)
+        await run_tool(node, ["psql", "-Xq", "-vON_ERROR_STOP=1"], script=dump)
+        assert await scene.sql(query) == before
+
+    _play(script)
+
+
 def test_bad_statements_are_refused() -> None:
     async def script(scene: _Scene) -> None:
         await scene.sql("CREATE RULE GROUP two AS ALERT a AS PROMQL 'a', ALERT b AS PROMQL 'b'")
@@ -257,6 +288,10 @@ def test_bad_statements_are_refused() -> None:
             "SET GLOBAL \"alerts.external_labels\" = 'a'": "must list labels",
         }.items():
             assert message in await scene.find_error("crate", statement), statement
+        node, older = scene.world.living[0], Capability.RULES - 1
+        assert find_unknown_feature(node.cluster.state, older) is not None
+        with mock.patch.object(node.statements.for_sessions.compiler, "protocol_level", return_value=older):
+            assert "upgraded" in await scene.find_error("crate", "CREATE ALERT a AS PROMQL 'up'")
 
     _play(script)
 

@@ -13,7 +13,6 @@ from cratepy.errors import (
     DuplicateObject,
     ObjectInUse,
     RelationAlreadyExists,
-    RoleUnknown,
     ServerAlreadyExists,
     SQLParseError,
     VersionConflict,
@@ -28,7 +27,6 @@ from cratepy.model.catalog.catalog_objects import (
     UserType,
     user_types_in,
 )
-from cratepy.model.catalog.roles import has_owner
 from cratepy.model.cluster.commands import PutObjects
 from cratepy.model.cluster.dependencies import find_dependents
 from cratepy.model.cluster.state import ClusterState
@@ -36,14 +34,12 @@ from cratepy.types.data_types import DataType, Field, array_of
 
 
 def check_new_objects(state: ClusterState, command: PutObjects) -> None:
-    """Raise a CrateError if a change is outdated, or if a rule or receiver lacks its owner or exceeds a limit."""
+    """Raise a CrateError if a change is outdated, or if a rule or receiver exceeds the limit of its schema."""
     if (expected := command.expected) is not None and state.objects.get(expected.key) != expected:
         raise VersionConflict(f"The {expected.key} was changed by another statement. Try again.")
     for new in command.objects:
         if not isinstance(new, RuleGroup | Receiver) or expected is not None:
             continue
-        if not has_owner(state.roles, new.owner):
-            raise RoleUnknown(f"The owner '{new.owner}' of the {new.key} does not exist any more")
         others = [o for o in state.objects.values() if o.name.schema == new.name.schema and o.name != new.name]
         if isinstance(new, Receiver):
             if sum(isinstance(other, Receiver) for other in others) >= limits.SCHEMA_RECEIVERS_MAX:

@@ -17,10 +17,11 @@ from cratepy.execution.system.information_schema import user_tables
 from cratepy.execution.system.view import Row, SystemView
 from cratepy.functions.catalog.pg_functions import get_dumped_columns
 from cratepy.functions.registry import SCALARS
-from cratepy.model.catalog.catalog_objects import UserFunction, user_types_in
+from cratepy.model.catalog.catalog_objects import RuleGroup, UserFunction, user_types_in
 from cratepy.model.catalog.names import BLOB_SCHEMA, SUPERUSER, RelationName
 from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, default_oid, role_oid, schema_oid
 from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.rule_text import make_carrier
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sequences import shown_default
 from cratepy.model.catalog.subcolumns import split_path
@@ -40,6 +41,7 @@ _PUBLIC_SCHEMA: Final = {
 }
 _VIEW_RULE: Final = {"rulename": "_RETURN", "ev_type": "1", "ev_enabled": "O", "is_instead": True}
 _LANGUAGES: Final = {"javascript": 13_100, "python": 13_101}
+_SQL: Final = 14
 #: The properties of a function for which pg_dump writes no clause.
 _PLAIN_FUNCTION: Final = {"prokind": "f", "provolatile": "v", "proparallel": "u", "procost": 100.0, "prosupport": 0}
 #: The names of the functions, and the strings for times, whose values can change.
@@ -62,6 +64,12 @@ def add_history_tables(visible: ClusterState, state: ClusterState, user: str) ->
         for definition in history
     }
     return replace(visible, tables={**visible.tables, **tables}) if tables else visible
+
+
+def add_rule_carriers(visible: ClusterState) -> ClusterState:
+    """Return the state with a function for each group of rules, because pg_dump knows no such groups."""
+    carriers = {carrier.key: carrier for carrier in map(make_carrier, visible.objects_of_kind(RuleGroup))}
+    return replace(visible, objects={**visible.objects, **carriers}) if carriers else visible
 
 
 def _pg_namespace(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
@@ -137,7 +145,7 @@ def _pg_proc(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
     }
     for row in rows:
         language = languages.get(row["oid"])
-        yield row if language is None else {**row, **_PLAIN_FUNCTION, "prolang": _LANGUAGES[language]}
+        yield row if language is None else {**row, **_PLAIN_FUNCTION, "prolang": _LANGUAGES.get(language, _SQL)}
 
 
 def _pg_language(view: SystemView, rows: Iterable[Row]) -> Iterable[Row]:
@@ -179,6 +187,9 @@ def _pg_depend(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
         for number, column in enumerate(table.columns, 1):
             if sequence := sequences.get(shown_default(table, column) or ""):
                 yield _dependency("pg_attrdef", default_oid(table.oid, number), "pg_class", sequence)
+    for group in state.objects_of_kind(RuleGroup):  # A group that came first would create this table itself.
+        if samples := relation_oid(state, RelationName(group.series_schema, "samples")):
+            yield _dependency("pg_proc", procedure_oid(make_carrier(group).key), "pg_class", samples)
     for outer in state.user_types():
         for inner in user_types_in(outer):
             if inner != outer:

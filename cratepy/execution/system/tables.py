@@ -39,7 +39,7 @@ from cratepy.execution.system import (
     sys_cluster,
     sys_node,
 )
-from cratepy.execution.system.pg_dump import adapt_for_dump, add_history_tables
+from cratepy.execution.system.pg_dump import adapt_for_dump, add_history_tables, add_rule_carriers
 from cratepy.execution.system.roles import restrict_to_user
 from cratepy.execution.system.view import (
     DescribeViews,
@@ -129,6 +129,8 @@ class SystemTables:
         shown = restrict_to_user(context.user, shown)
         if is_dumping(context) and table.schema == "pg_catalog":
             shown = replace(shown, state=add_history_tables(shown.state, local.state, context.user))
+            if table.name == "pg_proc":
+                shown = replace(shown, state=add_rule_carriers(shown.state))
         view = SystemView(
             shown, context, describe_views, local.state, self._find_view_sources, self._may_differ_from_query
         )

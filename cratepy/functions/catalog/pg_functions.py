@@ -19,12 +19,13 @@ from cratepy.caches import Cache, CacheName
 from cratepy.errors import ConversionError, NothingDrawn, RelationUnknown, SchemaUnknown
 from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.catalog_facts import CatalogFacts
-from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction
+from cratepy.model.catalog.catalog_objects import ForeignTable, RuleGroup, UserFunction
 from cratepy.model.catalog.dump_hints import format_dumped_column
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName
 from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, constraint_oid, schema_oid, system_relation_oids
 from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.rule_text import make_carrier
 from cratepy.model.catalog.schema import (
     CheckConstraint,
     ColumnDefinition,
@@ -442,12 +443,13 @@ def visible_catalog(state: ClusterState, user: str, *, is_dump: bool = False) ->
         return facts
     visible = filter_visible(state, Access(state.roles, user))
     history = list_history_tables(state, Access(state.roles, user)) if is_dump else ()
+    carriers = map(make_carrier, visible.objects_of_kind(RuleGroup) if is_dump else ())
     made = CatalogFacts(
         (*(table.definition for table in visible.tables.values() if table.definition.is_relation), *history),
         tuple(visible.views.values()),
         state.roles,
         tuple(visible.all_sequences()),
         tuple(kind.named for kind in visible.user_types() if kind.named),
-        tuple(known for known in visible.objects.values() if isinstance(known, ForeignTable | UserFunction)),
+        (*(known for known in visible.objects.values() if isinstance(known, ForeignTable | UserFunction)), *carriers),
     )
     return _CATALOG_CACHE.put((user, is_dump), made, state)

@@ -8,7 +8,7 @@ type, followed by *hints*: comments that PostgreSQL skips and our grammar reads 
 ``column`` replaces the type and adds clauses, and ``guessed`` lists the paths whose types were inferred. ``source`` has
 the key of a file that the column was made for. ``table``, on the first column, has the key, the named indexes, the
 layout and the settings. A materialized view has it before its query, after its time ``zone``. ``aggregate`` marks a
-function as one.
+function as one. ``rules`` and ``owner``, in the body of a function, stand for a group of rules.
 """
 
 from __future__ import annotations

@@ -1,16 +1,23 @@
-"""Prints the statement that creates a group of rules."""
+"""Prints the statement that creates a group of rules, and wraps it for pg_dump."""
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
-from cratepy.model.catalog.catalog_objects import RuleGroup
-from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.catalog_objects import RuleGroup, UserFunction
+from cratepy.model.catalog.dump_hints import format_hint
+from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.rules import GroupOptions, Rule
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql, mark_query, unmark_query
+from cratepy.model.catalog.stored_sql import print_stored_sql
+from cratepy.types.data_types import BOOLEAN
+
+CARRIER_PREFIX: Final = "cratepy_rules_"
 
 
 def print_group(group: RuleGroup, show_query: Callable[[str], str]) -> str:
@@ -21,6 +28,21 @@ def print_group(group: RuleGroup, show_query: Callable[[str], str]) -> str:
         for rule in group.rules
     )
     return f"CREATE OR REPLACE RULE GROUP {group.sql_name}{_print_options(group.options)} AS\n" + ",\n".join(rules)
+
+
+def name_carrier(group: RuleGroup) -> RelationName:
+    """Return the name of the function that carries a group in a dump. PostgreSQL would cut a long one."""
+    return RelationName(group.name.schema, CARRIER_PREFIX + hashlib.sha256(group.name.name.encode()).hexdigest()[:16])
+
+
+def make_carrier(group: RuleGroup) -> UserFunction:
+    """Return a function that does nothing in PostgreSQL, and whose hints make cratepy create the group instead."""
+
+    def show_query(sql: str) -> str:
+        return mark_query(print_stored_sql(unmark_query(sql)), is_postgres=is_postgres_sql(sql))
+
+    source = f"SELECT true{format_hint('owner', group.owner)}{format_hint('rules', print_group(group, show_query))}"
+    return UserFunction(name=name_carrier(group), parameters=(), result=BOOLEAN, language="sql", source=source)
 
 
 def _print_options(options: Rule | GroupOptions) -> str:

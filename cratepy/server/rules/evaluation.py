@@ -17,6 +17,7 @@ from cratepy import limits
 from cratepy.background import describe_error
 from cratepy.errors import CircuitBreaking, Condition, CrateError, RequestTimeout
 from cratepy.model.catalog.catalog_objects import RuleGroup
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.rules import Rule
 from cratepy.model.catalog.schema import TableDefinition
@@ -103,6 +104,9 @@ class Evaluation:
     def _end_rule(self, key: str, gone: RuleState) -> None:
         for alert in gone.alerts:
             self.transitions.end(alert)
+        # The markers must not bring back a table that was dropped with its schema.
+        if self._services.cluster.state.table(RelationName(self._group.series_schema, "samples")) is None:
+            self._written.pop(key, None)
         self._queue(key, {})
 
     async def _evaluate(self, key: str, rule: Rule, old: RuleState) -> None:

@@ -22,7 +22,6 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, RemoteFailed, ResourceUnknown
 from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
 from cratepy.model.cluster.rule_states import Alert, AlertEvent, Delivery, GroupState
-from cratepy.model.cluster.state import ClusterState
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.records import dataclass
 from cratepy.server.ingest.calls import IngestLoad
@@ -47,6 +46,7 @@ class RuleResources:
     store: StateStore
     load: IngestLoad
     outside: ExternalAccessPolicy
+    takeovers: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(limits.RULE_TAKEOVERS_MAX))
     #: By owner, the groups that are being evaluated, and by the key of a receiver, the threads that send to it.
     turns: defaultdict[str, trio.CapacityLimiter] = field(
         default_factory=lambda: defaultdict(partial(trio.CapacityLimiter, limits.OWNER_EVALUATIONS_MAX))
@@ -66,8 +66,8 @@ class GroupRunner:
         self._checksum = _compute_checksum(group)
         #: The receivers by name. One that the group names and that does not exist is None.
         self.receivers: dict[str, Receiver | None] = {}
-        #: The term and the members when this node made sure that it has the newest state.
-        self._fetched_from: object = None
+        #: The epoch in which this node has made sure that it has the newest state.
+        self._fetched_in = -1
         self._written: WrittenSeries = {}
         self._retry_s: dict[str, float] = {}
         #: By receiver, the keys of the messages that it has accepted since it last had all.
@@ -77,7 +77,7 @@ class GroupRunner:
 
     def update(self, group: RuleGroup, receivers: dict[str, Receiver | None]) -> bool:
         """Follow a change of the cluster state. Return False if it does not concern the group."""
-        is_current = self._cluster.has_master and self._fetched_from == _describe_members(self._cluster.state)
+        is_current = self._cluster.has_master and self._fetched_in == self._store.epoch
         if is_current and group is self.group and receivers == self.receivers:
             return False
         self.group, self._checksum, self.receivers = group, _compute_checksum(group), receivers
@@ -89,7 +89,7 @@ class GroupRunner:
         """Evaluate the group if that is due, and return the time until it is."""
         self._is_redefined = trio.Event()
         pause = partial(Pause, until=self._is_redefined.wait)
-        if not self._is_in_charge() and not await self._take_over():
+        if not await self._take_over():
             return pause(limits.RULE_RETRY_FIRST_S)
         group, state, now_ms = self.group, self._store.get(self.group.id), self._clock.wall_ms()
         interval_ms, due_ms = group.options.interval_ms, now_ms
@@ -108,8 +108,8 @@ class GroupRunner:
     async def notify(self, name: str) -> Pause:
         """Send a receiver what it lacks, and return the time until that has to be repeated."""
         pause = partial(Pause, until=self._has_news.wait)
-        if not self._is_in_charge():
-            return pause(limits.ALERT_RESEND_S)
+        if not await self._take_over():  # The evaluation may be stuck in a query.
+            return pause(limits.RULE_RETRY_MAX_S)
         state = self._store.get(self.group.id)
         before = _find_delivery(state, name)
         try:
@@ -178,19 +178,16 @@ class GroupRunner:
 
     def _is_in_charge(self) -> bool:
         """Return True if no other node can have a newer state, as far as this node knows."""
-        return self._fetched_from == _describe_members(self._cluster.state) and self._is_assigned()
+        return self._fetched_in == self._store.epoch and self._is_assigned()
 
     async def _take_over(self) -> bool:
-        members, self._fetched_from = _describe_members(self._cluster.state), None
-        if not self._is_assigned():
-            return False
-        async with self._resources.turns[self.group.owner]:
-            if not await self._store.fetch_newest(self.group.id):
-                return False
-            self._fetched_from = members
-            if (state := self._store.get(self.group.id)).evaluations and self._is_in_charge():
-                await self._store.commit(self.group.id, state, is_durable=False)  # A new member gets its copy.
-        self._announce()
+        """Fetch the newest state if this node may lack it. Return True if the node is in charge then."""
+        if self._fetched_in != self._store.epoch and self._is_assigned():
+            async with self._resources.takeovers:
+                if self._fetched_in != (epoch := self._store.epoch) and await self._store.fetch_newest(self.group.id):
+                    self._fetched_in = epoch
+                    if (state := self._store.get(self.group.id)).evaluations and self._is_in_charge():
+                        await self._store.commit(self.group.id, state, is_durable=False)  # For a new member.
         return self._is_in_charge()
 
     async def _evaluate_at(self, now_ms: int, *, missed: int) -> bool:
@@ -203,8 +200,8 @@ class GroupRunner:
                 await self._cluster.catch_up()
             except CrateError:
                 return False
-        latest = self._store.get(group.id)
-        if not self._is_in_charge() or latest.evaluations != before.evaluations:
+        is_in_charge, latest = await self._take_over(), self._store.get(group.id)
+        if not is_in_charge or latest.evaluations != before.evaluations:
             return False
         deliveries = {name: _find_delivery(latest, name) for name in self.receivers}
         state = replace(state, checksum=checksum, missed=before.missed + missed, deliveries=deliveries)
@@ -266,7 +263,3 @@ def _find_last_change(state: GroupState) -> int:
 
 def _compute_checksum(group: RuleGroup) -> int:
     return zlib.crc32(msgspec.msgpack.encode(group))
-
-
-def _describe_members(state: ClusterState) -> object:
-    return state.coordination.term, [node.ephemeral_id for node in state.nodes.values()]

@@ -60,7 +60,7 @@ class RuleSchedule:
             await tasks.repeat(Task.RULE_SCHEDULE, partial(self._follow_state, nursery))
 
     async def _follow_state(self, nursery: trio.Nursery) -> Pause:
-        state, resources = self._cluster.state, self._resources
+        state, epoch, resources = self._cluster.state, self._store.epoch, self._resources
         groups = {group.id: group for group in state.objects_of_kind(RuleGroup)}
         own = await trio.to_thread.run_sync(_find_own_groups, state, self._cluster.node_id)
         for group_id, name in list(self._scopes):
@@ -86,7 +86,11 @@ class RuleSchedule:
                 for name in receivers:
                     self._start(nursery, (group_id, name), Task.ALERT_DELIVERY, partial(runner.notify, name))
                 await trio.lowlevel.checkpoint()
-        return Pause(until=partial(self._cluster.wait_for, partial(_concerns_rules, state), timeout_s=math.inf))
+
+        def concerns_rules(later: ClusterState) -> bool:
+            return later.objects is not state.objects or self._store.epoch != epoch
+
+        return Pause(until=partial(self._cluster.wait_for, concerns_rules, timeout_s=math.inf))
 
     def _start(
         self, nursery: trio.Nursery, key: tuple[str, str | None], task: Task, run_round: Callable[[], Awaitable[Pause]]
@@ -133,9 +137,3 @@ def _find_own_groups(state: ClusterState, node_id: str) -> dict[str, _Receivers]
 def _choose_receivers(group: RuleGroup, known: Mapping[str, Mapping[str, Receiver]]) -> _Receivers:
     of_schema, named = known.get(group.name.schema, {}), group.options.receivers
     return {name: of_schema.get(name) for name in (of_schema if named is None else named)}
-
-
-def _concerns_rules(old: ClusterState, new: ClusterState) -> bool:
-    if new.objects is not old.objects:
-        return True
-    return (new.master_id, new.coordination.term, new.nodes) != (old.master_id, old.coordination.term, old.nodes)

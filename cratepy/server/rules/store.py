@@ -19,6 +19,7 @@ from cratepy.background import Pause
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import Condition, CrateError
 from cratepy.model.cluster.rule_states import NO_GROUP_STATE, GroupState
+from cratepy.model.cluster.state import ClusterState
 from cratepy.server.rules.state_files import StateFiles
 
 PUT_STATE: Final = "rules/put"
@@ -53,6 +54,8 @@ class StateStore:
         self._cluster = cluster
         self._states = states
         self._files = files
+        #: Counts the events after which another node may have evaluated a group of this one.
+        self.epoch = 0
         self._is_loaded = trio.Event()
         self._unsaved: set[str] = set()
         self._has_unsaved = trio.Event()
@@ -70,6 +73,12 @@ class StateStore:
             if state.version > self.get(group_id).version:
                 self._states[group_id] = state
         self._is_loaded.set()
+        self._cluster.add_applier(self._count_epoch)
+
+    def _count_epoch(self, old: ClusterState, new: ClusterState) -> None:
+        # A node that has skipped a version may have been out of the cluster without noticing.
+        if new.version > old.version + 1 or new.master_id != old.master_id or new.nodes != old.nodes:
+            self.epoch += 1
 
     def get(self, group_id: str) -> GroupState:
         return self._states.get(group_id, NO_GROUP_STATE)

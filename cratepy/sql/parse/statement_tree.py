@@ -507,6 +507,8 @@ class RuleStatement(msgspec.Struct, frozen=True, kw_only=True):
     resets: tuple[str, ...] = ()
     rules: tuple[RuleNode, ...] = ()
     receiver_type: str = ""
+    #: The owner of a group that comes from a dump.
+    dumped_owner: str = ""
 
 
 class CreateSnapshotPolicyNode(msgspec.Struct, frozen=True, kw_only=True):

@@ -28,6 +28,7 @@ from tests.simulation.database.model import Database
 from tests.simulation.database.pairs import Touch, find_touch
 from tests.simulation.database.steps import cold, faults, maintenance, rollups
 from tests.simulation.database.steps.retention import PAUSE_RETENTION
+from tests.simulation.database.steps.rules import check_rules
 from tests.simulation.database.steps.step import Inapplicable, MustRefuse, Step
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.node import IS_ALIVE, PROCESS
@@ -182,6 +183,7 @@ class _Run:
                 await checks.check_table(cluster, database, name)
         if table in database.tables and columns:
             await checks.check_filter(cluster, database, table, columns[0])
+        await check_rules(cluster, database)
         cluster.disks.check_caches(self._world)
 
 

@@ -143,6 +143,14 @@ class Rollup:
         return name == self.column or (is_key(name) and (self.group == "object" or is_key(self.group)))
 
 
+@dataclass(frozen=True, kw_only=True)
+class Rule:
+    """An alerting rule that always has one alert, whose value is the number of a table's rows."""
+
+    owner: str
+    is_paused: bool = False
+
+
 @dataclass(kw_only=True)
 class Database:
     """Everything that the cluster should hold."""
@@ -151,6 +159,8 @@ class Database:
     tables: dict[str, Table] = field(default_factory=dict)
     rollups: dict[str, Rollup] = field(default_factory=dict)
     users: dict[str, User] = field(default_factory=dict)
+    #: The rules, by the name of the table that each reads. That table may have been dropped.
+    rules: dict[str, Rule] = field(default_factory=dict)
     snapshots: dict[str, Database] = field(default_factory=dict)
     #: The steps whose requests may be repeated.
     log_requests: tuple[Any, ...] = ()
@@ -164,6 +174,7 @@ class Database:
             tables={name: table.copy() for name, table in self.tables.items()},
             rollups=dict(self.rollups),
             users=dict(self.users),
+            rules=dict(self.rules),
             snapshots=dict(self.snapshots),
         )
 

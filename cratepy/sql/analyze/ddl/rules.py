@@ -12,7 +12,8 @@ from cratepy import limits
 from cratepy.errors import CrateError, ResourceUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions.templates.template import parse_template
 from cratepy.model.catalog.catalog_objects import CatalogObject, Receiver, RuleGroup
-from cratepy.model.catalog.names import RelationName, check_relation_name
+from cratepy.model.catalog.names import SUPERUSER, RelationName, check_relation_name
+from cratepy.model.catalog.roles import has_owner
 from cratepy.model.catalog.rules import VALUE_COLUMN, GroupOptions, Rule
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
@@ -57,6 +58,8 @@ def analyze_rule_statement(context: Context, node: RuleStatement) -> Plan:
         made = _alter_group(context, node, group)
     else:
         made = _adopt(context, _build_group(context, node, blank, group), group)
+        if node.dumped_owner not in ("", user):
+            made = _restore_owner(context, made, node.dumped_owner, group)
     if len(msgspec.msgpack.encode(made)) > limits.RULE_GROUP_BYTES_MAX:
         raise SQLParseError(f"The {made.key} is larger than {limits.RULE_GROUP_BYTES_MAX:,} bytes")
     if node.action == "alter":
@@ -95,7 +98,9 @@ def _build_group(context: Context, node: RuleStatement, blank: RuleGroup, known:
         options = replace(options, search_path=tuple(schema for schema in session_path if not is_temporary(schema)))
     catalog.search_path = options.search_path or session_path
     try:
-        rules = tuple(replace(_build_rule(context, rule), **of_alert) for rule in node.rules)
+        rules = tuple(
+            replace(_build_rule(context, rule, is_dumped=bool(node.dumped_owner)), **of_alert) for rule in node.rules
+        )
     finally:
         catalog.search_path = session_path
     return replace(blank, options=options, rules=rules)
@@ -139,6 +144,17 @@ def _adopt(context: Context, group: RuleGroup, known: RuleGroup | None) -> RuleG
     return replace(group, owner=context.session.user, id=context.new_uuid())
 
 
+def _restore_owner(context: Context, group: RuleGroup, owner: str, known: RuleGroup | None) -> RuleGroup:
+    """Give a group of a dump to its owner. If the user may not do that, it must not run with other privileges."""
+    access = context.catalog.access
+    if not (access.is_superuser or (owner != SUPERUSER and access.may("AL"))):
+        context.notices.append(f"The {group.key} belongs to '{group.owner}' instead of '{owner}', so it is paused")
+        return replace(group, options=replace(group.options, enabled=False))
+    if not has_owner(context.catalog.state.roles, owner):
+        context.notices.append(f"User '{owner}' does not exist, so the {group.key} fails until you create that user")
+    return replace(group, owner=owner, id=known.id if known and known.owner == owner else context.new_uuid())
+
+
 def _check_templates(rule: str, templates: Iterable[tuple[str, str]]) -> None:
     for key, text in templates:
         try:
@@ -147,12 +163,12 @@ def _check_templates(rule: str, templates: Iterable[tuple[str, str]]) -> None:
             raise SQLParseError(f"Rule '{rule}' has an invalid template in '{key}': {error.message}") from error
 
 
-def _build_rule(context: Context, node: RuleNode) -> Rule:
+def _build_rule(context: Context, node: RuleNode, *, is_dumped: bool) -> Rule:
     if not node.name:
         raise SQLParseError("The name of a rule must not be empty")
     if node.query is None:
         _check_promql(node)
-    else:
+    elif not is_dumped:  # The tables of a dump may come later, or may have been dropped.
         _check_sql(context, node, node.query)
     return Rule(
         name=node.name,

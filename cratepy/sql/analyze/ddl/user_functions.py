@@ -6,8 +6,9 @@ import textwrap
 
 from cratepy import limits
 from cratepy.errors import SQLParseError, UserFunctionUnknown
-from cratepy.model.catalog.catalog_objects import UserFunction
+from cratepy.model.catalog.catalog_objects import RuleGroup, UserFunction
 from cratepy.model.catalog.names import check_relation_name
+from cratepy.model.catalog.rule_text import CARRIER_PREFIX, name_carrier
 from cratepy.model.cluster.commands import Command, DropObjects, PutObjects
 from cratepy.model.cluster.dependencies import find_dependents
 from cratepy.sql.analyze.context import Context
@@ -20,6 +21,11 @@ def analyze_function_ddl(context: Context, node: FunctionNode) -> Command:
     """Return the command for CREATE FUNCTION or DROP FUNCTION."""
     parameters = tuple(resolve_type_name(context, written) for written in node.parameters)
     if node.result is None:
+        dropped = context.catalog.new_name(node.name)
+        if dropped.name.startswith(CARRIER_PREFIX) and context.catalog.access.may("DDL", dropped.schema):
+            for group in context.catalog.state.objects_of_kind(RuleGroup):
+                if name_carrier(group) == dropped:  # A dump that was made with --clean drops the group.
+                    return DropObjects(objects=(group,))
         return _drop_function(context, node, parameters)
     name = context.catalog.new_relation(node.name)
     if name.schema != "pg_catalog":

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from cratepy.model.catalog.dump_hints import read_hints
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.queries import parse_query
-from cratepy.sql.parse.grammar.table_elements import parse_setting_name, parse_settings
-from cratepy.sql.parse.statement_tree import RuleNode, RuleStatement
+from cratepy.sql.parse.grammar.table_elements import open_hint, parse_setting_name, parse_settings
+from cratepy.sql.parse.statement_tree import FunctionNode, RuleNode, RuleStatement
 from cratepy.sql.parse.tokens import Cursor
 
 
@@ -40,6 +41,17 @@ def parse_rule_statement(cursor: Cursor, action: str, *, or_replace: bool = Fals
         return replace(node, options=options, rules=cursor.parse_list(_parse_rule))
     query, text = _parse_rule_query(cursor, is_enclosed=False)
     return replace(node, options=options, rules=(RuleNode(name=name[-1], query=query, text=text),))
+
+
+def parse_dumped_group(function: FunctionNode) -> RuleStatement | None:
+    """Return the group for which a function of a dump stands, or None if it is an ordinary function."""
+    hints = read_hints(function.source) if function.language == "sql" else {}
+    if "rules" not in hints:
+        return None
+    with open_hint(hints["rules"]) as hint:
+        hint.take_words("create", "or", "replace")
+        node = parse_rule_statement(hint, "create", or_replace=True)
+    return node and replace(node, dumped_owner=hints.get("owner", ""))
 
 
 def _parse_change(cursor: Cursor, node: RuleStatement) -> RuleStatement:

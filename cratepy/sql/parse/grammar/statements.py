@@ -51,7 +51,7 @@ from cratepy.sql.parse.grammar.roles import (
     parse_drop_token,
     parse_privileges,
 )
-from cratepy.sql.parse.grammar.rules import parse_rule_statement
+from cratepy.sql.parse.grammar.rules import parse_dumped_group, parse_rule_statement
 from cratepy.sql.parse.grammar.sequences import parse_alter_sequence, parse_create_sequence
 from cratepy.sql.parse.grammar.session_statements import (
     parse_alter_cluster,
@@ -157,7 +157,8 @@ def _parse_create(cursor: Cursor) -> Statement:
     if not or_replace and (cursor.take("sequence") or cursor.take_words("unlogged", "sequence")):
         return parse_create_sequence(cursor)
     if cursor.key in ("function", "aggregate"):
-        return parse_function_statement(cursor, is_drop=False, or_replace=or_replace)
+        function = parse_function_statement(cursor, is_drop=False, or_replace=or_replace)
+        return parse_dumped_group(function) or function
     if not or_replace and (foreign := parse_foreign(cursor, "create")):
         return foreign
     if not or_replace and cursor.take_words("blob", "table"):

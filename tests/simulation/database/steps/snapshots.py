@@ -183,7 +183,10 @@ class RestoreUsers(Step):
 
     def apply(self, database: Database) -> None:
         require(self.snapshot in database.snapshots and database.snapshots[self.snapshot].users)
-        database.users |= database.snapshots[self.snapshot].users
+        owners = {rule.owner for rule in database.rules.values()}
+        for name, saved in database.snapshots[self.snapshot].users.items():
+            if name not in owners or database.users[name].id == saved.id:  # The owner of a rule is not displaced.
+                database.users[name] = saved
 
     async def run(self, cluster: Cluster, database: Database) -> None:
         await cluster.sql(f"RESTORE SNAPSHOT backups.{self.snapshot} USERMANAGEMENT WITH ({_WAIT})")

@@ -37,7 +37,7 @@ class CreateUser(Step):
 
 @dataclass(frozen=True)
 class DropUser(Step):
-    """Drops a user, which is refused while it owns a rollup."""
+    """Drops a user, which is refused while it owns a rollup or a rule."""
 
     user: str
 
@@ -51,6 +51,8 @@ class DropUser(Step):
         require(self.user in database.users)
         user = database.users.pop(self.user)
         if any(rollup.owner == (user.name, user.id) for rollup in database.rollups.values()):
+            raise MustRefuse
+        if any(rule.owner == user.name for rule in database.rules.values()):
             raise MustRefuse
 
     async def run(self, cluster: Cluster, database: Database) -> None:
