@@ -56,6 +56,7 @@ from cratepy.server.auth.first_user import create_first_user, read_first_user
 from cratepy.server.auth.host_based import Rule, get_exposure_warning, read_rules
 from cratepy.server.free_memory import release_memory_periodically, sweep_periodically
 from cratepy.server.http.listener import HttpServer
+from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.monitoring.metrics import MachineMetrics, Metrics
 from cratepy.server.monitoring.slow_statements import log_if_slow
 from cratepy.server.net.client_ports import ClientPort, ClientPorts, StartError, open_client_ports
@@ -66,6 +67,7 @@ from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 from cratepy.server.processes.systemd import ServiceManager
 from cratepy.server.promql.routes import load_promql
 from cratepy.server.retention_schedule import RetentionSchedule
+from cratepy.server.rules.service import RuleService
 from cratepy.server.session.temporary_relations import sweep_temporary_tables
 from cratepy.server.statement_services import StatementServices
 from cratepy.server.views.schedule import RefreshSchedule
@@ -338,6 +340,9 @@ class _Node:
             configured=config.given,
         )
         self._statements.store.on_committer_error(_exit_after_committer_error)
+        self._ingest_load = IngestLoad(
+            self._statements.for_sessions.client_memory, self._statements.for_sessions.scheduler
+        )
         self._execution = self._statements.execution
         self._listeners: list[HttpServer | PostgresServer] = []
         #: Set when the services are cancelled.
@@ -445,7 +450,7 @@ class _Node:
         nursery.start_soon(RetentionSchedule(self._cluster, services, self._statements.views).run)
         nursery.start_soon(self._statements.dump_holds.run)
         nursery.start_soon(self._statements.backups.run)
-        nursery.start_soon(self._statements.rules.run)
+        nursery.start_soon(RuleService(self._cluster, self._statements, self._ingest_load).run)
         nursery.start_soon(RefreshSchedule(self._cluster, self._statements.views, services).run)
         nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)
         await nursery.start(self._cluster.run)
@@ -504,7 +509,7 @@ class _Node:
             services,
             node_name=self._node_name,
             metrics=render_metrics,
-            ingest_load=self._statements.ingest_load,
+            ingest_load=self._ingest_load,
             ingest_counts=self._execution.ingest_counts,
             body_bytes_max=self._config.http_max_content_length,
             authenticator=authenticator,

@@ -47,9 +47,7 @@ from cratepy.server.audit.recorder import AuditRecorder
 from cratepy.server.audit.saved_entries import SavedEntries
 from cratepy.server.audit_writer import AuditWriter
 from cratepy.server.backups.schedule import BackupSchedule
-from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.jobs_log_settings import JobsLogSettings
-from cratepy.server.rules.service import RuleService
 from cratepy.server.session.added_columns import hide_added_columns
 from cratepy.server.session.compiling import Compiler, run_compiler
 from cratepy.server.session.created_tables import hide_created, keep_created
@@ -89,8 +87,8 @@ def engine_memory_bytes(memory: int) -> int:
 class StatementServices:
     """A node's statement services.
 
-    The caller must run ``execution``, ``row_counts``, ``statistics``, ``backups``, ``rules``, ``jobs_log_settings``
-    and ``audit``, and close ``audit`` and ``store``.
+    The caller must run ``execution``, ``row_counts``, ``statistics``, ``backups``, ``jobs_log_settings`` and ``audit``,
+    and close ``audit`` and ``store``.
     """
 
     def __init__(
@@ -123,7 +121,7 @@ class StatementServices:
             start_loop=start_engine_loop,
             scheduler=scheduler,
         )
-        outside = outside or ExternalAccessPolicy()
+        self.outside = outside = outside or ExternalAccessPolicy()
         sequences = Sequences(cluster, self._query_extreme_value)
         running_queries = QueryRegistry()
         self.shards = ShardServices(
@@ -186,10 +184,8 @@ class StatementServices:
             rule_states=self.execution.rule_states,
             audit=AuditRecorder(clock),
         )
-        files = RealFileSystem() if files is None else files
-        self.ingest_load = IngestLoad(self.for_sessions.client_memory, scheduler)
-        self.rules = RuleService(cluster, self.for_sessions, self.ingest_load, outside, files=files, path=path)
-        saved_entries = SavedEntries(files, path)
+        self.files = RealFileSystem() if files is None else files
+        saved_entries = SavedEntries(self.files, path)
         self.audit = AuditWriter(cluster, self.for_sessions, self.execution.jobs, saved_entries)
         self.execution.audit_problems = self.audit.problems.list_all
         self.execution.sessions = self.for_sessions.sessions.entries

@@ -425,10 +425,10 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
         case CreateSequence() | DropSequences():
             return int(before.sequences != after.sequences)
         case (
-            PutObjects(objects=[RuleGroup() | Receiver() as one])
-            | DropObjects(objects=[RuleGroup() | Receiver() as one])
+            PutObjects(objects=[RuleGroup() | Receiver() as changed])
+            | DropObjects(objects=[RuleGroup() | Receiver() as changed])
         ):
-            return int(before.objects.get(one.key) != after.objects.get(one.key))
+            return int(before.objects.get(changed.key) != after.objects.get(changed.key))
         case PutObjects() | DropObjects():
             return 1
         case ReserveNumbers() | SetCounter():

@@ -62,11 +62,11 @@ class RuleSchedule:
     async def _follow_state(self, nursery: trio.Nursery) -> Pause:
         state, epoch, resources = self._cluster.state, self._store.epoch, self._resources
         groups = {group.id: group for group in state.objects_of_kind(RuleGroup)}
-        own = await trio.to_thread.run_sync(_find_own_groups, state, self._cluster.node_id)
+        assigned = await trio.to_thread.run_sync(_find_own_groups, state, self._cluster.node_id)
         for group_id, name in list(self._scopes):
-            if group_id not in own or (name is not None and name not in own[group_id]):
+            if group_id not in assigned or (name is not None and name not in assigned[group_id]):
                 self._scopes.pop((group_id, name)).cancel()
-        for group_id in sorted(self._runners.keys() - own.keys()):
+        for group_id in sorted(self._runners.keys() - assigned.keys()):
             runner = self._runners.pop(group_id)
             if group_id not in groups:
                 retire = partial(runner.retire, self._store.get(group_id))
@@ -77,7 +77,7 @@ class RuleSchedule:
             del resources.turns[owner]
         for key in resources.senders.keys() - state.objects.keys():
             del resources.senders[key]
-        for group_id, receivers in own.items():
+        for group_id, receivers in assigned.items():
             if group_id not in self._runners:
                 self._runners[group_id] = GroupRunner(resources, groups[group_id])
             runner = self._runners[group_id]

@@ -4,38 +4,27 @@ from __future__ import annotations
 
 import importlib
 import math
-from pathlib import Path
 
 import trio
 
 from cratepy.cluster.service import ClusterService
 from cratepy.model.catalog.catalog_objects import RuleGroup
-from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.rules.state_files import StateFiles
 from cratepy.server.rules.store import StateStore
-from cratepy.server.session.session import SessionServices
-from cratepy.storage.io.filesystem import FileSystem
+from cratepy.server.statement_services import StatementServices
 
 
 class RuleService:
     """The background work of rules on one node."""
 
-    def __init__(
-        self,
-        cluster: ClusterService,
-        services: SessionServices,
-        load: IngestLoad,
-        outside: ExternalAccessPolicy,
-        *,
-        files: FileSystem,
-        path: Path,
-    ) -> None:
+    def __init__(self, cluster: ClusterService, statements: StatementServices, load: IngestLoad) -> None:
         self._cluster = cluster
-        self._services = services
+        self._services = statements.for_sessions
         self._load = load
-        self._outside = outside
-        self._store = StateStore(cluster, services.rule_states, StateFiles(files, path))
+        self._outside = statements.outside
+        files = StateFiles(statements.files, statements.store.path)
+        self._store = StateStore(cluster, self._services.rule_states, files)
 
     async def run(self) -> None:
         """Evaluate this node's share of the rules until cancelled."""

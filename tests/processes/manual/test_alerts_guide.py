@@ -37,9 +37,9 @@ def test_an_alert_of_each_kind_reaches_its_receivers(tmp_path: Path) -> None:
             node.sql("SET GLOBAL PERSISTENT audit.enabled = true")
             node.sql("CREATE RULE GROUP scrape AS RECORD up AS PROMQL '0'")
             node.sql(f"CREATE RECEIVER hook TYPE webhook WITH (url = '{url}/hook', token = 't')")
-            node.sql("CREATE USER u")
+            node.sql("CREATE USER u WITH (password = 'p')")
             node.sql("GRANT AL, DDL TO u")
-            with psycopg.connect(node.dsn, user="u", autocommit=True) as session:
+            with psycopg.connect(node.dsn, user="u", password="p", autocommit=True) as session:
                 session.execute(f"CREATE RECEIVER barred TYPE webhook WITH (url = '{url}/barred')".encode())
             for block in sql_blocks("alerts.md"):
                 for statement in block:

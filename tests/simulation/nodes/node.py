@@ -24,6 +24,8 @@ from cratepy.errors import CrateError, first_cause
 from cratepy.execution.pending_jobs import Answer, Unanswered
 from cratepy.execution.rows.executor import rows_of_batch
 from cratepy.model.plan.plans import DeletePlan, InsertPlan, UpdatePlan
+from cratepy.server.ingest.calls import IngestLoad
+from cratepy.server.rules.service import RuleService
 from cratepy.server.session.session import Session
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
@@ -92,6 +94,9 @@ class Process:
             places=RepositoryLocations((HOME / "repositories",), files=world.shared_disk),
             start_engine_loop=SimulatedLoop,
         )
+        self.ingest_load = IngestLoad(
+            self.statements.for_sessions.client_memory, self.statements.for_sessions.scheduler
+        )
         self.cluster.add_applier(world.on_state)
         self.cluster.tasks.record_failure = self._record_task_failure
         self.is_alive = True
@@ -136,7 +141,7 @@ class Process:
                     nursery.start_soon(self.statements.row_counts.run)
                     nursery.start_soon(self.statements.statistics.run)
                     nursery.start_soon(self.statements.backups.run)
-                    nursery.start_soon(self.statements.rules.run)
+                    nursery.start_soon(RuleService(self.cluster, self.statements, self.ingest_load).run)
                     self._start_further_services(nursery)
                     await nursery.start(self.cluster.run)
                     await self.cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))

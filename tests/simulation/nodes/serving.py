@@ -49,7 +49,9 @@ class ServingProcess(Process):
         services = self.statements.for_sessions
         trusting = Authenticator(roles=lambda: self.cluster.state.roles, clock=services.clock, rules=None)
         counts = self.statements.execution.ingest_counts
-        self.http = HttpServer(services, node_name=name, ingest_counts=counts, authenticator=trusting)
+        self.http = HttpServer(
+            services, node_name=name, ingest_counts=counts, ingest_load=self.ingest_load, authenticator=trusting
+        )
         self.postgres = PostgresServer(services, authenticator=trusting)
         self.retention = CountedRetention(self.cluster, services, self.statements.views)
         self._connections: list[Connection] = []
