@@ -19,7 +19,9 @@ export function countAlertQuery(source, path, comparison, minutes) {
 /** Returns the query of the average of each line of a chart. `axes` says which of the columns `cols` make a line. */
 export function chartAlertQuery(text, step, cols, axes, comparison, minutes) {
   const words = { $from: `(${minutesAgo(minutes)})`, $to: "now()", $step: `'${step / 1000} seconds'::interval` };
-  const labels = axes.labels.map((index) => `${quoteName(cols[index])} AS ${nameLabel(cols[index])}, `);
+  // Each key of an object that is called labels becomes a label of the alert.
+  const names = cols.includes("labels") ? cols : cols.map((name) => (name == "tags" ? "labels" : name));
+  const labels = axes.labels.map((index) => `${quoteName(cols[index])} AS ${nameLabel(names[index])}, `);
   const grouping = labels.length ? `GROUP BY ${labels.map((_, index) => index + 1).join(", ")} ` : "";
   const value = `avg(points.${quoteName(cols[axes.values[0]])})`;
   const points = replaceWords(splitStatements(text)[0], words);
