@@ -30,7 +30,7 @@ from cratepy.work_budget import spend_work
 #: The functions for which a falling value is the reset of a counter.
 COUNTER_FUNCTIONS: Final = frozenset({"rate", "irate", "increase", "resets"})
 #: The rough time in nanoseconds of a chunk, and the time and the memory that it takes for each sample.
-_CHUNK_NS, _SAMPLE_NS, _SAMPLE_BYTES = 200_000, 150, 160
+_CHUNK_NS, _SAMPLE_NS, _SAMPLE_BYTES = 200_000, 200, 160
 
 
 def group_replicas(labels: Labels, names: Collection[str]) -> tuple[Indexes, Indexes]:
@@ -68,7 +68,8 @@ def _join_pairs(samples: Samples, rows: Indexes, is_second: Mask, context: Conte
         spend_work(_CHUNK_NS + _SAMPLE_NS * count)
         context.reserve(_SAMPLE_BYTES * count)
         positions = expand_runs(samples.offsets[rows[start:end]], lengths[start:end])
-        pairs, is_spare = (np.repeat(of_row[start:end], lengths[start:end]) for of_row in (pair_of_row, is_second))
+        pairs: Indexes = np.repeat(pair_of_row[start:end], lengths[start:end])
+        is_spare: Mask = np.repeat(is_second[start:end], lengths[start:end])
         order = order_by_series_and_time(pairs, samples.times[positions])
         positions = positions[order]
         line = _Timeline(pairs, samples.times[positions], samples.values[positions], is_spare[order])
@@ -144,7 +145,8 @@ class _Timeline:
             before, after = self._find(copy, kept[changes]), self._find(copy, kept[changes + 1], is_later=True)
             is_false |= (before >= 0) & (after >= 0) & (falls[before] == falls[after])
         # The counter holds its value until the copy has caught up, is reset, or gives way to the other.
-        ends = np.append((~is_continued | is_fall | (is_second[1:] != is_second[:-1])).nonzero()[0], len(kept) - 1)
+        is_end = ~is_continued | is_fall | (is_second[1:] != is_second[:-1])
+        ends: Indexes = np.append(is_end.nonzero()[0], len(kept) - 1)
         changes = changes[is_false]
         lengths = ends[ends.searchsorted(changes, "right")] - changes
         raised = expand_runs(changes + 1, lengths)
