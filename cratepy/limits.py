@@ -1068,7 +1068,7 @@ LOAD_AFTER_QUIET_S: Final = 1.0
 LOAD_AFTER_TABLE_MAX_S: Final = 15.0
 #: Readable client sockets that are served before the event loop handles other work.
 CLIENT_EVENTS_PER_TURN: Final = 16
-#: The same for new connections. A request needs many turns, so a crowd that connects must not make each of them long.
+#: The same for new connections beside large writes. Those need many turns, which a crowd must not make long.
 NEW_CLIENTS_PER_TURN: Final = 2
 #: The connections that are accepted in one turn, those that may wait to be served, and how long they keep their order.
 ACCEPTS_PER_TURN: Final = 64
@@ -1109,6 +1109,8 @@ ENGINE_SPARE_THREADS_FROM_BYTES: Final = 512 * MIB
 ENGINE_SPARE_THREADS_MAX: Final = 16
 #: The share of its time for which a thread may stand still while the event loop is working.
 GIVE_WAY_SHARE: Final = 0.33
+#: The turns for which the event loop is watched after a thread has last offered that.
+GIVE_WAY_WATCHED_TURNS: Final = 200
 #: New containers that start a garbage collection. At Python's 700, the rows of each bulk request are traversed and
 #: promoted although they die with it.
 GC_YOUNG_OBJECTS: Final = 10_000

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Callable
 from typing import Final
 
 from cratepy import limits
@@ -22,33 +23,53 @@ class _Credit(threading.local):
 
 
 class LoopPriority:
-    """Knows whether the event loop is working, once it has been added to that loop as an instrument of Trio."""
+    """Knows whether the event loop is working, as an instrument of Trio.
+
+    That costs microseconds in each turn, so it watches the loop only while threads ask.
+    """
 
     def __init__(self) -> None:
-        #: While the loop works: its thread, and a lock that it releases when it has nothing left to do.
-        self._working: tuple[int, threading.Lock] | None = None
+        #: While the loop works: a lock that it releases when it has nothing left to do.
+        self._working: threading.Lock | None = None
         self._credit = _Credit()
+        self._loop_thread = 0
+        self._set_watching: Callable[[bool], None] = lambda _is_watching: None
+        #: The turns for which the loop is still watched unless a thread asks again.
+        self._turns_left = 0
+
+    def attach(self, set_watching: Callable[[bool], None]) -> None:
+        """Call this on the loop. Any thread may use the function to have this instrument added or removed soon."""
+        self._loop_thread, self._set_watching = threading.get_ident(), set_watching
 
     def after_io_wait(self, _timeout: float) -> None:
         """Note that the loop has woken up."""
-        if self._working is None:
+        self._turns_left -= 1
+        if self._turns_left <= 0:
+            self._set_watching(False)
+        elif self._working is None:
             lock = threading.Lock()
             lock.acquire()
-            self._working = threading.get_ident(), lock
+            self._working = lock
 
     def before_io_wait(self, timeout: float) -> None:
         """Let the threads go on if the loop is about to sleep."""
         if timeout > 0 and (working := self._working) is not None:
             self._working = None
-            working[1].release()
+            working.release()
 
     def after_run(self) -> None:
-        """Let the threads go on, because the loop has ended."""
+        """Let the threads go on, because the loop has ended or is no longer watched."""
+        self._turns_left = 0
         self.before_io_wait(1)
 
     def give_way(self) -> None:
         """Wait while the loop is working, but only for a share of this thread's time. On the loop, do nothing."""
-        if (working := self._working) is None or working[0] == threading.get_ident():
+        if threading.get_ident() == self._loop_thread:
+            return
+        turns_left, self._turns_left = self._turns_left, limits.GIVE_WAY_WATCHED_TURNS
+        if turns_left <= 0:
+            self._set_watching(True)
+        if (working := self._working) is None:
             return
         credit, now = self._credit, time.monotonic()
         if now < credit.at + limits.THREAD_SWITCH_S and credit.left_s < limits.THREAD_SWITCH_S:
@@ -56,8 +77,8 @@ class LoopPriority:
         credit.left_s = min(credit.left_s + (now - credit.at) * limits.GIVE_WAY_SHARE, limits.TURN_S)
         credit.at = now
         if credit.left_s >= limits.THREAD_SWITCH_S:
-            if working[1].acquire(timeout=credit.left_s):
-                working[1].release()
+            if working.acquire(timeout=credit.left_s):
+                working.release()
             credit.left_s -= time.monotonic() - now
 
 

@@ -103,6 +103,11 @@ class Lane:
         """True if long work should offer its place. Any thread may ask."""
         return self.waiting > 0 or self.held > self.places
 
+    @property
+    def has_large_turns(self) -> bool:
+        """True if work runs that began with several places."""
+        return bool(self._large)
+
     def open_account(self) -> Account:
         """Return the account of the current user."""
         if (account := self.accounts.get(user := CURRENT_USER.get())) is None:

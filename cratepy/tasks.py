@@ -6,12 +6,14 @@ they hold, therefore end with it.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TypeVar, TypeVarTuple
+from typing import TypeVar, TypeVarTuple, cast
 
 import trio
 
 from cratepy.errors import drop_tracebacks
+from cratepy.loop_priority import LoopPriority
 
 _T = TypeVar("_T")
 _Args = TypeVarTuple("_Args")
@@ -85,6 +87,26 @@ async def run_in_thread(
         is_awaited = False
         if errors:
             _discard(errors)
+
+
+async def run_with_priority(priority: LoopPriority, main: Callable[[], Awaitable[_T]]) -> _T:
+    """Run the main task of the event loop to which threads give way."""
+    token, instrument = trio.lowlevel.current_trio_token(), cast("trio.abc.Instrument", priority)
+
+    def set_watching(is_watching: bool) -> None:
+        if is_watching:
+            trio.lowlevel.add_instrument(instrument)
+        else:
+            with contextlib.suppress(KeyError):
+                trio.lowlevel.remove_instrument(instrument)
+            priority.after_run()
+
+    def post(is_watching: bool) -> None:
+        with contextlib.suppress(trio.RunFinishedError):
+            token.run_sync_soon(set_watching, is_watching)
+
+    priority.attach(post)
+    return await main()
 
 
 def _discard(errors: list[Exception]) -> None:

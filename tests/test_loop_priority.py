@@ -2,26 +2,39 @@
 
 from concurrent.futures import ThreadPoolExecutor, wait
 
+import trio
+
 from cratepy import limits
 from cratepy.loop_priority import LoopPriority
+from cratepy.tasks import run_with_priority
 
 
-def test_threads_wait_until_the_loop_sleeps_and_the_loop_never_waits(monkeypatch):
-    monkeypatch.setattr(limits, "TURN_S", 600)
+def test_threads_wait_until_the_loop_sleeps_which_is_watched_only_while_they_ask(monkeypatch):
+    monkeypatch.setattr(limits, "TURN_S", 60)
     priority = LoopPriority()
-    priority.after_io_wait(1)
-    priority.give_way()
-    with ThreadPoolExecutor(2) as pool:
-        threads = [pool.submit(priority.give_way) for _ in range(2)]
-        priority.before_io_wait(0)
-        early = wait(threads, 0.05).done
-        priority.before_io_wait(1)
-        assert not early
-        assert not wait(threads, 60).not_done
+
+    async def take_turns(count):
+        for _ in range(count):
+            await trio.lowlevel.checkpoint()
+
+    async def main():
+        for _ in range(2):
+            with ThreadPoolExecutor(2) as pool:
+                pool.submit(priority.give_way).result(30)
+                await take_turns(10)
+                priority.give_way()
+                threads = [pool.submit(priority.give_way) for _ in range(2)]
+                await take_turns(10)
+                assert not wait(threads, 0.05).done
+                assert not (await trio.to_thread.run_sync(wait, threads, 30)).not_done
+            await take_turns(2 * limits.GIVE_WAY_WATCHED_TURNS)
+
+    trio.run(run_with_priority, priority, main)
 
 
 def test_a_thread_goes_on_beside_a_loop_that_never_sleeps():
     priority = LoopPriority()
+    priority.give_way()
     priority.after_io_wait(1)
     with ThreadPoolExecutor(1) as pool:
         try:

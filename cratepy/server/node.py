@@ -27,7 +27,6 @@ import shutil
 import signal
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
-from typing import cast
 
 import trio
 
@@ -72,6 +71,7 @@ from cratepy.server.session.temporary_relations import sweep_temporary_tables
 from cratepy.server.statement_services import StatementServices
 from cratepy.server.views.schedule import RefreshSchedule
 from cratepy.shards.snapshots.locations import RepositoryLocations
+from cratepy.tasks import run_with_priority
 from cratepy.types import lazy_compute
 
 log = logging.getLogger("cratepy.node")
@@ -142,7 +142,7 @@ def run_node(
         )
         node.install_statement_hooks(stack, clock)
         try:
-            trio.run(node.run, instruments=[cast("trio.abc.Instrument", LOOP_PRIORITY)])
+            trio.run(run_with_priority, LOOP_PRIORITY, node.run)
         except BaseExceptionGroup as group:
             raise _find_expected_error(group) or group from None
     log.info("closed")

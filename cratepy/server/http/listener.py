@@ -77,6 +77,11 @@ class HttpServer(ClientListener):
             finally:
                 forget()
 
+    def _count_new_clients(self) -> int:
+        """Return how many new connections may be served in this turn, which is few beside large writes."""
+        is_busy = self._settings.ingest_load.admission.is_busy
+        return limits.NEW_CLIENTS_PER_TURN if is_busy else super()._count_new_clients()
+
     def _encode_internal_error(self) -> bytes:
         """Return a 503, because the client may be an agent that would drop its data after any other status."""
         return replies.reply(503, replies.error_body(InternalError("internal error"), None), extra=_CONNECTION_CLOSE)

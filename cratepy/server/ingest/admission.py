@@ -75,9 +75,14 @@ class Admission:
         self._senders: WeakKeyDictionary[Account, _Senders] = WeakKeyDictionary()
         #: If each sender is a user of its own, none of them gives up often enough to learn from.
         self._shared_patience = _Patience(users_min=limits.INGEST_DEPARTURES // 2)
-        self._moved_at = -math.inf
+        self._moved_at = self._left_at = -math.inf
         #: How often the lane is filled anew at the next stall. This grows for as long as no request ends.
         self._stall_rounds = 1
+
+    @property
+    def is_busy(self) -> bool:
+        """True if large requests are being written, or a waiting sender has given up lately."""
+        return self.lane.has_large_turns or trio.current_time() < self._left_at + limits.INGEST_PATIENCE_KEPT_S
 
     def count_places(self, request: Request) -> int:
         """Return the places that a request takes. With fewer requests at a time, each ends sooner."""
@@ -139,6 +144,7 @@ class Admission:
         senders.patience.add(departure)
         senders.run_s = math.inf
         self._shared_patience.add(departure)
+        self._left_at = departure.at
 
     def _is_hurried(self) -> bool:
         senders = self._find_senders(self.lane.open_account())

@@ -248,6 +248,7 @@ class Call:
         The decoder has to take all its memory from ``allowance``, and to announce any work that takes none.
         """
         load, bytes_max = self.load, min(self.body_bytes_max, limits.INGEST_INLINE_LOGS_BYTES)
+        await self.wait_if_busy()
         is_loaded = decoder.__code__ in load.loaded_decoders
         if is_loaded and len(self.request.body) <= bytes_max and self._try_turn():
             self.allowance.announces_work = True
@@ -271,10 +272,16 @@ class Call:
         )
         return self.has_turn
 
+    async def wait_if_busy(self) -> None:
+        """Take a turn before a small body is tried on the event loop, which is much cheaper even after a wait."""
+        if len(self.request.body) <= limits.INGEST_INLINE_LOGS_BYTES and not self._try_turn():
+            await self.take_turn()
+
     async def take_turn(self) -> None:
         """Wait until the request may be decoded and written. Raises TooManyRequests if it is deferred."""
-        if not self.has_turn:
-            self.load.admission.check_arrival(self.arrival)
+        if self.has_turn:
+            return
+        self.load.admission.check_arrival(self.arrival)
         if not self._try_turn() or self.arrival.delay_s:
             self.queued_at = trio.current_time() - self.arrival.delay_s
         if self.has_turn:

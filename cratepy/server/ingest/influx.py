@@ -102,6 +102,7 @@ async def _write(call: Call) -> Reply:
             cache=cache,
         )
 
+    await call.wait_if_busy()
     decoded = call.decode_nowait(decode_few) if call.load.has_line_decoders else None
     batches, outcome = decoded or await call.decode(decode)
     if outcome.refused and query.get("accept_partial") == "false":

@@ -110,6 +110,10 @@ class ClientListener(ABC):
         for listener in listeners:
             listener.close()
 
+    def _count_new_clients(self) -> int:
+        """Return how many new connections may be served in this turn of the event loop."""
+        return limits.CLIENT_EVENTS_PER_TURN
+
     async def _accept(self, listener: socket.socket, nursery: trio.Nursery) -> None:
         """Accept connections until cancelled, and serve each in its own task.
 
@@ -126,7 +130,7 @@ class ClientListener(ABC):
                 late = now - limits.ACCEPTED_IN_ORDER_S
                 while len(waiting) > limits.ACCEPTS_PER_TURN and waiting[0][1] < late and waiting[0][0].is_hung_up:
                     waiting.popleft()[0].close()
-                for _ in range(min(len(waiting), limits.NEW_CLIENTS_PER_TURN)):
+                for _ in range(min(len(waiting), self._count_new_clients())):
                     client, since = waiting.pop() if waiting[0][1] < late else waiting.popleft()
                     client.delay_s = now - since
                     nursery.start_soon(self._run_client, client)

@@ -88,9 +88,10 @@ def test_slow_panels_count_for_their_user_on_every_node_and_let_that_user_ask_mo
     node = nodes[0]
     create_user(node, "slow")
     assert send_lines(node, "slow", range(8), range(8000))[0] == 204
+    node.sql("REFRESH TABLE slow.samples")
     node.sql("GRANT DQL ON TABLE sys.scheduler TO slow")
     query = {
-        "query": "sum(quantile_over_time(0.3, samples_v[9h]))",
+        "query": " + ".join(f"sum(quantile_over_time(0.{part}, samples_v[9h]))" for part in range(1, 20)),
         "start": START_S,
         "end": START_S + 30000,
         "step": 3,
