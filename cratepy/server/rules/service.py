@@ -7,6 +7,7 @@ import math
 
 import trio
 
+from cratepy.background import Task
 from cratepy.cluster.service import ClusterService
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.server.ingest.calls import IngestLoad
@@ -29,8 +30,11 @@ class RuleService:
     async def run(self) -> None:
         """Evaluate this node's share of the rules until cancelled."""
         self._store.start()
-        await self._cluster.wait_for(lambda state: bool(state.objects_of_kind(RuleGroup)), timeout_s=math.inf)
-        await trio.to_thread.run_sync(importlib.import_module, "cratepy.server.rules.schedule")
+        await self._cluster.tasks.complete(Task.RULE_SCHEDULE, self._load_when_needed)
         from cratepy.server.rules.schedule import RuleSchedule
 
         await RuleSchedule(self._cluster, self._services, self._store, self._load, self._outside).run()
+
+    async def _load_when_needed(self) -> None:
+        await self._cluster.wait_for(lambda state: bool(state.objects_of_kind(RuleGroup)), timeout_s=math.inf)
+        await trio.to_thread.run_sync(importlib.import_module, "cratepy.server.rules.schedule")
