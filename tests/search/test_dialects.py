@@ -86,6 +86,7 @@ _EXPLAINED = {
     "2026-03-01T": ("_time:5m", "@timestamp>now-1h", "time:[now-1h TO now]"),
     "-word": ("!timeout",),
     "compared as texts": ("ratio>high",),
+    "excludes records": ("exit code -1", "404 NOT FOUND", "ls -la failed"),
     "without units": ("ratio>1s",),
     "no wildcards": ("stat*:502",),
     "outer.inner": ("error:{ code:5 }",),
@@ -205,6 +206,7 @@ def test_only_search_record_finds_words_in_fields_and_search_says_so(tmp_path: P
             assert (found, "search_record" in notice) == ("", True)
         for text, wanted in {"login": "ac", "-login": "b", "service:WEB": "c", "17": "", "status": ""}.items():
             assert await ask(node, "search_record", text) == (wanted, "")
+        assert [(await ask(node, "search_record", text))[0] for text in ("0.50", "5e-01", "0.51")] == ["b", "b", ""]
         query = "SELECT highlight(body) FROM logs WHERE search_record(body, $1) ORDER BY span_id"
         assert await run(node, query, "login") == ["timeout", "<mark>login</mark> failed"]
 

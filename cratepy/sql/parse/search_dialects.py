@@ -37,6 +37,8 @@ from cratepy.sql.parse.search_syntax import (
 _CURLY_PHRASE: Final = re.compile(r"(?<![^\s(:=~!+-])[\u201c\u201e]([^\u201c-\u201e\"]++)[\u201c\u201d](?![^\s),}])")
 _CONNECTIVE: Final = re.compile(r'(&&|\|\||(?i:and|or))(?=[\s("])\s*+(?!\)|\Z|(?:AND|OR)\b)')
 _LOWER_NOT: Final = re.compile(r'[Nn]ot(?=[\s("])\s*+(?!\)|\Z)')
+#: The negations that are probably a piece of a line, as in ``exit code -1`` and ``404 NOT FOUND``.
+_PASTED_NEGATION: Final = re.compile(r"(?:-(?:[0-9.]++|[A-Za-z]{1,2})|NOT [A-Z]++)(?!\S)")
 _REQUIRED: Final = re.compile(r'\+(?=[^\W\d]|["(@])')
 _EXISTS: Final = re.compile(r"_(exists|missing)_\s*+:\s*+")
 _EVERYTHING: Final = re.compile(r"\*:\*(?![^\s)])")
@@ -168,6 +170,8 @@ class DialectParser(BasicParser):
         self._peek()
         text, start, follows_word = self._text, self._at, self._follows(self._word_end)
         follows_operand = self._follows(self._operand_end)
+        if follows_word and (pasted := _PASTED_NEGATION.match(text, start)):
+            self.notices.append(f"{pasted[0]} excludes records. To search for this text, put it in double quotes")
         lower_not = _LOWER_NOT.match(text, start)
         after = lower_not.end() if lower_not else start + text.startswith("!", start)
         condition: Condition

@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final, assert_never
 
+import msgspec
+
 from cratepy.errors import CrateError, InvalidSearch
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS, LOGS_ANALYZER
 from cratepy.functions.analysis.field_comparisons import COMPARE_FIELD, INTEGER, NUMBER
@@ -60,6 +62,8 @@ _BOOKKEEPING: Final = frozenset({SEVERITY_NUMBER, "flags", "dropped_attributes",
 _NUMBERS_PER_LEVEL: Final = 4
 #: A number that JSON spells in the same way.
 _PLAIN_NUMBER: Final = re.compile(r"0|-?[1-9][0-9]{0,14}|-?(?:0|[1-9][0-9]{0,8})\.[0-9]{0,3}[1-9]")
+#: A finite number with a point or a signed exponent. Without a sign, "12e3" is more likely an id.
+_FRACTION: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,17})(?=[.eE])(?:\.[0-9]+)?(?:[eE][-+][0-9]{1,2})?")
 #: A number that is too small to be meant as a time.
 _DURATION: Final = re.compile(r"[0-9]{1,9}(?:\.[0-9]+)?")
 #: What programs tend to log in a field: ids, addresses, codes and the classes of exceptions.
@@ -123,7 +127,8 @@ class RowTests:
         for field in fields.top_level:
             kind = innermost(field.type)
             if kind.kind in _WORD_KINDS and not self._is_searched(field):
-                tests.append(self._has_term(a.analyze(field.node), term))
+                spellings = _spell_as_json(term) if kind.kind == TypeKind.OBJECT else [term]
+                tests += [self._has_term(a.analyze(field.node), spelling) for spelling in spellings]
             elif kind.is_integer and INTEGER.fullmatch(term.value) and field.column[-1] not in _BOOKKEEPING:
                 tests += filter(None, [self._test_typed(field, term, is_wanted=is_wanted)])
         return _any_of(tests)
@@ -394,6 +399,13 @@ def _any_of(tests: Sequence[Expression]) -> Expression:
 
 def _all_of(tests: Sequence[Expression]) -> Expression:
     return build_balanced_tree("op_and", list(tests))
+
+
+def _spell_as_json(term: Term) -> list[Term]:
+    """Return a term, and for a number like ``1e-05`` or ``9.50`` also the text that an object has for it."""
+    if not _FRACTION.fullmatch(term.value):
+        return [term]
+    return list(dict.fromkeys([term, replace(term, value=msgspec.json.encode(float(term.value)).decode())]))
 
 
 def _names_severity(term: Term) -> bool:
