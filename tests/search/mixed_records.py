@@ -173,8 +173,8 @@ def _list_field_searches(name: str, value: str, *, is_record: bool) -> Iterator[
             yield search(f":={value[:2]}*", lambda text: fnmatch.fnmatchcase(text, f"{value[:2]}*"))
 
 
-def combine(chance: random.Random, searches: Sequence[Search]) -> Search:
-    """Return a search that joins two others."""
+def combine(chance: random.Random, searches: Sequence[Search], *, is_record: bool) -> Search:
+    """Return a search that joins two others. Only ``search_record`` has operators in lower case."""
     one, other = chance.sample(searches, 2)
     form, holds = chance.choice(
         [
@@ -184,4 +184,4 @@ def combine(chance: random.Random, searches: Sequence[Search]) -> Search:
             ("NOT ({} OR {})", lambda record: not (one.holds(record) or other.holds(record))),
         ]
     )
-    return Search(form.format(one.text, other.text), holds)
+    return Search((form if is_record else form.upper()).format(one.text, other.text), holds)

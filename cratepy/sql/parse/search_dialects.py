@@ -114,7 +114,7 @@ class DialectParser(BasicParser):
         self._operand_end = self._word_end = self._connective_end = -1
         self._is_in_pipeline = False
         self.has_adjacent_words = False
-        #: True after ``field:~"…"``, ``field:!~"…"`` or ``field:!=…``, whose basic readings make no sense.
+        #: True after a range, ``field:~"…"``, ``field:!~"…"`` or ``field:!=…``, whose basic readings make no sense.
         self.has_further_operator = False
         self.notices: list[str] = []
         #: The tests of fields, by their position and their text.
@@ -307,7 +307,7 @@ class DialectParser(BasicParser):
     def _parse_operand(self, name: str, operator: str) -> Condition:
         if operator != ":" or (found := _RANGE.match(self._text, self._at)) is None:
             return super()._parse_operand(name, operator)
-        self._at = found.end()
+        self._at, self.has_further_operator = found.end(), True
         symbols = {"low": ">=" if found[0][0] == "[" else ">", "high": "<=" if found[0][-1] == "]" else "<"}
         bounds = []
         for side, symbol in symbols.items():

@@ -82,12 +82,12 @@ def compare_with_scan(node, chance, records, stage):
 
 
 def compare_form(node, chance, records, stage, form):
-    searches = []
+    searches, is_record = [], form == "search_record"
     for record in chance.sample(records, effort.choose(short=6, long=3)):
-        own = list(list_searches(record, is_record=form == "search_record"))
+        own = list(list_searches(record, is_record=is_record))
         assert all(search.holds(record) for search in own)
         searches += own if effort.is_long else chance.sample(own, 2)
-    for search in [*searches, *(combine(chance, searches) for _ in range(len(searches) // 6))]:
+    for search in [*searches, *(combine(chance, searches, is_record=is_record) for _ in range(len(searches) // 6))]:
         rows = node.sql(f"SELECT time FROM otel.logs WHERE {form}(body, ?)", [search.text])["rows"]
         found, expected = {time - START_MS for (time,) in rows}, {one.number for one in records if search.holds(one)}
         differing = [one for one in records if one.number in found ^ expected]

@@ -92,8 +92,14 @@ export function describeValue(field, keys) {
 }
 
 function describeAsText({ path, value }) {
-  const isJoined = Array.isArray(value) && value.every((one) => typeof one == "string");
-  const scalar = isJoined ? value.join(VALUE_SEPARATOR) : value instanceof ExactNumber ? value.text : value;
+  const parts = [value].flat();
+  const isJoined = parts.every((one) => typeof one == "string");
+  // Within a string, `field_text` replaces its separator.
+  const scalar = isJoined
+    ? parts.map((one) => one.replaceAll(VALUE_SEPARATOR, "\v")).join(VALUE_SEPARATOR)
+    : value instanceof ExactNumber
+      ? value.text
+      : value;
   return { text: formatValue(value), test: typeof scalar == "object" ? null : { path, value: scalar, isText: true } };
 }
 
