@@ -17,6 +17,7 @@ from tests.simulation.database.cluster import Cluster
 from tests.simulation.nodes import faults
 from tests.simulation.nodes.node import ConnectionLost
 from tests.simulation.nodes.protocol_clients import HttpClient, Refused
+from tests.simulation.nodes.scenarios import wait_all_started
 from tests.simulation.nodes.world import FIRST_WALL_MS
 from tests.simulation.test_repeated_requests import run
 
@@ -87,6 +88,7 @@ def test_each_sample_is_stored_once_on_every_copy_despite_faults_and_retries(see
         # Without each node in turn, all rows come from the other copies.
         for absent in (None, *world.names):
             await cluster.start()
+            await wait_all_started(world)  # A replica that is still recovering cannot take over.
             if absent is not None:
                 world.crash(absent, is_power_cut=True)
             await repeat_until_done(cluster, check)

@@ -24,8 +24,13 @@ def test_a_short_history_detects_a_write_that_is_acknowledged_too_early() -> Non
         for seed in range(20):
             explore(World(seed), seconds=8.0)
 
-    with broken("a write is acknowledged before the replicas have it"), pytest.raises(Violation):
+    with (
+        broken("a write is acknowledged before the replicas have it"),
+        pytest.raises((Violation, ExceptionGroup)) as raised,
+    ):
         explore_until_failure()
+    # A client that notices the loss while it runs raises the violation within a group.
+    assert ExceptionGroup("all failures", [raised.value]).split(Violation)[1] is None
 
 
 @pytest.mark.long
