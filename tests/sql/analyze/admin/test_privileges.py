@@ -61,6 +61,7 @@ NEEDS = {
     "CREATE TABLE n AS SELECT * FROM t": "DDL doc, DQL doc.t",
     "CREATE TABLE n (LIKE t)": "DDL doc, DQL doc.t",
     "CREATE VIEW n AS SELECT * FROM t": "DDL doc, DQL doc.t",
+    "CREATE ALERT n AS SELECT count(*) AS value FROM t": "DDL doc, DQL doc.t",
     "CREATE SCHEMA n": "DDL",
     "DROP TABLE t": "DDL doc.t",
     "CREATE MATERIALIZED VIEW n AS SELECT id FROM t": "DDL doc, DQL doc.t",
