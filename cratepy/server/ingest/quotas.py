@@ -48,7 +48,7 @@ class ActiveSeries:
                     self._keys, self._seen_s = self._keys[is_active], self._seen_s[is_active]
                 if (room := count_max - len(self._keys)) > 0:
                     new = np.sort(new[firsts[new].argsort()[:room]])
-                    places = self._keys.searchsorted(distinct[new])
+                    places = np.asarray(self._keys.searchsorted(distinct[new]))
                     self._keys = np.insert(self._keys, places, distinct[new])
                     self._seen_s = np.insert(self._seen_s, places, now_s)
                     is_admitted[new] = True
