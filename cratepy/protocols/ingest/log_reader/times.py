@@ -101,7 +101,7 @@ def restore_hidden_times(records: list[Fields], spell: Callable[[int], str]) -> 
     """
     is_restored = False
     for index, value in enumerate(map(dict.get, records, repeat("time"))):
-        is_duration = ":" not in value if type(value) is str else type(value) in (int, float) and value < 10**12
+        is_duration = ":" not in value if type(value) is str else isinstance(value, int | float) and value < 10**12
         if is_duration and (found := _LEADING_TIME.match(spell(index))):
             records[index].setdefault("@timestamp", found[1])
             is_restored = True
