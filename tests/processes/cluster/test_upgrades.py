@@ -37,6 +37,8 @@ All fixtures were made by killing the nodes.
   means.
 - ``nodes_24``: samples of remote write, line protocol and OTLP in segments that were heads, and in translogs of
   format 3 with late samples, a changed description, a delete and an update.
+- ``nodes_25``: logs with filters of words, with a joined text index and without one; samples of two replicas that are
+  grouped by target; a user's limits on rows and series; rules with their alerts and a receiver; and a snapshot.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -635,6 +637,36 @@ def test_the_samples_of_heads_that_were_not_flushed_are_replayed(tmp_path: Path)
         assert read("telegraf.cpu", "tags", "idle, state") == [[h, step, h + step, f"s{step}"] for h, step in sent]
         histograms = [[host, step, [host, step], f"version {step // 5}"] for host, step in sent]
         assert read("otel.metrics", "attributes", "bucket_counts, description") == histograms
+
+
+def test_word_filters_grouped_series_and_alerts_survive_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_25.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'node-1/repos'}")
+
+    def read(query):
+        return node.sql(query)["rows"]
+
+    with cluster:
+        wait_until_green(node)
+        for table in ("otel.logs", "unindexed.logs"):
+            assert read(f"SELECT body FROM {table} WHERE search_record(body, 'req-x77')") == [["order 77 placed"]]
+            assert read(f"SELECT body FROM {table} WHERE search(body, '901')") == [["order 901 placed"]]
+        assert read("SELECT status FROM failed") == [["502"] for line in range(1210) if line % 10 and line % 3 == 2]
+        for instance in ("a:9100", "b:80", ""):
+            query = f'sum(sum_over_time(load{{instance="{instance}"}}[1m]))'
+            assert read(f"SELECT value FROM promql('{query}', 1767225650000)") == [[20 * (1 + 2 + 3)]]
+        assert read("SELECT max_rows_per_second, max_active_series FROM sys.users WHERE NOT superuser") == [[100, 200]]
+        assert read("SELECT name, type FROM sys.receivers") == [["hook", "webhook"]]
+        alerts = "SELECT labels['product'], annotations['summary'], state, active_at FROM sys.alerts"
+        wait_for(node, alerts, [["bolts", "3 left", "firing", 1798693032517]])
+        assert read("SELECT labels['product'] FROM sys.alert_history WHERE state = 'resolved'") == [["nuts"]]
+        node.sql("DROP RULE GROUP shop.checks")
+        node.sql("DROP VIEW failed")
+        node.sql("DROP USER agents")
+        node.sql("RESTORE SNAPSHOT store.everything METADATA WITH (wait_for_completion = true)")
+        assert read("SELECT name FROM sys.rules ORDER BY 1") == [["low"], ["one"]]
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:
