@@ -38,7 +38,8 @@ All fixtures were made by killing the nodes.
 - ``nodes_24``: samples of remote write, line protocol and OTLP in segments that were heads, and in translogs of
   format 3 with late samples, a changed description, a delete and an update.
 - ``nodes_25``: logs with filters of words, with a joined text index and without one; samples of two replicas that are
-  grouped by target; a user's limits on rows and series; rules with their alerts and a receiver; and a snapshot.
+  grouped by target; a user's limits on rows and series; rules with their alerts and a receiver; a fraction that is
+  kept beside an integer of more than 64 bits; and a snapshot.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -658,9 +659,10 @@ def test_word_filters_grouped_series_and_alerts_survive_an_upgrade(tmp_path: Pat
             query = f'sum(sum_over_time(load{{instance="{instance}"}}[1m]))'
             assert read(f"SELECT value FROM promql('{query}', 1767225650000)") == [[20 * (1 + 2 + 3)]]
         assert read("SELECT max_rows_per_second, max_active_series FROM sys.users WHERE NOT superuser") == [[100, 200]]
+        assert read("SELECT o FROM kept ORDER BY n") == [[{"k": 10**19}], [{"k": 0.5}]]
         assert read("SELECT name, type FROM sys.receivers") == [["hook", "webhook"]]
         alerts = "SELECT labels['product'], annotations['summary'], state, active_at FROM sys.alerts"
-        wait_for(node, alerts, [["bolts", "3 left", "firing", 1798693032517]])
+        wait_for(node, alerts, [["bolts", "3 left", "firing", 1798693179530]])
         assert read("SELECT labels['product'] FROM sys.alert_history WHERE state = 'resolved'") == [["nuts"]]
         node.sql("DROP RULE GROUP shop.checks")
         node.sql("DROP VIEW failed")
