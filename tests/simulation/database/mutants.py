@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, Final
@@ -67,8 +68,11 @@ MUTANTS: Final[dict[str, tuple[tuple[Any, str, Any], ...]]] = {
 
 @contextmanager
 def broken(name: str) -> Iterator[None]:
-    """Activate a mutant."""
+    """Activate a mutant. No garbage is collected meanwhile, because that could hide a reference cycle."""
     with ExitStack() as stack:
+        if gc.isenabled():
+            gc.disable()
+            stack.callback(gc.enable)
         for where, what, instead in MUTANTS[name]:
             stack.enter_context(mock.patch.object(where, what, instead))
         yield
