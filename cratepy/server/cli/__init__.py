@@ -123,7 +123,7 @@ def _build_parser() -> argparse.ArgumentParser:
     for client in (shell, wait, history, _add_rules_parser(commands)):
         client.add_argument("--url", default="http://127.0.0.1:4200", help="default: %(default)s")
         client.add_argument("--user", "-U", help="the password is taken from CRATEPY_PASSWORD; the shell asks for it")
-    config = commands.add_parser("config", help="list the settings with type, default, unit and description")
+    config = commands.add_parser("config", help="list the settings with their defaults and meanings")
     config.add_argument("word", nargs="?", default="", help="only settings with this in their name")
     _add_node_parser(commands)
     start.add_argument("--verbose", action="store_true", help="log at level DEBUG")
