@@ -308,6 +308,109 @@ def test_a_refused_message_holds_up_only_its_own_alerts() -> None:
     _play(script)
 
 
+def test_a_writer_of_another_schema_cannot_silence_or_hide_an_alert() -> None:
+    async def script(scene: _Scene) -> None:
+        await scene.sql(
+            "CREATE USER outsider",
+            "CREATE USER reader",
+            "GRANT ALL ON SCHEMA other TO outsider",
+            "GRANT DQL ON SCHEMA doc, prometheus, sys TO reader",
+        )
+        node = scene.world.living[0]
+        await HttpClient(node, "outsider").post("/write?db=other", b"job,host=a alive=1", {})
+        await HttpClient(node, "crate").post("/write?db=plant", b"pump,host=a speed=1", {})
+        create = "CREATE ALERT gone WITH (interval = '2s') AS PROMQL 'absent(job_alive)'"
+        for statement in (f"EXPLAIN {create}", create):
+            assert "does not read other.job" in str((await HttpClient(node, "crate").sql(statement))["warnings"])
+        await scene.sql(
+            "CREATE ALERT named WITH (interval = '2s', sources = ['other']) AS PROMQL 'job_alive'",
+            "CREATE ALERT own WITH (interval = '2s') AS PROMQL 'pump_speed'",
+            "CREATE ALERT quiet WITH (interval = '2s') AS PROMQL 'pump_speed > 1'",
+        )
+        await trio.sleep(5)
+        await scene.wait_for("SELECT name FROM sys.alerts ORDER BY 1", ("gone",), ("named",), ("own",))
+        assert await scene.sql_as("reader", "SELECT name FROM sys.alerts") == [["gone"]]
+        # A rule without alerts must not go blind unnoticed.
+        health = "SELECT health FROM sys.rules WHERE name = 'quiet'"
+        for fault, repair in (
+            ("GRANT DML ON SCHEMA plant TO outsider", "SET GLOBAL promql.schema_order = 'plant'"),
+            ("ALTER TABLE plant.pump CLOSE", "ALTER TABLE plant.pump OPEN"),
+        ):
+            await scene.sql(fault)
+            await trio.sleep(5)
+            assert await scene.sql(health) == [("err",)]
+            await scene.sql(repair)
+            await scene.wait_for(health, ("ok",))
+
+    _play(script)
+
+
+def test_the_series_of_alerts_show_nothing_of_a_table_that_their_reader_may_not_read() -> None:
+    async def script(scene: _Scene) -> None:
+        await HttpClient(scene.world.living[0], "crate").post("/write?db=telegraf", b"pump,host=a speed=1", {})
+        await scene.sql(
+            "CREATE USER u",
+            "CREATE TABLE prometheus.wages AS SELECT * FROM t",
+            "REFRESH TABLE prometheus.wages, telegraf.pump",
+            "GRANT DQL ON SCHEMA prometheus TO u",
+            "DENY DQL ON TABLE prometheus.wages TO u",
+            """CREATE RULE GROUP g AS ALERT shown AS PROMQL '1', ALERT denied AS (SELECT * FROM prometheus.wages),
+            ALERT asked WITH (labels = {speed = '{{ query "pump_speed" | first | value }}'}) AS PROMQL '1'""",
+        )
+        await scene.wait_for("SELECT count(*) FROM sys.alerts", (3,))
+        await scene.wait_for("SELECT labels['alertname'] FROM promql('ALERTS')", ("shown",))
+
+    _play(script)
+
+
+def test_an_alert_ends_only_with_the_last_rule_that_fires_it() -> None:
+    async def script(scene: _Scene) -> None:
+        rule = "ALERT a AS (SELECT * FROM t)"
+        await scene.sql(*(f"CREATE RULE GROUP {name} AS {rule}, {rule}" for name in ("dropped", "paused", "kept")))
+        await scene.sql(f"CREATE RULE GROUP unsent WITH (receivers = []) AS {rule}")
+        await scene.wait_for("SELECT count(*) FROM sys.alerts", (7,))
+        for change in (
+            "DROP RULE GROUP dropped",
+            "ALTER RULE GROUP paused PAUSE",
+            f"CREATE OR REPLACE RULE GROUP kept AS {rule}",
+        ):
+            await scene.sql(change)
+            await trio.sleep(2)
+            assert (scene.receivers.list_firing(), set(scene.receivers.list_changes("a"))) == (["a"], {"firing"})
+        await scene.sql("DROP RULE GROUP kept")
+        await wait_until(lambda: not scene.receivers.list_firing() and "resolved" in scene.receivers.list_changes("a"))
+
+    _play(script)
+
+
+def test_columns_become_readable_labels_that_any_alertmanager_accepts() -> None:
+    async def script(scene: _Scene) -> None:
+        reply = await HttpClient(scene.world.living[0], "crate").sql(
+            """CREATE ALERT a WITH (annotations = {"the.value" = '{{ $value }}'}) AS SELECT 0.1::real AS value,
+            '2020-01-02'::date AS due, '2020-01-02 03:04'::timestamp AS since, INTERVAL '1 hour' AS late,
+            {"a.b" = 0.1::real, a_b = true, "5xx" = [1, 2]} AS labels"""
+        )
+        assert "each new time starts another alert" in str(reply["warnings"])
+        await wait_until(lambda: scene.receivers.managed and scene.receivers.hooked)
+        same = {"alertname": "a", "due": "2020-01-02", "since": "2020-01-02 03:04:00", "late": "01:00:00"}
+        assert scene.receivers.hooked[0]["labels"] == same | {"a.b": "0.1", "a_b": "true", "5xx": "[1,2]"}
+        assert scene.receivers.managed[0]["labels"] == same | {"a_b_3": "0.1", "a_b": "true", "_5xx": "[1,2]"}
+        assert scene.receivers.managed[0]["annotations"] == {"the_value": "0.1"}
+
+    _play(script)
+
+
+def test_the_offset_moves_the_query_of_a_rule_and_not_those_of_its_templates() -> None:
+    async def script(scene: _Scene) -> None:
+        await scene.sql(
+            """CREATE ALERT a WITH (query_offset = '2m', annotations = {now = '{{ query "time()" | first | value }}'})
+            AS PROMQL 'time()'"""
+        )
+        await scene.wait_for("SELECT round(annotations['now']::double - value) FROM sys.alerts", (120,))
+
+    _play(script)
+
+
 _SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 8))]
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
@@ -14,6 +15,7 @@ from cratepy.model.cluster.rule_states import Alert
 from cratepy.protocols.promql.numbers import print_value
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_NOT_IN_PLAIN_NAMES: Final = re.compile(r"^(?=[0-9])|[^a-zA-Z0-9_]")
 _FNV_OFFSET, _FNV_PRIME = 0xCBF29CE484222325, 0x100000001B3
 
 
@@ -39,6 +41,18 @@ def describe_alert(alert: Alert) -> dict[str, Any]:
 def encode_for_alertmanager(alerts: Sequence[Alert], *, valid_until_ms: int, url: str) -> bytes:
     """Return the body of ``POST /api/v2/alerts``. A firing alert ends at ``valid_until_ms`` unless it is sent again."""
     return msgspec.json.encode([_describe_sent(alert, valid_until_ms, url) for alert in alerts])
+
+
+def with_plain_names(body: bytes) -> bytes:
+    """Return a body for an Alertmanager that allows only letters, digits and underscores in names."""
+    alerts = msgspec.json.decode(body)
+    for texts in (alert[part] for alert in alerts for part in ("labels", "annotations")):
+        for number, name in enumerate(sorted(filter(_NOT_IN_PLAIN_NAMES.search, texts)), 2):
+            plain = _NOT_IN_PLAIN_NAMES.sub("_", name)
+            while plain in texts:
+                plain += f"_{number}"
+            texts[plain] = texts.pop(name)
+    return msgspec.json.encode(alerts)
 
 
 def encode_for_webhook(alerts: Sequence[Alert], *, receiver: str, is_firing: bool, url: str) -> bytes:

@@ -8,9 +8,12 @@ from typing import Final
 
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.rules import Rule
+from cratepy.model.catalog.table_blocks import is_read_protected
 from cratepy.model.cluster.rule_states import GroupState, ShownGroup
 from cratepy.model.cluster.state import ClusterState
+from cratepy.sql.promql.precedence import list_untrusted
 
 _NAME: Final = re.compile(r"[\w:.]+")
 
@@ -25,6 +28,15 @@ def is_disk_full(cluster: ClusterState, tables: Collection[RelationName]) -> boo
         for shard in table.routing
         for copy in shard.copies
     )
+
+
+def is_withheld(cluster: ClusterState, group: RuleGroup, name: RelationName) -> bool:
+    """Return True if a table exists, and PromQL leaves it out because of a block or of somebody's privileges."""
+    if (table := cluster.table(name)) is None:
+        return False
+    if is_read_protected(table.definition) or not Access(cluster.roles, group.owner).may("DQL", name.schema, name.name):
+        return True
+    return not group.sources and bool(list_untrusted(cluster, (name,), group.name.schema))
 
 
 def names_any(rule: Rule, metrics: Iterable[str]) -> bool:

@@ -27,7 +27,7 @@ from cratepy.model.plan.promql import NAME_LABEL
 from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.ingest.tables import session_catalog
 from cratepy.server.promql.api_calls import run_step
-from cratepy.server.rules.completeness import is_disk_full, list_failed_recordings, names_any
+from cratepy.server.rules.completeness import is_disk_full, is_withheld, list_failed_recordings, names_any
 from cratepy.server.rules.queries import Answer, find_rows_max, run_query
 from cratepy.server.rules.series import ALERTS_METRIC, Values, describe_alerts, write_series
 from cratepy.server.rules.transitions import (
@@ -77,6 +77,8 @@ class Evaluation:
         #: The keys of the rules whose new alerts have found no room.
         self._crowded: set[str] = set()
         self._failed_metrics: set[str] = set()
+        #: The tables that the current rule and its templates have read.
+        self._rule_tables: set[RelationName] = set()
         self.states: dict[str, RuleState] = {}
         self.transitions = Transitions(before.evaluations + 1, now_ms)
         self.tables = set(before.tables)
@@ -111,7 +113,8 @@ class Evaluation:
 
     async def _evaluate(self, key: str, rule: Rule, old: RuleState) -> None:
         group, now_ms = self._group, self._now_ms
-        answer = await self._query(group, rule)
+        self._rule_tables.clear()
+        answer = await self._query(group, rule, self._query_ms)
         checksum = zlib.crc32(repr((rule.query, group.sources)).encode())
         # PromQL leaves out a table that is dropped, closed or forbidden, where SQL fails.
         is_comparable = rule.language == "promql" and checksum == old.query_checksum
@@ -134,8 +137,9 @@ class Evaluation:
             alerts, has_held = await run_step(advance, is_quick=is_quick)
         else:
             has_held = False
-        # A lost table is forgotten once it is clear that the rule can do without it.
-        is_missed = bool(lost) and (has_held or not answer.tables)
+        # A dropped table is forgotten once it is clear that the rule can do without it.
+        cluster = self._services.cluster.state
+        is_missed = any(has_held or not answer.tables or is_withheld(cluster, group, table) for table in lost)
         self.states[key] = RuleState(
             alerts=alerts,
             answered_ms=now_ms,
@@ -187,12 +191,14 @@ class Evaluation:
                 answers[text] = None
                 if len(answers) <= limits.RULE_TEMPLATE_QUERIES_MAX and rows <= limits.RULE_SERIES_MAX:
                     with suppress(CrateError):
-                        answer = await self._query(group, replace(rule, language="promql", query=text))
+                        # As in Prometheus, the group's offset does not apply here.
+                        answer = await self._query(group, replace(rule, language="promql", query=text), self._now_ms)
                         answers[text], rows = answer.samples, rows + len(answer.samples)
         raise CircuitBreaking(f"A template may run fewer than {limits.RULE_TEMPLATE_ROUNDS_MAX} queries in a row")
 
-    async def _query(self, group: RuleGroup, rule: Rule) -> Answer:
-        answer = await run_query(self._session, group, rule, self._query_ms)
+    async def _query(self, group: RuleGroup, rule: Rule, time_ms: int) -> Answer:
+        answer = await run_query(self._session, group, rule, time_ms)
+        self._rule_tables.update(answer.tables)
         self.tables.update(answer.tables)
         self.is_private |= answer.is_private
         return answer
@@ -222,17 +228,17 @@ class Evaluation:
         return alerts, changes.has_held
 
     def _writes_alert_series(self, rule: Rule, answer: Answer) -> bool:
-        """Return True if ``ALERTS`` was asked for, or has a table whose readers learn nothing of other schemas."""
+        """Return True if ``ALERTS`` was asked for, or has a table whose readers learn nothing of other tables."""
         group, schema, catalog = self._group, self._group.series_schema, session_catalog(self._session)
         if group.options.series_schema:
             return True
-        foreign = [table for table in answer.tables if table.schema != schema]
-        if answer.is_private or (foreign and (rule.language == "sql" or group.sources)):
+        others = self._rule_tables - {RelationName(schema, "samples")}
+        is_foreign = any(table.schema != schema for table in others)
+        if answer.is_private or (is_foreign and (rule.language == "sql" or group.sources)):
             return False
-        # The default sources span several schemas. That is harmless if all readers of the one may read the others.
         roles = catalog.state.roles
-        for access in (Access(roles, name) for name in roles if foreign):
-            if access.may("DQL", schema, "samples") and not all(access.may("DQL", t.schema, t.name) for t in foreign):
+        for access in (Access(roles, name) for name in roles if others):
+            if access.may("DQL", schema, "samples") and not all(access.may("DQL", t.schema, t.name) for t in others):
                 return False
         table = catalog.find((schema, "samples"))
         has_table = isinstance(table, TableDefinition) and "series_id" in table.primary_key

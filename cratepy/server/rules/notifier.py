@@ -9,7 +9,9 @@ from __future__ import annotations
 import base64
 import http.client
 import itertools
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
@@ -24,7 +26,7 @@ from cratepy.model.cluster.rule_states import Alert, GroupState, may_see_alerts,
 from cratepy.model.cluster.state import ClusterState
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.outbound.http_client import send_post
-from cratepy.protocols.promql.alerts import encode_for_alertmanager, encode_for_webhook
+from cratepy.protocols.promql.alerts import encode_for_alertmanager, encode_for_webhook, with_plain_names
 from cratepy.server.rules.transitions import Identity, to_label_set
 
 
@@ -44,6 +46,32 @@ def authorize_receiver(cluster: ClusterState, receiver: Receiver, group: RuleGro
     if not (may_see_definitions(access, group.name.schema) and may_see_alerts(cluster, access, group, state)):
         raise MissingPrivilege(f"The receiver's owner '{receiver.owner}' may not read what the {group.key} reads")
     return "user"
+
+
+def without_false_ends(
+    cluster: ClusterState, states: Mapping[str, GroupState], receiver: Receiver, group: RuleGroup, state: GroupState
+) -> GroupState:
+    """Return a group's state without the resolved alerts whose labels another rule keeps firing for the receiver.
+
+    A receiver knows an alert only by its labels. Two rules have the same ones while a group is renamed, for example.
+    """
+    names = {alert.labels["alertname"] for alert in state.resolved}
+
+    def list_firing(found: GroupState) -> list[Alert]:
+        rules = (rule for rule in found.rules.values() if rule.alerts and rule.alerts[0].labels["alertname"] in names)
+        return [alert for rule in rules for alert in rule.alerts if alert.fired_ms is not None]
+
+    fired_in = {to_label_set(alert.labels): alert.fired_in for alert in list_firing(state)}
+    for other in cluster.objects_of_kind(RuleGroup):
+        if other.id == group.id or other.name.schema != group.name.schema or (found := states.get(other.id)) is None:
+            continue
+        if receiver.name.name in found.deliveries and (firing := list_firing(found)):
+            with suppress(MissingPrivilege):
+                authorize_receiver(cluster, receiver, other, found)
+                fired_in |= {to_label_set(alert.labels): 0 for alert in firing}
+    # An alert of this group that has fired again since is sent after its earlier end.
+    ended = (a for a in state.resolved if fired_in.get(to_label_set(a.labels), a.resolved_in) >= a.resolved_in)
+    return replace(state, resolved=tuple(ended))
 
 
 def encode_messages(
@@ -93,7 +121,7 @@ def _split(alerts: Sequence[Alert], identity: Identity) -> Iterator[list[Alert]]
 
 
 def post(receiver: Receiver, body: bytes, outside: ExternalAccessPolicy, named_by: Authority) -> int:
-    """Send one request, and return the status of the reply. This blocks. Raises CrateError.
+    """Send one message, and return the status of the reply. This blocks. Raises CrateError.
 
     No error quotes the reply, or more of the address than its host.
     """
@@ -105,10 +133,14 @@ def post(receiver: Receiver, body: bytes, outside: ExternalAccessPolicy, named_b
     elif receiver.username:
         login = base64.b64encode(f"{receiver.username}:{receiver.password}".encode())
         headers["Authorization"] = f"Basic {login.decode()}"
+    send = partial(
+        send_post, url.geturl(), headers, outside=outside, named_by=named_by, timeout_s=limits.RECEIVER_TIMEOUT_S
+    )
     try:
-        return send_post(
-            url.geturl(), headers, body, outside=outside, named_by=named_by, timeout_s=limits.RECEIVER_TIMEOUT_S
-        )
+        status = send(body)
+        if status == 400 and receiver.type == "alertmanager" and (plain := with_plain_names(body)) != body:
+            return send(plain)
+        return status
     except (OSError, ValueError, http.client.HTTPException) as error:
         reason = error if isinstance(error, OSError) else "it does not answer in HTTP"
         raise RemoteFailed(f"Cannot send alerts to {receiver.origin}: {reason}") from error

@@ -28,7 +28,9 @@ from cratepy.model.settings.session_settings import COMPATIBILITY, POSTGRES
 from cratepy.server.promql.api_calls import run_step, write_schema_option
 from cratepy.server.rules.transitions import Sample
 from cratepy.server.session.session import Session, SessionServices
-from cratepy.types.data_types import TIMESTAMPTZ
+from cratepy.sql.analyze.query.promql_functions import RULE_SCHEMA_OPTION
+from cratepy.types.casts import cast_to_text
+from cratepy.types.data_types import REAL, TEXT, TIMESTAMPTZ, DataType
 
 
 class Answer(NamedTuple):
@@ -55,7 +57,8 @@ async def run_query(session: Session, group: RuleGroup, rule: Rule, time_ms: int
     if not has_owner(session.services.cluster.state.roles, group.owner):
         raise RoleUnknown(f"The owner '{group.owner}' of the rule does not exist")
     if rule.language == "promql":
-        text = f"SELECT * FROM promql_arrays({quote_literal(rule.query)}, $1{write_schema_option(group.sources)})"
+        option = write_schema_option(group.sources) or f", {RULE_SCHEMA_OPTION} => {quote_literal(group.name.schema)}"
+        text = f"SELECT * FROM promql_arrays({quote_literal(rule.query)}, $1{option})"
         return await _read_answer(session, group, rule, await session.compile(text, (TIMESTAMPTZ,)), (time_ms,))
     saved = session.settings.save()
     try:
@@ -127,15 +130,23 @@ def _convert_batch(rule: Rule, batch: pa.RecordBatch, columns: Sequence[OutputCo
 def _convert_rows(rule: Rule, rows: Iterable[Row], columns: Sequence[OutputColumn]) -> list[Sample]:
     if rule.language == "promql":
         return [_convert_series(rule, row[0], row[2]) for row in rows]
-    names, samples = [column.name for column in columns], []
+    names, types, samples = [column.name for column in columns], {column.name: column.type for column in columns}, []
+    if "labels" in types:
+        types = {field.name: field.type for field in types["labels"].fields} | types
     for row in rows:
         fields = dict(zip(names, row, strict=True))
         value = fields.pop(VALUE_COLUMN, 1)
         if not isinstance(value, int | float | Decimal | None):
             raise UnsupportedFeature(f"The column '{VALUE_COLUMN}' is not a number any more")
+        if value is not None and types.get(VALUE_COLUMN) == REAL:
+            value = float(cast_to_text(value, REAL))  # 0.1 must not become 0.10000000149.
         if isinstance(fields.get("labels"), dict):
             fields = fields.pop("labels") | fields
-        labels = {name: _print_label(field) for name, field in fields.items() if name and field is not None}
+        labels = {
+            name: _print_label(field, types.get(name, TEXT))
+            for name, field in fields.items()
+            if name and field is not None
+        }
         if value is not None or rule.kind == "alerting":
             samples.append(Sample(labels, math.nan if value is None else float(value)))
     return samples
@@ -148,5 +159,5 @@ def _convert_series(rule: Rule, labels: dict[str, str], values: Sequence[float] 
     return Sample(labels, values[0] if values else 0.0)
 
 
-def _print_label(value: Any) -> str:
-    return msgspec.json.encode(value, enc_hook=str).decode() if isinstance(value, bool | list | dict) else str(value)
+def _print_label(value: Any, data_type: DataType) -> str:
+    return str(value).lower() if isinstance(value, bool) else cast_to_text(value, data_type)

@@ -136,6 +136,11 @@ class GroupRunner:
         if not _find_last_change(state):
             return False
         named_by = notifier.authorize_receiver(cluster, receiver, self.group, state)
+        if state.resolved:
+            known = resources.services.rule_states
+            state = await trio.to_thread.run_sync(
+                notifier.without_false_ends, cluster, known, receiver, self.group, state
+            )
         encode = partial(
             notifier.encode_messages,
             delivered=_find_delivery(state, name).evaluation,

@@ -28,6 +28,7 @@ from cratepy.functions.promql.matchers import list_accepted
 from cratepy.functions.promql.otlp_names import TARGET_INFO
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.roles import Access, Permission
+from cratepy.model.catalog.rules import METRICS_SCHEMA
 from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.cluster.state import ClusterState
@@ -156,6 +157,22 @@ def _yields(later: _Ownership, earlier: _Ownership, listed_schemas: Sequence[str
         return True
     # trial yields to shop, because bob could otherwise add to its metrics. admin can do that anyway, so stock does not.
     return not later.writers <= earlier.writers
+
+
+def list_untrusted(state: ClusterState, tables: tuple[RelationName, ...], rule_schema: str) -> tuple[RelationName, ...]:
+    """Return the tables that a rule in this schema reads only if it names them among its sources.
+
+    Their writers could otherwise raise or silence alerts, although they may change neither the rule nor its metrics.
+    """
+    trusted_schemas = (rule_schema, *_read_schema_order(state))
+    if not (others := [table for table in tables if table.schema not in trusted_schemas]):
+        return ()
+    trusted, *writers = _list_writers(state, (RelationName(METRICS_SCHEMA, "samples"), *others))
+    return tuple(
+        table
+        for table, users in zip(others, writers, strict=True)
+        if not all(Access(state.roles, user).may("DDL", rule_schema) for user in users - trusted)
+    )
 
 
 def _read_schema_order(state: ClusterState) -> tuple[str, ...]:

@@ -33,7 +33,13 @@ from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.promql.line_sources import describe_fields, find_measurements
 from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, describe_otlp_metrics
-from cratepy.sql.promql.precedence import MetricQuery, TableGroup, group_by_precedence, write_metric_query
+from cratepy.sql.promql.precedence import (
+    MetricQuery,
+    TableGroup,
+    group_by_precedence,
+    list_untrusted,
+    write_metric_query,
+)
 from cratepy.sql.promql.sample_source import HISTOGRAM_FIELDS, SampleSource
 from cratepy.types.data_types import TEXT, DataType, TypeKind
 
@@ -74,15 +80,20 @@ def find_sources(
     describe: Callable[[str], Columns],
     *,
     is_exclusive: bool,
+    rule_schema: str = "",
 ) -> FoundSources:
     """Return the sources in these schemas, or in the default ones, that can have series for the matchers.
 
     ``describe`` returns the columns of a view. With ``is_exclusive``, a table yields all its metrics to one that has
-    any that the selector accepts. Raises MissingPrivilege if the user could read no source at all.
+    any that the selector accepts. With ``rule_schema``, the tables that its rules do not trust are left out. Raises
+    MissingPrivilege if the user could read no source at all.
     """
     check_may_read(catalog, schemas)
     stored = {source.table: (source, columns) for source, columns in _find_stored(catalog, schemas, matchers, describe)}
     measurements = find_measurements(catalog, schemas, matchers)
+    if rule_schema:
+        for table in catalog.state.look_up(list_untrusted, tuple(measurements), rule_schema):
+            del measurements[table]
     tables = list(dict.fromkeys((*stored, *measurements)))
     found = FoundSources(sources=[], yielding=set(), warnings=[])
     groups = [TableGroup(tables=tables, preferred=[])] if schemas else group_by_precedence(catalog, tables)

@@ -49,7 +49,11 @@ def wait_for_alerts(node, count):
 
 def test_the_file_of_the_manual_loads(load, tmp_path):
     (tmp_path / "rules.yml").write_text(blocks("rule-files.md", "yaml")[0])
-    assert load(tmp_path) == "created targets\nGroups: 1 created, 0 changed, 0 removed, 0 unchanged.\n"
+    assert load(tmp_path).splitlines() == [
+        "created targets",
+        "Groups: 1 created, 0 changed, 0 removed, 0 unchanged.",
+        'warning: no alert is sent until the schema "loaded" has a receiver. See CREATE RECEIVER.',
+    ]
 
 
 def test_a_set_moves_and_changes_while_its_unchanged_rules_keep_their_state(node, load, tmp_path):

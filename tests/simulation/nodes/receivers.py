@@ -22,6 +22,8 @@ class Receivers:
         self.refused = ""
         #: The alerts that the webhook has got, in order.
         self.hooked: list[dict[str, Any]] = []
+        #: The last message that Alertmanager has accepted.
+        self.managed: list[dict[str, Any]] = []
         #: When each alert ends in Alertmanager, and the alerts that had ended there before they were sent as firing.
         self._ends_ms: dict[str, float] = {}
         self.interrupted: list[str] = []
@@ -49,6 +51,9 @@ class Receivers:
                 return 400
             self.hooked += message["alerts"]
             return 200
+        if not all(name.isidentifier() for alert in message for name in alert["labels"] | alert["annotations"]):
+            return 400  # as an older Alertmanager does
+        self.managed = message
         for alert in message:
             name, end_ms = alert["labels"]["alertname"], datetime.fromisoformat(alert["endsAt"]).timestamp() * 1000
             if self._ends_ms.get(name, end_ms) < self._read_clock_ms() < end_ms:

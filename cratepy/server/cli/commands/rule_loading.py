@@ -7,7 +7,9 @@ statement before the first is executed, and groups are removed last.
 
 from __future__ import annotations
 
+import contextlib
 import os
+import sys
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from pathlib import Path
@@ -97,7 +99,10 @@ def load_rules(
                 f"{place}: the schema has a group of this name from {origin}. Use --replace to take it over"
             )
         statements[name] = group.format_statement(schema, name, {**defaults, "file": source.format_origin(group)})
-        _execute(client, f"EXPLAIN {statements[name]}", place)
+        for warning in _execute(client, f"EXPLAIN {statements[name]}", place).get("warnings", ()):
+            _warn(f"{place}: {warning}")
+    if any(rule.startswith("ALERT") for group in source.groups for rule in group.rules):
+        _warn_without_receiver(client, schema)
     removed = sorted(loaded.keys() - statements.keys())
     if is_check:
         for name in removed:
@@ -108,15 +113,25 @@ def load_rules(
     counts = Counter(created=0, changed=0, removed=0, unchanged=0)
     for name, statement in statements.items():
         outcome = "unchanged"
-        if _execute(client, statement, f'stopped at the group "{name}"'):
+        if _execute(client, statement, f'stopped at the group "{name}"')["rowcount"]:
             outcome = "removed" if name in removed else "changed" if name in origins else "created"
             print(escape_unprintable(f"{outcome} {name}"))
         counts[outcome] += 1
     print(f"Groups: {', '.join(f'{count} {outcome}' for outcome, count in counts.items())}.")
 
 
-def _execute(client: NodeClient, statement: str, place: str) -> int:
+def _warn_without_receiver(client: NodeClient, schema: str) -> None:
+    with contextlib.suppress(RequestFailed):  # The user may lack the privilege to find out.
+        if not client.sql(f"SELECT name FROM sys.receivers WHERE schema_name = {format_constant(schema)}")["rows"]:
+            _warn(f"no alert is sent until the schema {quote_name(schema)} has a receiver. See CREATE RECEIVER.")
+
+
+def _warn(message: str) -> None:
+    print(escape_unprintable(f"warning: {message}"), file=sys.stderr)
+
+
+def _execute(client: NodeClient, statement: str, place: str) -> Mapping[str, Any]:
     try:
-        return client.sql(statement)["rowcount"]
+        return client.sql(statement)
     except RequestFailed as error:
         raise RequestFailed(f"{place}: {error}", error.status) from None

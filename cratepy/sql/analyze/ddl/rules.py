@@ -20,7 +20,7 @@ from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
 from cratepy.model.cluster.commands import DropObjects, PutObjects
 from cratepy.model.cluster.rule_states import reads_all_of_owner
 from cratepy.model.plan.plans import CommandPlan, Plan
-from cratepy.model.plan.promql import type_of
+from cratepy.model.plan.promql import list_selectors, type_of
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.rule_options import ALERT_FIELDS, GROUP_FIELDS, RECEIVER_FIELDS, find_field, read_options
@@ -28,7 +28,9 @@ from cratepy.sql.analyze.expression.stored_expressions import to_stored_query
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.statement_tree import RuleNode, RuleStatement
+from cratepy.sql.promql.line_sources import find_measurements
 from cratepy.sql.promql.parser import parse_query
+from cratepy.sql.promql.precedence import list_untrusted
 from cratepy.sql.promql.sources import check_may_read
 
 _AGGREGATES: Final = ("count", "sum", "avg", "min", "max")
@@ -131,6 +133,8 @@ def _adopt(context: Context, group: RuleGroup, known: RuleGroup | None) -> RuleG
     catalog = context.catalog
     if any(rule.language == "promql" for rule in group.rules):
         check_may_read(catalog, group.sources)
+        if not group.sources:
+            _warn_of_untrusted_tables(context, group)
     elif group.options.query_offset_ms:
         raise SQLParseError("Setting 'query_offset' applies to PromQL. In SQL, subtract an interval from now().")
     if group.options.series_schema or any(rule.kind == "recording" for rule in group.rules):
@@ -142,6 +146,21 @@ def _adopt(context: Context, group: RuleGroup, known: RuleGroup | None) -> RuleG
     if known is not None and reads_all_of_owner(catalog.state, catalog.access, known):
         return replace(group, owner=context.session.user, id=known.id)
     return replace(group, owner=context.session.user, id=context.new_uuid())
+
+
+def _warn_of_untrusted_tables(context: Context, group: RuleGroup) -> None:
+    """Name the tables that the group's queries would read outside a rule, and that the group leaves out."""
+    catalog = context.catalog
+    if not (untrusted := set(list_untrusted(catalog.state, (*find_measurements(catalog, (), ()),), group.name.schema))):
+        return
+    for rule in (rule for rule in group.rules if rule.language == "promql"):
+        selectors = list_selectors(parse_query(rule.query))
+        tables = {table for selector, _ in selectors for table in find_measurements(catalog, (), selector.matchers)}
+        if left_out := tables & untrusted:
+            context.notices.append(
+                f"Rule '{rule.name}' does not read {min(left_out)}, which other users may write. "
+                "To read it, name its schema in the option 'sources' or in the setting promql.schema_order."
+            )
 
 
 def _restore_owner(context: Context, group: RuleGroup, owner: str, known: RuleGroup | None) -> RuleGroup:
@@ -200,7 +219,12 @@ def _check_sql(context: Context, node: RuleNode, query: tree.Query) -> None:
         raise SQLParseError(f"The columns of rule '{node.name}' must have different names")
     if not (types[VALUE_COLUMN].is_numeric if VALUE_COLUMN in types else not node.is_recording):
         raise SQLParseError(f"Rule '{node.name}' needs a number in the column '{VALUE_COLUMN}'")
-    for name in types:
+    for name, data_type in types.items():
+        if data_type.is_timestamp:
+            context.notices.append(
+                f"The column {name} of rule '{node.name}' is a label, so each new time starts another "
+                + ("series" if node.is_recording else "alert")
+            )
         # A count among the labels would make a new alert whenever it changes.
         if not name.replace(".", "_").isidentifier() or (name in _AGGREGATES and VALUE_COLUMN not in types):
             raise SQLParseError(

@@ -84,6 +84,8 @@ PROMQL_FUNCTIONS: Final = {
     "promql_series": (LABEL_SETS, (_LABELS,), (3,)),
 }
 _LOOKBACK_MS: Final = 300_000
+#: The internal option with the schema of a rule that names no sources.
+RULE_SCHEMA_OPTION: Final = "_rule_schema"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -96,6 +98,7 @@ class _Arguments:
     step: Expression | None
     lookback: Expression
     schemas: tuple[str, ...]
+    rule_schema: str
     label_values: tuple[Expression, ...]
     listed_label: str | None
     lists_names: bool
@@ -149,6 +152,7 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
                 selector.matchers,
                 partial(_describe, context),
                 is_exclusive=is_exclusive,
+                rule_schema=arguments.rule_schema,
             )
             context.notices += map(WarningText, found.warnings)
             wanted += [
@@ -214,7 +218,7 @@ def _analyze_arguments(context: Context, call: tree.Function) -> _Arguments:
     for argument in call.arguments:
         match argument:
             case tree.Binary("=>", tree.Name((option,)), value):
-                if option not in known or option in options:
+                if option not in (*known, RULE_SCHEMA_OPTION) or option in options:
                     listed = f"{', '.join(known[:-1])} and {known[-1]}"
                     raise SQLParseError(f"The options of {name} are {listed}, each at most once: {option}")
                 options[option] = value
@@ -226,7 +230,7 @@ def _analyze_arguments(context: Context, call: tree.Function) -> _Arguments:
     a = ExpressionAnalyzer(context, Scope(), clause=f"the arguments of {name}")
     times = [Cast(cast_to(context, _analyze_constant(a, node), TIMESTAMPTZ), BIGINT) for node in written[1:3]]
     times = times or [Cast(cast_to(context, a.call("now", [], call), TIMESTAMPTZ), BIGINT)]
-    lookback = options.get("lookback")
+    lookback, rule_schema = options.get("lookback"), options.get(RULE_SCHEMA_OPTION)
     listed_label, lists_names = _evaluate_listed(context, options)
     return _Arguments(
         listed_label=listed_label,
@@ -237,6 +241,7 @@ def _analyze_arguments(context: Context, call: tree.Function) -> _Arguments:
         step=_analyze_duration(a, written[3]) if len(written) > 3 else None,
         lookback=Literal(_LOOKBACK_MS, BIGINT) if lookback is None else _analyze_duration(a, lookback),
         schemas=_evaluate_schemas(context, options["schema"]) if "schema" in options else (),
+        rule_schema="" if rule_schema is None else str(evaluate_constant(context, rule_schema)),
         label_values=_analyze_label_values(a, options["label_values"]) if "label_values" in options else (),
     )
 

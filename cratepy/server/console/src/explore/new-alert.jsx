@@ -19,7 +19,7 @@ function writeStatement({ schema, name, operator, threshold, minutes, interval, 
 
 function AlertForm({ schema, subject, hasWindow, writeQuery, user }) {
   const [form, setForm] = useState({ ...DEFAULTS, schema });
-  const [{ error, isRunning, isCreated }, setState] = useState({});
+  const [{ error, isRunning, isCreated, warnings }, setState] = useState({});
   const receivers = useRows(user.reads.receivers && "SELECT name FROM sys.receivers WHERE schema_name = ?", [
     form.schema,
   ]);
@@ -37,12 +37,21 @@ function AlertForm({ schema, subject, hasWindow, writeQuery, user }) {
     event.preventDefault();
     setState({ isRunning: true });
     run(statement).then(
-      () => setState({ isCreated: true }),
+      ({ warnings = [] }) => setState({ isCreated: true, warnings }),
       (error) => setState({ error }),
     );
   }
   const link = `#alerts?${new URLSearchParams({ schema: form.schema, group: form.name, position: 1 })}`;
-  if (isCreated) return <p role="status">The alert was created. {user.reads.alerts && <a href={link}>Show it</a>}</p>;
+  if (isCreated) {
+    return (
+      <>
+        <p role="status">The alert was created. {user.reads.alerts && <a href={link}>Show it</a>}</p>
+        {warnings.map((warning) => (
+          <p class="box YELLOW">{showControls(warning)}</p>
+        ))}
+      </>
+    );
+  }
   return (
     <form class="body" onSubmit={submit}>
       <div class="inputs">
