@@ -1,7 +1,7 @@
 // Makes an alert from the current search or query. The user sees the statement before it runs.
 import { useState } from "preact/hooks";
 import { run, useRows } from "../api.js";
-import { ErrorMessage } from "../components.jsx";
+import { ErrorMessage, Warnings } from "../components.jsx";
 import { quoteName } from "../format.js";
 import { Dialog } from "./dialog.jsx";
 import { quoteText } from "./queries.js";
@@ -37,7 +37,7 @@ function AlertForm({ schema, subject, hasWindow, writeQuery, user }) {
     event.preventDefault();
     setState({ isRunning: true });
     run(statement).then(
-      ({ warnings = [] }) => setState({ isCreated: true, warnings }),
+      ({ warnings }) => setState({ isCreated: true, warnings }),
       (error) => setState({ error }),
     );
   }
@@ -46,9 +46,7 @@ function AlertForm({ schema, subject, hasWindow, writeQuery, user }) {
     return (
       <>
         <p role="status">The alert was created. {user.reads.alerts && <a href={link}>Show it</a>}</p>
-        {warnings.map((warning) => (
-          <p class="box YELLOW">{showControls(warning)}</p>
-        ))}
+        <Warnings warnings={warnings} />
       </>
     );
   }
