@@ -467,8 +467,6 @@ LOGARITHM_DIGITS_MAX: Final = 160
 NORMALIZED_PIECE_CHARS: Final = 512
 #: Python's ``strip`` compares each character with all that it may remove, so more of them are looked up in a set.
 STRIPPED_CHARACTERS_MAX: Final = 64
-#: The pairs of nested values that one ``@>`` of JSON documents may compare, which takes some ten seconds.
-JSON_CONTAINMENT_STEPS_MAX: Final = 10_000_000
 #: The largest number whose factorial a numeric holds.
 FACTORIAL_ARGUMENT_MAX: Final = 32_177
 #: The largest result of constant folding. A larger constant stays in the plan as an expression.

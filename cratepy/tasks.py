@@ -12,6 +12,7 @@ from typing import TypeVar, TypeVarTuple, cast
 
 import trio
 
+from cratepy.abandonment import IS_ABANDONED
 from cratepy.errors import drop_tracebacks
 from cratepy.loop_priority import LoopPriority
 
@@ -69,6 +70,7 @@ async def run_in_thread(
     is_awaited = True
 
     def call() -> tuple[_T] | None:
+        IS_ABANDONED.set(lambda: not is_awaited)
         try:
             return (function(*args),)
         except Exception as error:

@@ -8,17 +8,24 @@ from __future__ import annotations
 
 import decimal
 import itertools
+import queue
 import random
 import re
+import subprocess
+import sys
+import threading
 import unicodedata
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from typing import Any
 
 import pytest
+import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError, StatementTooComplex
+from cratepy.abandonment import Abandoned
+from cratepy.errors import CrateError
+from cratepy.execution.engine.kernels import FragmentStatus, Stopped
 from cratepy.functions.aggregate import collectors
 from cratepy.functions.analysis.tokenizers import split_standard
 from cratepy.functions.evaluate import row_function
@@ -29,6 +36,7 @@ from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.regex_translation import translate_pattern
 from cratepy.functions.signatures import Declaration
 from cratepy.functions.table_functions import TABLE_FUNCTIONS
+from cratepy.tasks import run_in_thread
 from cratepy.types.casts import convert
 from cratepy.types.data_types import INTEGER, JSONB, NUMERIC, TEXT, DataType
 from cratepy.types.normal_forms import normalize
@@ -159,14 +167,61 @@ def test_many_characters_are_trimmed_like_few(name: str, strip: Callable[[str, s
         assert call(name, [TEXT] * 2, text, "ab" * 100) == strip(text, "ab")
 
 
-def test_containment_of_many_objects_leaves_the_event_loop_and_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    objects = [{"a": str(number)} for number in range(200)]
-    assert contains(objects, objects[::-1])
+def test_containment_of_many_objects_leaves_the_event_loop_and_takes_linear_work() -> None:
+    objects = [{"kind": "a", "tags": [{"id": number}]} for number in range(6_000)]
+    assert WorkBudget(50_000 * len(objects)).run(contains, objects, objects[::-1])
     with pytest.raises(NeedsWorkerThread):
         WorkBudget().run(contains, objects, objects)
-    monkeypatch.setattr(limits, "JSON_CONTAINMENT_STEPS_MAX", 10_000)
-    with pytest.raises(StatementTooComplex):
-        contains(objects, objects)
+
+
+def test_many_items_are_contained_if_each_one_is() -> None:
+    chance = random.Random(effort.seed("containment"))
+
+    def make(depth: int) -> Any:
+        if not depth:
+            return chance.choice([1, decimal.Decimal("1.0"), True, None, "1", "array", [], {}])
+        items = [make(chance.randrange(depth)) for _ in range(chance.randrange(3))]
+        return chance.choice([items, dict(zip("ab", items, strict=False))])
+
+    for _ in range(500):
+        whole, item = [make(3) for _ in range(20)], make(2)
+        assert contains(whole, [*whole, item]) == contains(whole, [item])
+
+
+def test_containment_ends_with_its_fragment_or_its_task() -> None:
+    objects, status = [{"a": number} for number in range(2_000)], FragmentStatus()
+    with pytest.raises(Stopped):
+        status.call_checked(lambda: (status.stop(), contains(objects, objects)))
+    is_left, outcome = threading.Event(), queue.Queue[object]()
+
+    def compute(scope: trio.CancelScope) -> None:
+        trio.from_thread.run_sync(scope.cancel)
+        is_left.wait()
+        try:
+            outcome.put(contains(objects, objects))
+        except Abandoned as error:
+            outcome.put(error)
+
+    async def abandon() -> None:
+        with trio.CancelScope() as scope:
+            await run_in_thread(compute, scope, abandon_on_cancel=True)
+        is_left.set()
+
+    trio.run(abandon)
+    assert isinstance(outcome.get(timeout=60), Abandoned)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "del core.Sequence._flush_characters; core.Sequence.pack_characters = lambda self, info: self",
+        "core.Sequence._flush_characters = staticmethod(lambda other: None); "
+        "core.Sequence.pack_characters = lambda self, info: self._flush_characters(0) or self",
+    ],
+)
+def test_patterns_work_if_the_regex_package_packs_literals_differently(change: str) -> None:
+    script = f"from regex import _regex_core as core; {change}; from {compile_bounded.__module__} import *; "
+    subprocess.run([sys.executable, "-c", script + "assert compile_bounded('abc')[0].search('xabc')"], check=True)
 
 
 @pytest.mark.parametrize("template", ["{}", "(?i){}", "(?<={})b", "b*?({})+", "{}?b"])

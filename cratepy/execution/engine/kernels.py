@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 import pyarrow as pa
 
+from cratepy.abandonment import IS_ABANDONED, Abandoned
 from cratepy.errors import CrateError, RowOverflow, SQLParseError
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, with_batch_check
 from cratepy.execution.engine.partitioning import take
@@ -69,13 +70,17 @@ class FragmentStatus:
         if self.is_stopped:
             raise Stopped
         token = None if self._fetches is None else PROFILED_FETCHES.set(self._fetches)
+        stop_token = IS_ABANDONED.set(self._stop.is_set)
         try:
             return function(*arguments)
+        except Abandoned:
+            raise Stopped from None
         except CrateError as error:
             if self.error is None:
                 self.error = error.copy()  # The frames of the original refer back to this status.
             raise
         finally:
+            IS_ABANDONED.reset(stop_token)
             if token is not None:
                 PROFILED_FETCHES.reset(token)
 

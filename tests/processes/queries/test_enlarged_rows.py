@@ -53,6 +53,13 @@ def test_a_row_of_long_constants_fits(node: Node) -> None:
     assert peak() < _MEMORY_MIB
 
 
+def test_a_long_parameter_counts_with_its_real_size(node: Node) -> None:
+    query = "SELECT count(*) FROM generate_series(1, 3) a, generate_series(1, 3) b WHERE a::text || b = ?"
+    with peak_memory_mib(node) as peak:
+        assert node.sql(query, ["é" + "a" * 14_000_000], timeout_s=300)["rows"] == [[0]]
+    assert peak() < _MEMORY_MIB
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("item", ["repeat('x', 10000000)", "repeat('x', 10000000) || v"])
 def test_many_statements_with_long_constants_are_answered_or_refused(node: Node, item: str) -> None:

@@ -396,9 +396,10 @@ def render_literal(value: Any, data_type: DataType, ctx: RenderContext) -> str:
         name = ctx.add_kernel(key, lambda: repeat_array_kernel(value, data_type), [pa.float64()], arrow_type(data_type))
         return f"{name}({_ROW_COUNTER})"
     ctx.nul_constants += "\0" in value if isinstance(value, str) else "\\x00" in repr(value)
-    ctx.parameter_bytes += value_bytes(value)
-    scalar = encode_values([value], data_type)[0]
-    return f"arrow_cast({ctx.add_parameter(scalar)}, '{arrow_name(data_type)}')"
+    encoded = encode_values([value], data_type)
+    # The estimate counts three bytes for every character of a text that is not pure ASCII.
+    ctx.parameter_bytes += min(value_bytes(value), encoded.get_total_buffer_size())
+    return f"arrow_cast({ctx.add_parameter(encoded[0])}, '{arrow_name(data_type)}')"
 
 
 def _has_null_array(array: list[Any], data_type: DataType) -> bool:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from cratepy import limits
-from cratepy.errors import BadRequest, ConversionError, StatementTooComplex
+from cratepy.abandonment import end_if_abandoned
+from cratepy.errors import BadRequest, ConversionError
 from cratepy.types.canonical_strings import document_text, json_document, jsonb_text
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind
@@ -120,13 +120,14 @@ def contains(whole: Any, part: Any) -> bool:
 
 
 class _Containment:
-    """One test of ``@>``. Arrays of arrays or objects are compared in pairs, so its steps are counted."""
+    """One test of ``@>``. Arrays of arrays or objects may have to be compared in pairs, so it can be interrupted."""
 
     _STEP_NS: Final = 1_000
     _STEPS_PER_CHECK: Final = 1_000
+    _INDEXED_ITEMS_MIN: Final = 16
 
     def __init__(self) -> None:
-        self._steps = self._checked = 0
+        self._steps = 0
 
     def test(self, whole: Any, part: Any) -> bool:
         """Return True if ``whole`` contains ``part`` recursively, with matching JSON types at every level."""
@@ -136,26 +137,50 @@ class _Containment:
             return all(key in whole and self.test(whole[key], value) for key, value in part.items())
         if not isinstance(part, list):
             return bool(whole == part)
-        self._steps += len(whole) // 4
+        self._count(len(whole) // 4)
         scalars = {(type_of(item), item) for item in whole if not isinstance(item, dict | list)}
+        if not all(isinstance(item, dict | list) or (type_of(item), item) in scalars for item in part):
+            return False
+        nested = [item for item in part if isinstance(item, dict | list)]
+        if len(nested) < self._INDEXED_ITEMS_MIN:
+            return all(self._find(whole, item) for item in nested)
+        # An element can contain an item only if it has all of the item's leaves, so the rarest leaf chooses.
+        by_leaf: dict[int, list[Any]] = {}
+        for element in whole:
+            for leaf in set(self._hash_leaves(element)):
+                by_leaf.setdefault(leaf, []).append(element)
         return all(
-            self._find(whole, item) if isinstance(item, dict | list) else (type_of(item), item) in scalars
-            for item in part
+            self._find(min((by_leaf.get(leaf, ()) for leaf in self._hash_leaves(item)), key=len), item)
+            for item in nested
         )
 
-    def _find(self, elements: list[Any], part: Any) -> bool:
+    def _hash_leaves(self, document: Any) -> Iterator[int]:
+        """Yield a hash of each value within the document and of its keys. Of a container, only the type counts."""
+        waiting = [(0, document)]
+        while waiting:
+            self._count(1)
+            path, value = waiting.pop()
+            if isinstance(value, dict):
+                waiting += [(hash((path, key)), item) for key, item in value.items()]
+            elif isinstance(value, list):
+                waiting += [(path + 1, item) for item in value]
+            yield hash((path, type_of(value) if isinstance(value, dict | list) else value))
+
+    def _find(self, elements: Sequence[Any], part: Any) -> bool:
         """Return True if one of the elements contains ``part``."""
         for element in elements:
-            self._steps += 1
-            if self._steps > self._checked + self._STEPS_PER_CHECK:
-                spend_work(self._STEP_NS * (self._steps - self._checked))
-                spend_steps(0)  # This ends a compilation that was cancelled.
-                self._checked = self._steps
-                if self._steps > limits.JSON_CONTAINMENT_STEPS_MAX:
-                    raise StatementTooComplex(f"@> takes more than {limits.JSON_CONTAINMENT_STEPS_MAX} comparisons")
+            self._count(1)
             if self.test(element, part):
                 return True
         return False
+
+    def _count(self, steps: int) -> None:
+        self._steps += steps
+        if self._steps > self._STEPS_PER_CHECK:
+            spend_work(self._STEP_NS * self._steps)
+            spend_steps(0)  # This ends a compilation that was cancelled.
+            end_if_abandoned()
+            self._steps = 0
 
 
 def has_key(document: Any, key: str) -> bool:

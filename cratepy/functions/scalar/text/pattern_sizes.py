@@ -7,6 +7,7 @@ the package's own parse tree: a second parser could disagree with it about comme
 
 from __future__ import annotations
 
+import contextlib
 from typing import Any, Final
 
 import regex
@@ -19,7 +20,7 @@ from cratepy.types.memory_checks import check_result
 _PARSER: Final[Any] = _regex_core
 #: The memory that compiling takes for one item of a pattern.
 ITEM_BYTES: Final = 400
-_pack_literal: Final = _PARSER.Sequence._flush_characters
+_pack_literal: Final[Any] = getattr(_PARSER.Sequence, "_flush_characters", None)
 
 
 def _pack_literal_in_pieces(info: Any, characters: list[int], case_flags: int, items: list[Any]) -> None:
@@ -39,8 +40,22 @@ def _pack_literal_in_pieces(info: Any, characters: list[int], case_flags: int, i
             items.append(item)
 
 
-# The package has no option for this, and its optimizer would join the pieces of a rewritten pattern again.
-_PARSER.Sequence._flush_characters = staticmethod(_pack_literal_in_pieces)
+def _split_long_literals() -> None:
+    """Make the package pack literals in pieces, unless its private method is missing or works differently now.
+
+    The package has no option for this, and its optimizer would join the pieces of a rewritten pattern again.
+    """
+    if (original := vars(_PARSER.Sequence).get("_flush_characters")) is None:
+        return
+    _PARSER.Sequence._flush_characters = staticmethod(_pack_literal_in_pieces)
+    text = "a" * limits.REGEX_LITERAL_CHARS_MAX + "bc"
+    with contextlib.suppress(Exception):
+        if regex.compile(text, cache_pattern=False).fullmatch(text):
+            return
+    _PARSER.Sequence._flush_characters = original
+
+
+_split_long_literals()
 
 
 def estimate_cached_bytes(items: int) -> int:
