@@ -222,6 +222,7 @@ async def test_signals_and_the_statements_of_a_revoked_token_are_recorded():
             ("administration", "SELECT pg_terminate_backend(1)", None),
             ("refusal", insert.text, "t"),
         ]
+        assert await read(node, "error", "event = 'administration'") == [("No session was found",)] * 2
 
 
 @in_trio

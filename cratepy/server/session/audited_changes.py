@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, ResourceUnknown
 from cratepy.execution.results import Result
 from cratepy.model.catalog.roles import Access
 from cratepy.model.plan.audit_events import AuditEvent, find_audit_event
@@ -39,6 +39,8 @@ async def run_and_assess(
         has_effect = result.rowcount > 0
     elif isinstance(plan, SessionCallsPlan):
         has_effect = any(row[index] for row in result.rows or () for index, _ in plan.calls)
+        if not has_effect:
+            change.failure = ResourceUnknown("No session was found")
     else:
         has_effect = not is_definition or cluster.state.version != before.version
     if not has_effect:
