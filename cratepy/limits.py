@@ -551,6 +551,10 @@ NEAR_ROWS_MAX: Final = 100_000
 ROUTING_VALUES_MAX: Final = 256
 #: The characters of the patterns that choose the targets whose series share a shard.
 TARGET_PATTERN_CHARS_MAX: Final = 1_000
+#: A grouped target is reported if it has so many series and this share of a shard's, judged by a sample of this size.
+LARGE_TARGET_SERIES: Final = 5_000
+LARGE_TARGET_SHARE: Final = 1 / 3
+LARGE_TARGET_SAMPLE: Final = 512
 #: Keys of a join's filtered side, from all nodes together, up to which they filter the other side before its exchange.
 EXCHANGE_FILTER_KEYS_MAX: Final = 1_000_000
 #: Sampled rows that a node keeps to find the frequent keys of a join. A fuller sample is thinned out.

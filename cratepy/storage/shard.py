@@ -40,6 +40,7 @@ from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.head.head_segment import HeadSegment
+from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.maintenance.downloading import ReadFile, download_segments
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
@@ -765,8 +766,13 @@ class Shard:
     @property
     def has_head(self) -> bool:
         """Return True if the write buffer has rows of series."""
+        return self.head is not None
+
+    @property
+    def head(self) -> SeriesHead | None:
+        """Return the series and samples of the write buffer, if it has any."""
         state = self._core.held
-        return isinstance(state, ShardState) and state.active.head is not None
+        return state.active.head if isinstance(state, ShardState) else None
 
     @property
     def has_had_head(self) -> bool:

@@ -9,8 +9,10 @@ from typing import Any
 from unittest import mock
 from urllib.parse import urlencode
 
+import psutil
 import pytest
 
+from cratepy import limits
 from cratepy.cluster.transport.transport import Transport
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.series_placement import find_series_placement
@@ -210,3 +212,30 @@ def test_a_panel_whose_only_partition_is_on_its_handler_keeps_its_answer() -> No
                 assert [len(await ask(client, "cpu_0")) for _ in range(4)] == [1] * 4
 
     run(script, nodes=2)
+
+
+def test_a_target_that_crowds_its_shard_is_reported_until_it_is_spread(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "LARGE_TARGET_SERIES", 100)
+    # The other checks ask for the size of the disk, which is only simulated.
+    monkeypatch.setattr(psutil, "disk_usage", mock.Mock(return_value=psutil.disk_usage("/")))
+    check = "SELECT description FROM sys.node_checks WHERE id = 106 AND NOT passed"
+
+    async def script(cluster: Cluster) -> None:
+        await cluster.sql("SET GLOBAL ingest.grouped_targets = '*', ingest.number_of_shards = 3")
+        await write(cluster, encode_scrape(map(str, range(30)), 20, _MIDNIGHT_MS))
+        assert await cluster.sql(check) == []
+        await write(cluster, encode_scrape([_LARGE], 600, _MIDNIGHT_MS))
+        [[description]] = await cluster.sql(check)
+        assert description.endswith(f"Affected: {_LARGE} in prometheus.samples.")
+        await cluster.sql("CREATE USER watcher")
+        await cluster.sql("GRANT DQL ON SCHEMA sys TO watcher")
+        with closing((client := HttpClient(cluster.processes[0], "watcher")).connection):
+            reply = await client.post("/_sql", json.dumps({"stmt": check}).encode(), logs.JSON)
+            assert json.loads(reply)["rows"] == []
+        await cluster.sql(_GROUP)
+        await cluster.sql("ALTER TABLE prometheus.samples RENAME TO old_samples")
+        await write(cluster, encode_scrape([_LARGE], 600, _MIDNIGHT_MS))
+        await cluster.sql("DROP TABLE prometheus.old_samples")
+        assert await cluster.sql(check) == []
+
+    run(script, nodes=1)

@@ -22,6 +22,7 @@ from cratepy.execution.system.background_work import list_resizes, list_retentio
 from cratepy.execution.system.cold_checks import list_damaged_tables, list_waiting_deletions
 from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.invalid_settings import find_invalid_settings
+from cratepy.execution.system.large_targets import list_large_targets
 from cratepy.execution.system.rules import find_receiver_errors, list_failing_rules
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.catalog_objects import RuleGroup
@@ -552,6 +553,17 @@ def _check_cold_files(view: SystemView) -> Iterator[Check]:
         yield _report(105, HIGH, rule, sorted(names))
 
 
+def _check_targets(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check if a grouped target crowds one of this node's shards."""
+    shards = (shard for shard in view.local.shards() if shard.definition.uuid in view.whole_state.tables)
+    if targets := list_large_targets(shards, Access(view.whole_state.roles, view.context.user)):
+        rule = (
+            "A grouped target should have less than a third of its shard's series. To spread it, add its name after a "
+            "`!` to `ingest.grouped_targets`, rename the table, and copy its rows into the one that agents then create."
+        )
+        yield _report(106, MEDIUM, rule, targets)
+
+
 def _node_check_rows(view: SystemView) -> Iterable[Row]:
     """Return this node's rows of ``sys.node_checks``."""
     local = view.local
@@ -574,7 +586,7 @@ def _node_check_rows(view: SystemView) -> Iterable[Row]:
             "passed": check.passed,
             "acknowledged": False,
         }
-        for check in (*checks, _check_tasks(local.task_statuses()), *_check_cold_files(view))
+        for check in (*checks, _check_tasks(local.task_statuses()), *_check_cold_files(view), *_check_targets(view))
     ]
 
 
