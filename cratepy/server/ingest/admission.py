@@ -82,7 +82,11 @@ class Admission:
     @property
     def is_busy(self) -> bool:
         """True if large requests are being written, or a waiting sender has given up lately."""
-        return self.lane.has_large_turns or trio.current_time() < self._left_at + limits.INGEST_PATIENCE_KEPT_S
+        return self.lane.has_large_turns or self._has_recent_departure
+
+    @property
+    def _has_recent_departure(self) -> bool:
+        return trio.current_time() < self._left_at + limits.INGEST_PATIENCE_KEPT_S
 
     def count_places(self, request: Request) -> int:
         """Return the places that a request takes. With fewer requests at a time, each ends sooner."""
@@ -94,8 +98,10 @@ class Admission:
         """Raise TooManyRequests if a further request would not be finished in time. An idle node tries any."""
         if not self.lane.held:
             return
-        if arrival.is_hung_up:
-            if arrival.delay_s > limits.ACCEPTED_IN_ORDER_S:
+        was_delayed = arrival.delay_s > limits.ACCEPTED_IN_ORDER_S
+        # Without a sign of overload, the sender may have closed only its half of the connection, as netcat does.
+        if arrival.is_hung_up and (was_delayed or self.lane.waiting or self._has_recent_departure):
+            if was_delayed:
                 self.note_departure(arrival.delay_s)
             raise TooManyRequests("The node is busy, and the sender has closed its connection. Try again later.")
         if (account := self.lane.open_account()).queued or arrival.delay_s:

@@ -82,6 +82,15 @@ def test_a_burst_waits_although_a_few_senders_leave_and_another_user_passes_it()
     assert simulate(scenario) == {"stored": 201, "timed out": 3, "deferred at once": 1}
 
 
+def test_a_half_closed_sender_is_served_beside_another_request():
+    async def scenario(model, nursery):
+        nursery.start_soon(model.send)
+        await trio.sleep(WORK_S / 4)
+        await model.send(arrival=Arrival(is_hung_up=True))
+
+    assert simulate(scenario) == {"stored": 2}
+
+
 @pytest.mark.parametrize(("user", "pause_s"), [("blue", 1), ("red", limits.INGEST_PATIENCE_KEPT_S + 1)])
 def test_a_short_timeout_is_held_against_neither_other_users_nor_later_bursts(user, pause_s):
     async def scenario(model, nursery):
