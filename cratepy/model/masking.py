@@ -12,7 +12,6 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from cratepy import limits
-from cratepy.model.settings.session_settings import DEFINITIONS, USER_CEILINGS
 from cratepy.model.token_secrets import TOKEN_PREFIX, TOKEN_SECRET
 from cratepy.nested_comments import blank_nested_comments
 
@@ -106,6 +105,14 @@ def mask_prose(text: str) -> str:
 def is_secret_option(name: str) -> bool:
     """Return True if the value of an option with this name is a secret."""
     return _SECRET_NAME.search(name.lower()) is not None
+
+
+def _is_user_option(name: str, *, or_setting: bool) -> bool:
+    """Return True for the name of a user's limit or, with ``or_setting``, of a session setting."""
+    # This loads Arrow, which the supervisor of processes must not do just because it masks its log.
+    from cratepy.model.settings.session_settings import DEFINITIONS, USER_CEILINGS
+
+    return name in USER_CEILINGS or (or_setting and name in DEFINITIONS)
 
 
 def mask_tokens(text: str) -> str:
@@ -250,9 +257,9 @@ def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Spa
         is_secret = is_secret or (is_receiver and name.text == "url")  # The path of a webhook is often its secret.
         if subject in ("user", "role") and depth == 1 and following.text == "=":
             # An unknown option of a user is probably a mistyped password.
-            is_secret = name.text not in ("jwt", *USER_CEILINGS) and name.text not in DEFINITIONS
+            is_secret = name.text != "jwt" and not _is_user_option(name.text, or_setting=True)
         elif subject in ("user", "role") and depth == 0 and following.kind == "string":
-            is_secret = name.text not in ("until", *USER_CEILINGS)
+            is_secret = name.text != "until" and not _is_user_option(name.text, or_setting=False)
         if not is_secret or (name.kind == "string" and not is_definition and following.kind != "sign"):
             continue
         first = index + is_assigned
