@@ -72,7 +72,7 @@ def parse_cluster_value(name: str, value: Any) -> SettingValue:
         if not WILDCARD_CLUSTER_SETTINGS.match(name):
             raise SQLParseError(f"Setting '{name}' is not supported{suggest_name(name, CLUSTER_SETTINGS)}")
         return value if value is None else text_value(value)
-    if name in (EXTERNAL_LABELS, EXTERNAL_URL) and value:
+    if name in (EXTERNAL_LABELS, EXTERNAL_URL) and value not in (None, ""):
         _check_alert_setting(name, text_value(value))
     if known.keywords:
         return _parse_cluster_keyword(known, value)
