@@ -116,10 +116,14 @@ function describeByType({ path, value, type: columnType }, keys) {
 }
 
 /** Returns the rows of `topValuesQuery` as {text, count, isMissing, test, filter}. */
-export const readTopValues = ({ rows, col_types: types }, { path, isJson }, keys) =>
+export const readTopValues = ({ rows, col_types: types }, { path, isJson, isText }, keys) =>
   rows.map(([given, count]) => {
     const value = isJson && given != null ? parseJson(given) : given;
-    const described = describeValue({ path, value, type: isJson ? null : types[0] }, keys);
+    // The result of `field_text` is joined already, unlike the value in a record.
+    const described =
+      isText && value != null
+        ? { ...describeValue({ path, value: value.split(VALUE_SEPARATOR) }, keys), text: value }
+        : describeValue({ path, value, type: isJson ? null : types[0] }, keys);
     // JSON tells 1 from "1".
     const isQuoted = isJson && typeof value == "string" && /^(-?[\d.]+|true|false)$/.test(value);
     const text = value == null ? "(no value)" : showValues(isQuoted ? given : described.text) || "''";
