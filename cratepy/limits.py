@@ -1242,6 +1242,8 @@ HEAD_BLOCK_BYTES: Final = 64 * MIB
 HEAD_INHERITED_SERIES_MAX: Final = 1_048_576
 #: The rows of a head that scans read as one sorted segment. A refresh sorts at most so many again.
 HEAD_RANGE_ROWS_MAX: Final = 1_048_576
+#: The tested columns and labels of a head whose codes the refreshes extend. Queries extend those of any further ones.
+HEAD_CODED_LABELS_MAX: Final = 12
 #: After this many bytes of series a translog file defines them anew, so that its reader can forget the earlier ones.
 TRANSLOG_SERIES_BYTES_MAX: Final = 256 * MIB
 #: Bytes of string views and filtered columns kept for scans, over all shards of a node. The cache of unpacked column

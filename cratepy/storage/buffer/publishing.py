@@ -21,6 +21,7 @@ from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegme
 from cratepy.storage.buffer.write_buffer import FIRST_HEAD_ROW, WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.head_segment import HeadSegment
+from cratepy.storage.head.series_codes import find_codes
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.segment.blocks import Layout
 
@@ -32,12 +33,14 @@ _NEGLIGIBLE_ROWS: Final = 1_024
 _READ_REFRESHES: Final = 32
 #: The cache entries of this many replaced ranges are evicted together, because that looks at all entries of the node.
 _EVICTED_TOGETHER: Final = 16
+#: The room in the cache that a series needs for all its codes, if it also has a value of its own.
+_CODED_SERIES_BYTES: Final = 400
 
 
 class BufferPublisher:
     """Creates the ranges of one shard copy. Use it under the maintenance lock."""
 
-    __slots__ = ("_cache", "_labeled_sources", "_replaced_keys", "reads")
+    __slots__ = ("_cache", "_labeled_sources", "_replaced_keys", "_tested", "reads")
 
     def __init__(self, cache: ColumnCache) -> None:
         self.reads = ColumnReads()
@@ -45,6 +48,8 @@ class BufferPublisher:
         self._replaced_keys: set[object] = set()
         #: The object columns whose labels a query has needed in any head of this copy.
         self._labeled_sources: set[str] = set()
+        #: What queries have tested in the last two heads.
+        self._tested: list[set[tuple[str, str | None]]] = []
 
     def extend(
         self, ranges: Sequence[LiveRange], buffer: WriteBuffer, *, end: int, head_end: int, dead: BitMap, layout: Layout
@@ -77,7 +82,21 @@ class BufferPublisher:
         self._labeled_sources.update(head.labels.sources)
         for source in self._labeled_sources:
             head.labels.find_labels(source, head.series_count)
+        self._extend_codes(head)
         return segments
+
+    def _extend_codes(self, head: SeriesHead) -> None:
+        """Code the new series for what queries have tested in this head or the one before it.
+
+        A panel that had to do so would outgrow the event loop, and its plan would then stay on threads for a while.
+        """
+        if not any(tested is head.tested for tested in self._tested):
+            self._tested = [*self._tested[-1:], head.tested]
+        wanted = self._tested[0].union(self._tested[-1])
+        # Codes that the cache cannot keep would be built from the start by every refresh.
+        if _CODED_SERIES_BYTES * head.series_count <= self._cache.indexes.bytes_max:
+            for source, label in sorted(wanted, key=str):
+                find_codes(head, source, label, head.series_count, self._cache.indexes)
 
     def _extend_ordinary(
         self, ranges: Sequence[LiveRange], buffer: WriteBuffer, end: int, layout: Layout

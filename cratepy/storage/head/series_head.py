@@ -94,6 +94,7 @@ class SeriesHead:
         "points",
         "row_count",
         "series",
+        "tested",
     )
 
     def __init__(self, key: SeriesKey, first_rows: SeriesRows) -> None:
@@ -112,6 +113,8 @@ class SeriesHead:
         # Reading a block copies each string of its points, so the quota has to count every copy.
         self.points = GrowingTable(shares_strings=False)
         self.labels = LabelIndex(self.series)
+        #: The columns, each with a label or None, by which queries have looked for series here.
+        self.tested: set[tuple[str, str | None]] = set()
         self._numbers = SeriesNumbers()
         self._row_numbers: np.ndarray = np.zeros(0, np.int32)
         #: By the first number of an id, its latest time.

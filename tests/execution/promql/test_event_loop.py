@@ -15,6 +15,7 @@ from cratepy.execution.pending_jobs import Unanswered
 from cratepy.execution.promql import samples, stages
 from cratepy.server.session.session import Session
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.storage.head.series_codes import SeriesCodes
 from cratepy.types.data_types import TEXT
 from cratepy.work_budget import spend_bytes
 from tests.privileges.node import start_node
@@ -157,6 +158,26 @@ def test_a_query_that_has_grown_leaves_the_event_loop_before_it_reads_a_sample(
         assert await ask("h1.*", 10.0) == [True] * selector_count
         # Each selector now has 30 series at 1,601 steps. Its few samples would fit, but are read only on the thread.
         assert await ask("h.*", 0.025) == [False] * selector_count
+
+    with inserting_into_heads():
+        run_local_script(script, tmp_path)
+
+
+def test_a_refresh_codes_the_series_of_a_new_head_before_a_panel_asks(tmp_path, monkeypatch):
+    coded, append = [], SeriesCodes.append
+    monkeypatch.setattr(SeriesCodes, "append", lambda codes, values: (coded.append(values), append(codes, values)))
+    panel = """SELECT value FROM promql('a{host="h2"}', 90000)"""
+
+    async def script(node):
+        for statement in (_CREATE, _FILL, _REFRESH, panel, "OPTIMIZE TABLE prometheus.samples"):
+            await node.sql(statement)
+        coded.clear()
+        await node.sql(_FILL.replace("(0, 39)", "(40, 79)"))
+        await node.sql(_REFRESH)
+        assert coded
+        coded.clear()
+        assert await node.sql(panel) == [(158,)]
+        assert not coded
 
     with inserting_into_heads():
         run_local_script(script, tmp_path)
