@@ -104,11 +104,12 @@ class Cache(CountedCache, Generic[_K, _V]):
     is removed by the next sweep after its table has been dropped.
     """
 
-    __slots__ = ("__weakref__", "_entries")
+    __slots__ = ("__weakref__", "_entries", "_usual_limit")
 
     def __init__(self, name: CacheName, size_limit: int, *, is_by_table: bool = False) -> None:
         super().__init__(name, size_limit)
         self._entries: OrderedDict[_K, _Entry[_V]] = OrderedDict()
+        self._usual_limit = size_limit
         if is_by_table or name is CacheName.PLAN_DETAILS:
             with _SWEPT_LOCK:
                 (_BY_TABLE if is_by_table else _SWEPT).add(self)
@@ -192,6 +193,12 @@ class Cache(CountedCache, Generic[_K, _V]):
             if entry.idle_sweeps >= limits.CACHE_IDLE_SWEEPS_MAX:
                 self.remove(key)
 
+    def set_extra_room(self, size: int) -> None:
+        """Allow this much beyond the limit that the cache was made with. A surplus goes when an entry is added."""
+        with self._lock:
+            self._counters.size_limit += self._usual_limit + size - self.size_limit
+            self.size_limit = self._usual_limit + size
+
     def list_keys(self) -> list[_K]:
         """Return the keys, the oldest first."""
         with self._lock:
@@ -213,6 +220,14 @@ def sweep_plan_details() -> None:
         swept = list(_SWEPT)
     for cache in swept:
         cache.sweep()
+
+
+def keep_details_of_more_plans(count: int) -> None:
+    """Let each cache of the details of plans hold this many further entries, in place of any earlier such number."""
+    with _SWEPT_LOCK:
+        caches = list(_SWEPT)
+    for cache in caches:
+        cache.set_extra_room(count)
 
 
 def sweep_dropped_tables(uuids: Container[str]) -> None:

@@ -73,14 +73,15 @@ def measure(server: Cratepy, options: Options) -> Outcome:
         began_cpu_s = ingest.cpu_seconds(pids)
         for group in range(RULES // _GROUP_RULES):
             _ask(client, write_group(group))
+        # The first evaluations compile their queries, and the node then has to catch up.
+        is_late = f"last_evaluation < now() - INTERVAL '{INTERVAL_S + 5} seconds'"
         for _ in range(_FIRST_ROUND_S):
             send_until(time.time() + 1)
-            if not _ask(client, "SELECT 1 FROM sys.rules WHERE health = 'unknown'"):
+            if not _ask(client, f"SELECT 1 FROM sys.rules WHERE health = 'unknown' OR {is_late}"):
                 break
         warm_cpu_s, began_s = ingest.cpu_seconds(pids), time.time()
         send_until(began_s + seconds)
         cores = (ingest.cpu_seconds(pids) - warm_cpu_s) / (time.time() - began_s)
-        is_late = f"last_evaluation < now() - INTERVAL '{INTERVAL_S + 5} seconds'"
         if failed := _ask(client, f"SELECT name, last_error FROM sys.rules WHERE health <> 'ok' OR {is_late}"):
             raise WrongData(f"{len(failed)} rules have failed or are late, such as {failed[0]}")
         return Outcome(

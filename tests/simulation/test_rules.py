@@ -14,7 +14,9 @@ import pytest
 import trio
 
 from cratepy import limits
+from cratepy.caches import Cache, CacheName
 from cratepy.cluster.state.features import find_unknown_feature
+from cratepy.execution.scan import programs
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.rules.state_files import StateFiles
 from tests.simulation.database.disks import Disks
@@ -502,3 +504,22 @@ def test_a_node_that_was_cut_off_continues_from_the_newest_state(seed: int) -> N
         await scene.wait_for("SELECT count(DISTINCT node_name) FROM sys.rules", (3,))
 
     _play(script, nodes=3, seed=seed)
+
+
+def test_more_rules_than_the_cache_of_programs_holds_are_bound_only_once(monkeypatch) -> None:
+    monkeypatch.setattr(programs, "_PROGRAMS", Cache(CacheName.PLAN_DETAILS, 2))
+    rules = ", ".join(f"ALERT a{number} AS PROMQL 'a + b + c > {number}'" for number in range(6))
+
+    async def script(scene: _Scene) -> None:
+        await scene.sql(
+            "CREATE TABLE prometheus.samples (time timestamptz, metric text, labels object, value double)",
+            f"CREATE RULE GROUP many WITH (interval = '1s') AS {rules}",
+        )
+        await trio.sleep(20)
+        assert await scene.sql("SELECT DISTINCT health FROM sys.rules") == [("ok",)]
+        await trio.sleep(2)
+        with mock.patch.object(programs, "FragmentProgram", wraps=programs.FragmentProgram) as bind:
+            await trio.sleep(3)
+        assert not bind.called
+
+    _play(script)

@@ -39,7 +39,7 @@ from cratepy.execution.promql.sample_rows import (
 )
 from cratepy.execution.promql.turns import EvaluationTurn, TurnTaken
 from cratepy.execution.scan.block_rows import BlockRows
-from cratepy.execution.scan.programs import leaves
+from cratepy.execution.scan.programs import bind_fragment, leaves
 from cratepy.execution.scan.reduction import reduce_scans
 from cratepy.execution.scan.sources import LocalSources, local_shards, read_leaf
 from cratepy.model.plan.expressions import Column, Expression
@@ -99,7 +99,8 @@ def read_series_leaf(
             refresh_stale_shards(shards)
             # The matchers can choose the rows of a table of samples, but not those below a view's expressions.
             if child is leaf and _reads_columns(given) and not leaf.matches:
-                selected = read_selected_rows(operator, number, shards, context, _check_progress)
+                program = bind_fragment(phase.relation).lone_scans[id(leaf)]
+                selected = read_selected_rows(operator, number, program, shards, context, _check_progress)
                 if selected is not None:
                     return selected
     return read_leaf(leaf, phase, context, sources)

@@ -28,7 +28,7 @@ from cratepy.execution.promql.sample_rows import KnownRuns, as_column
 from cratepy.execution.promql.series_reader import SeriesReader
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.indexes.interface import Matcher, Reducer, ScanRequest
-from cratepy.execution.scan.programs import ScanProgram, bind_fragment
+from cratepy.execution.scan.programs import ScanProgram
 from cratepy.execution.scan.pruning import FilterBounds
 from cratepy.execution.scan.reduction import choose_blocks
 from cratepy.execution.scan.series_groups import GroupReducer, RowPerGroup
@@ -70,17 +70,15 @@ class _Selector(msgspec.Struct, frozen=True, kw_only=True):
 def read_selected_rows(
     operator: SeriesEvaluation,
     number: int,
+    program: ScanProgram,
     shards: Sequence[Shard],
     context: StatementContext,
     check: Callable[[], None],
 ) -> FragmentInput | None:
-    """Return the unread rows of the operator's input with this number, whose child is a scan.
+    """Return the unread rows of the operator's input with this number, whose child is the program's scan.
 
     Return None if the engine has to test some of its conditions. ``check`` is called between blocks.
     """
-    plan = operator.children[number]
-    assert isinstance(plan, Scan)
-    program = bind_fragment(plan).scans[id(plan)]
     selector = _describe_selector(operator, number, program.analyze(_list_sources), context)
     lister = _make_lister(operator, number, selector, context, check)
     reducer: Reducer | None = None

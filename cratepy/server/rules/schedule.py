@@ -6,12 +6,14 @@ import dataclasses
 import math
 from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
+from typing import Final
 
 import trio
 from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.background import Pause, Task
+from cratepy.caches import keep_details_of_more_plans
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
 from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
@@ -26,6 +28,8 @@ from cratepy.server.rules.store import StateStore
 from cratepy.server.session.session import SessionServices
 
 _Receivers = dict[str, Receiver | None]
+#: The usual number of phases in the plan of a rule on a cluster.
+_PHASES: Final = 2
 
 
 class RuleSchedule:
@@ -62,6 +66,9 @@ class RuleSchedule:
     async def _follow_state(self, nursery: trio.Nursery) -> Pause:
         state, epoch, resources = self._cluster.state, self._store.epoch, self._resources
         groups = {group.id: group for group in state.objects_of_kind(RuleGroup)}
+        # Every node runs phases of all rules. Without room for them, each would be bound anew and run on a thread.
+        rule_count = min(sum(len(group.rules) for group in groups.values()), limits.RULE_PLANS_MAX)
+        keep_details_of_more_plans(_PHASES * rule_count)
         assigned = await trio.to_thread.run_sync(_find_own_groups, state, self._cluster.node_id)
         for group_id, name in list(self._scopes):
             if group_id not in assigned or (name is not None and name not in assigned[group_id]):
