@@ -1105,10 +1105,6 @@ SPARE_TURNS: Final = 3
 SCHEDULED_USERS_MAX: Final = 20_000
 #: The small fragments that run in the engine at once.
 ENGINE_CALLS_MAX: Final = 40
-#: The engine's threads beyond the processors: one for so much memory above that of a small node, and the most.
-ENGINE_SPARE_THREAD_BYTES: Final = 96 * MIB
-ENGINE_SPARE_THREADS_FROM_BYTES: Final = 512 * MIB
-ENGINE_SPARE_THREADS_MAX: Final = 16
 #: The share of its time for which a thread may stand still while the event loop is working.
 GIVE_WAY_SHARE: Final = 0.33
 #: The turns for which the event loop is watched after a thread has last offered that.

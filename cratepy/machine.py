@@ -54,15 +54,6 @@ def compute_threads() -> int:
     return min(processors(), math.ceil(2 * processors() / _sharing))
 
 
-def engine_threads(node_bytes: int) -> int:
-    """Return the size of the engine's pool of threads on a node with this much memory.
-
-    An operator can keep its thread for many seconds. With spare threads, the kernel lets other queries run beside it.
-    """
-    spare = max(node_bytes - limits.ENGINE_SPARE_THREADS_FROM_BYTES, 0) // limits.ENGINE_SPARE_THREAD_BYTES
-    return compute_threads() + min(spare, limits.ENGINE_SPARE_THREADS_MAX)
-
-
 def processors(root: Path = _ROOT) -> int:
     """Return the number of usable processors, limited by CPU affinity and the cgroup quota, and at least 1."""
     allowed = portability.allowed_processors()

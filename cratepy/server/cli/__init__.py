@@ -269,13 +269,12 @@ def _run_node(
     sys.setswitchinterval(limits.THREAD_SWITCH_S)
     if assignment is not None:
         machine.divide_among(assignment.sharing)
-        os.environ.setdefault("OMP_NUM_THREADS", str(machine.compute_threads()))  # The pool of Arrow.
-    memory_bytes = machine.memory_bytes(limit=config.memory_limit)
-    os.environ.setdefault("TOKIO_WORKER_THREADS", str(machine.engine_threads(memory_bytes)))
+        for variable in ("OMP_NUM_THREADS", "TOKIO_WORKER_THREADS"):  # The thread pools of Arrow and of the engine.
+            os.environ.setdefault(variable, str(machine.compute_threads()))
     portability.limit_malloc_arenas(max(limits.MALLOC_ARENAS_MIN, machine.compute_threads()))
     # Nothing here multiplies matrices. NumPy's BLAS threads would compete with the imports and use memory.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
-    if memory_bytes <= limits.TIGHT_MEMORY_BYTES:
+    if machine.memory_bytes(limit=config.memory_limit) <= limits.TIGHT_MEMORY_BYTES:
         os.environ.setdefault(
             "MIMALLOC_PURGE_DELAY", "0"
         )  # Read by Arrow's and the engine's allocators when they are loaded.
