@@ -1,4 +1,4 @@
-"""Provides ``cratepy.start``, ``cratepy.connect`` and the object that they return. ``docs/python.md`` is the manual."""
+"""Provides ``cratepy.start``, ``cratepy.connect`` and the object that they return. See docs/guides/python.md."""
 
 from __future__ import annotations
 

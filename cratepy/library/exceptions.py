@@ -10,7 +10,7 @@ class Error(Exception):
 class SqlError(Error):
     """The server has refused a request, or a statement has failed.
 
-    ``code`` is CrateDB's error code and ``sqlstate`` is PostgreSQL's; ``docs/errors.md`` lists both.
+    ``code`` is CrateDB's error code and ``sqlstate`` is PostgreSQL's; ``docs/reference/errors.md`` lists both.
     """
 
     def __init__(self, message: str, code: int, sqlstate: str) -> None:

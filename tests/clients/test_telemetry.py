@@ -129,10 +129,10 @@ def serve_unusual_metrics():
 def test_prometheus_reads_back_what_it_wrote_while_a_node_was_killed(cluster, tmp_path):
     """A second Prometheus, which has no samples of its own, must answer like the one that scraped them."""
     first, second, victim = cluster.nodes
-    create_user, queries = sql_blocks("ingest-prometheus.md")[:2]
+    create_user, queries = sql_blocks("guides/ingest-prometheus.md")[:2]
     for statement in create_user:
         first.sql(statement)
-    (text,) = blocks("ingest-prometheus.md", "yaml")
+    (text,) = blocks("guides/ingest-prometheus.md", "yaml")
     (remote_write,) = yaml.safe_load(text.replace(DEFAULT_URL, first.url))["remote_write"]
     remote_write["queue_config"]["max_shards"] = 1
     (remote_read,) = yaml.safe_load(text.replace(DEFAULT_URL, second.url))["remote_read"]
@@ -231,10 +231,10 @@ class Shop:
 
 def test_nothing_that_the_sdk_was_acknowledged_is_missing_after_a_node_was_killed(cluster, monkeypatch, caplog):
     first, _, victim = cluster.nodes
-    create_user, queries = sql_blocks("ingest-opentelemetry.md")
+    create_user, queries = sql_blocks("guides/ingest-opentelemetry.md")
     for statement in create_user:
         first.sql(statement)
-    for line in blocks("ingest-opentelemetry.md", "sh")[0].splitlines():
+    for line in blocks("guides/ingest-opentelemetry.md", "sh")[0].splitlines():
         monkeypatch.setenv(*line.removeprefix("export ").split("=", 1))
     exporters = []
     for node in cluster.nodes:

@@ -1,4 +1,4 @@
-"""The intended differences between routes. ``docs/converting-values.md`` prints this table."""
+"""The intended differences between routes. ``docs/reference/converting-values.md`` prints this table."""
 
 from __future__ import annotations
 

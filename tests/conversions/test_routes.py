@@ -186,6 +186,6 @@ def test_every_type_of_column_is_sampled() -> None:
 
 
 def test_the_manual_prints_the_table_of_differences() -> None:
-    page = (Path(__file__).parents[2] / "docs" / "converting-values.md").read_text()
+    page = (Path(__file__).parents[2] / "docs" / "reference/converting-values.md").read_text()
     printed = page.partition("| Route | Difference |\n|---|---|\n")[2].partition("\n\n")[0]
     assert printed.splitlines() == [f"| {one.where} | {one.what} |" for one in DIFFERENCES]

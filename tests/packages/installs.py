@@ -55,7 +55,7 @@ def test_an_installed_node_serves_everything(programs, source, tmp_path, monkeyp
 def check_python_interface(programs, node):
     """Run the examples of the manual and ``data_frames.py`` in the working directory, outside the checkout."""
     subprocess.check_call([programs / "pip", "install", "pytest", *FRAMES])
-    *scripts, test = find_examples((ROOT / "docs/python.md").read_text())
+    *scripts, test = find_examples((ROOT / "docs/guides/python.md").read_text())
     for script in scripts:
         code = script.code.replace("http://127.0.0.1:4200", node.url)
         assert subprocess.check_output([programs / "python", "-c", code], text=True) == script.output

@@ -1,6 +1,6 @@
 """Lists where functions differ from PostgreSQL's with ``compatibility = postgres``.
 
-The reference shows the overloads that are left out, and docs/compatibility.md describes the other differences.
+The reference shows the overloads that are left out, and docs/reference/compatibility.md has the other differences.
 """
 
 import re

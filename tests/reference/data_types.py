@@ -7,7 +7,7 @@ INTRODUCTION = (
     "Every type can hold NULL. `CAST(value AS type)` and `value::type` convert between types. The results of the "
     "examples are shown as JSON, the way HTTP returns them."
 )
-_RANGES = "[range](../clients.md#enums-composite-types-and-ranges)"
+_RANGES = "[range](../guides/clients.md#enums-composite-types-and-ranges)"
 _CATALOGS = "It is meant for queries on `pg_catalog`."
 #: An example value and a description for each type.
 TYPES = {
@@ -28,7 +28,7 @@ TYPES = {
     "timestamp with time zone": (
         "'2026-01-02 03:00+01'",
         "A point in time, stored in UTC without the offset of the input. It has milliseconds, or with a precision from "
-        "4 to 6, as in `timestamptz(6)`, [more digits](../time-series.md#microseconds).",
+        "4 to 6, as in `timestamptz(6)`, [more digits](../guides/time-series.md#microseconds).",
     ),
     "timestamp without time zone": (
         "'2026-01-02 03:00'",
@@ -49,15 +49,16 @@ TYPES = {
     "bit(4)": ("B'0110'", "A string of bits of a fixed length."),
     "object": (
         "{a = 1}",
-        "An [object](../objects-and-arrays.md) with named values, which is DYNAMIC, STRICT or IGNORED. A key such as "
+        "An [object](../guides/objects-and-arrays.md) with named values, "
+        "which is DYNAMIC, STRICT or IGNORED. A key such as "
         "`o['a']` is read like a column.",
     ),
     "json": ("'[1]'", "A JSON value as text."),
     "jsonb": ("'[1]'", "A JSON value in a normalized form. Unlike an object, it is parsed row by row when queried."),
     "integer[]": ("[1, 2]", "An array. The elements can have any type, and the first index is 1."),
-    "geo_point": ("[9.7, 47.4]", "A [geographic point](../geo.md), with the longitude before the latitude."),
-    "geo_shape": ("'POINT (9 47)'", "A [geographic shape](../geo.md), written as WKT or GeoJSON."),
-    "float_vector(2)": ("[0.5, 1]", "A [vector](../vectors.md) with a fixed number of 32-bit floats."),
+    "geo_point": ("[9.7, 47.4]", "A [geographic point](../guides/geo.md), with the longitude before the latitude."),
+    "geo_shape": ("'POINT (9 47)'", "A [geographic shape](../guides/geo.md), written as WKT or GeoJSON."),
+    "float_vector(2)": ("[0.5, 1]", "A [vector](../guides/vectors.md) with a fixed number of 32-bit floats."),
     "int4range": ("'[1,4]'", f"A {_RANGES} of `integer` values."),
     "int8range": ("'[1,4]'", "A range of `bigint` values."),
     "numrange": ("'[1.5,4]'", "A range of `numeric` values."),

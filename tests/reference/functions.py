@@ -15,7 +15,7 @@ DECLARATIONS = {one.name: one for one in (*SCALARS, *_AGGREGATES.values(), *_WIN
 INTRODUCTION = (
     "This page describes every built-in function and operator. To run an example, put SELECT in front of it. Results "
     "are shown as JSON, the way HTTP returns them. Most scalar functions return NULL if an argument is NULL. You can "
-    "also write [your own functions](../user-functions.md).",
+    "also write [your own functions](../guides/user-functions.md).",
     "The last column lists the types of the arguments and of the result. Other types are converted where that is "
     "possible. A capital letter stands for any type, except that `C` is an enum, a composite type or a range, and `X` "
     "is one of the types listed after it. The argument before `…` can be repeated.",
@@ -24,7 +24,7 @@ LEFT_OUT_INTRODUCTION = (
     "cratepy has PostgreSQL 15's functions for strings, bytes, regular expressions, numbers, dates, arrays and JSON, "
     "except for those below. Calling one of these is an error with SQLSTATE 0A000 that gives the reason. Most "
     "functions for types that cratepy lacks, and for administering PostgreSQL, are just unknown. "
-    "[Some results differ](../compatibility.md#what-stays-different)."
+    "[Some results differ](compatibility.md#what-stays-different)."
 )
 #: Creates the objects that the examples use.
 SETUP = (

@@ -10,7 +10,7 @@ from tests.reference.markdown import GENERATED_NOTICE, format_names, format_para
 
 INTRODUCTION = (
     "This page describes every table in `sys`, `information_schema` and `pg_catalog`. For example queries, see "
-    "[Using the system tables](../system-tables.md). The tables are read-only, and a user sees "
+    "[Using the system tables](../operations/inspecting.md). The tables are read-only, and a user sees "
     "only the rows that their [privileges](../operations/security.md) allow. Some columns exist only because clients "
     "of CrateDB or PostgreSQL query them; those are marked as always NULL or always the same value."
 )

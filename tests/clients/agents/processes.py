@@ -106,7 +106,7 @@ class Agent(contextlib.ExitStack):
 class Telegraf(Agent):
     """Telegraf with one output, which knows all nodes. The table is named after the output."""
 
-    page = "ingest.md"
+    page = "guides/ingest.md"
     retries = (r"When writing to \[http",)
     loss = r"will be dropped|discarding points|have been dropped"
 
@@ -145,7 +145,7 @@ class Telegraf(Agent):
 class Collector(Agent):
     """The OpenTelemetry Collector, which sends logs, traces and metrics to one node."""
 
-    page = "ingest-opentelemetry.md"
+    page = "guides/ingest-opentelemetry.md"
     retries = tuple(f"Will retry.*/v1/{signal}" for signal in ("logs", "traces", "metrics"))
     loss = r'Dropping data|Rejecting data|"dropped_(log_records|spans|data_points)": [1-9]'
 
@@ -222,7 +222,7 @@ class Target(BaseHTTPRequestHandler):
 class Prometheus(Agent):
     """Prometheus, which scrapes the test and sends the samples to one node."""
 
-    page = "ingest-prometheus.md"
+    page = "guides/ingest-prometheus.md"
     retries = ("Failed to send batch, retrying",)
     loss = "non-recoverable error"
 

@@ -41,7 +41,7 @@ class Shipper(Agent):
     def launch(self):
         raise NotImplementedError
 
-    def read_example(self, language, word, page="logs.md"):
+    def read_example(self, language, word, page="guides/logs.md"):
         """Return a configuration of the manual with the test's address, file and token."""
         text = re.sub(r"(node1|127\.0\.0\.1):4200", self._address, find_example(page, language, word))
         text = re.sub(r"cratepy_token_…|\$\{(env:)?CRATEPY_TOKEN\}", self._token, text)
@@ -87,7 +87,7 @@ class Sdk(Shipper):
     loss = "Failed to export|Queue full"
 
     def launch(self):
-        lines = self.read_example("sh", "PROTOCOL=grpc", "ingest-opentelemetry.md").splitlines()
+        lines = self.read_example("sh", "PROTOCOL=grpc", "guides/ingest-opentelemetry.md").splitlines()
         variables = dict(line.removeprefix("export ").split("=", 1) for line in lines)
         # Python's exporter takes seconds, and makes its six attempts only if they fit in this time.
         variables |= {"OTEL_EXPORTER_OTLP_TIMEOUT": "120", "OTEL_BLRP_SCHEDULE_DELAY": "200"}
@@ -189,6 +189,8 @@ SHIPPERS = (Sdk, FileCollector, LokiTelegraf, Rsyslog, SyslogNg, BulkHelper)
 def create_shipper_users(node):
     """Create the users with the first statements of both pages, and return the token of the shippers."""
     replies = [
-        node.sql(statement) for page in ("ingest-opentelemetry.md", "logs.md") for statement in sql_blocks(page)[0]
+        node.sql(statement)
+        for page in ("guides/ingest-opentelemetry.md", "guides/logs.md")
+        for statement in sql_blocks(page)[0]
     ]
     return replies[-1]["rows"][0][0]

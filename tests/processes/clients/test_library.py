@@ -25,7 +25,7 @@ from cratepy.library import launcher
 from harness.processes import START_TIMEOUT_S, Cluster, Node, free_ports, polls, wait_until_ended
 from tests.processes.examples import ROOT, find_examples
 
-EXAMPLES = find_examples((ROOT / "docs/python.md").read_text())
+EXAMPLES = find_examples((ROOT / "docs/guides/python.md").read_text())
 #: Starts a cluster in a thread that ends, forks a child that outlives it, and then waits to be interrupted or killed.
 PARENT = """
 import cratepy, os, signal, sys, threading

@@ -41,7 +41,7 @@ def test_an_alert_of_each_kind_reaches_its_receivers(tmp_path: Path) -> None:
             node.sql("GRANT AL, DDL TO u")
             with psycopg.connect(node.dsn, user="u", password="p", autocommit=True) as session:
                 session.execute(f"CREATE RECEIVER barred TYPE webhook WITH (url = '{url}/barred')".encode())
-            for block in sql_blocks("alerts.md"):
+            for block in sql_blocks("guides/alerts.md"):
                 for statement in block:
                     node.sql(statement.replace("http://127.0.0.1:9093", url))
             names = ("host_down", "many_timeouts", "low_stock")

@@ -20,17 +20,17 @@ from tests.processes.examples import ROOT, check_page, text_rows
 
 PAGES = [
     "README.md",
-    "docs/getting-started.md",
-    "docs/clients.md",
-    "docs/http.md",
-    "docs/errors.md",
-    "docs/table-design.md",
-    "docs/changing-a-schema.md",
-    "docs/time-series.md",
-    "docs/objects-and-arrays.md",
-    "docs/full-text-search.md",
-    "docs/geo.md",
-    "docs/system-tables.md",
+    "docs/start/getting-started.md",
+    "docs/guides/clients.md",
+    "docs/guides/http.md",
+    "docs/reference/errors.md",
+    "docs/guides/table-design.md",
+    "docs/guides/changing-a-schema.md",
+    "docs/guides/time-series.md",
+    "docs/guides/objects-and-arrays.md",
+    "docs/guides/full-text-search.md",
+    "docs/guides/geo.md",
+    "docs/operations/inspecting.md",
 ]
 
 
@@ -84,13 +84,16 @@ def test_a_wrong_example_is_noticed(node, text, tmp_path):
 def test_rows_are_piped_from_postgres_as_shown(node, postgres, tmp_path):
     with psycopg.connect(postgres, autocommit=True) as connection:
         connection.execute("CREATE TABLE customers AS SELECT 1 AS id, 'Ada' AS name")
-    check_page(read("docs/moving.md"), node, tmp_path, {"OLD": postgres})
+    check_page(read("docs/start/moving.md"), node, tmp_path, {"OLD": postgres})
     assert node.sql("SELECT name FROM customers WHERE id = 1")["rows"] == [["Ada"]]
 
 
 @pytest.mark.parametrize(
     ("page", "header", "column"),
-    [("docs/moving.md", "Expression | CrateDB", 2), ("docs/objects-and-arrays.md", "Expression | Result", 1)],
+    [
+        ("docs/start/moving.md", "Expression | CrateDB", 2),
+        ("docs/guides/objects-and-arrays.md", "Expression | Result", 1),
+    ],
 )
 def test_the_listed_expressions_give_the_listed_json(node, page, header, column):
     rows = table_rows(page, header)
@@ -106,14 +109,14 @@ def test_the_differences_from_postgres_are_as_listed(request, server, column):
         except psycopg.DataError:
             return "an error"
 
-    rows, running = table_rows("docs/moving.md", "Expression | PostgreSQL"), request.getfixturevalue(server)
+    rows, running = table_rows("docs/start/moving.md", "Expression | PostgreSQL"), request.getfixturevalue(server)
     with psycopg.connect(running if server == "postgres" else running.dsn, autocommit=True) as connection:
         connection.execute("SET TIME ZONE 'UTC'")
         assert {row[0]: answer(row[0]) for row in rows} == {row[0]: row[column] for row in rows}
 
 
 def test_every_error_code_is_listed_once_with_each_of_its_sqlstates():
-    listed = [(int(code), sqlstate) for code, sqlstate, _ in table_rows("docs/errors.md", "Code | SQLSTATE")]
+    listed = [(int(code), sqlstate) for code, sqlstate, _ in table_rows("docs/reference/errors.md", "Code | SQLSTATE")]
     assert sorted(listed) == sorted({(error.code, error.sqlstate) for error in CLIENT_ERRORS.values()})
 
 
@@ -127,7 +130,7 @@ def test_every_error_code_is_listed_once_with_each_of_its_sqlstates():
     ],
 )
 def test_every_analyzer_and_component_is_listed(header, names):
-    cells = [re.sub(r"\(.*?\)", "", row[0]) for row in table_rows("docs/full-text-search.md", header)]
+    cells = [re.sub(r"\(.*?\)", "", row[0]) for row in table_rows("docs/guides/full-text-search.md", header)]
     assert set(re.findall(r"\w+", " ".join(cells))) == set(names)
 
 

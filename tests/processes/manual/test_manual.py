@@ -21,12 +21,12 @@ def node(tmp_path_factory):
     "page",
     [
         "operations/troubleshooting",
-        pytest.param("user-functions", marks=pytest.mark.linux),
-        "foreign-tables",
-        "dialects",
-        "vectors",
-        "blobs",
-        "logs",
+        pytest.param("guides/user-functions", marks=pytest.mark.linux),
+        "guides/foreign-tables",
+        "guides/dialects",
+        "guides/vectors",
+        "guides/blobs",
+        "guides/logs",
     ],
 )
 def test_the_statements_of_a_page_run(node, page):

@@ -1,4 +1,4 @@
-"""Runs the examples of ``docs/promql.md`` and ``docs/grafana.md``, and replays the requests of Grafana.
+"""Runs the examples of ``docs/guides/promql.md`` and ``docs/guides/grafana.md``, and replays the requests of Grafana.
 
 The requests are those that Grafana's ``pkg/promlib`` and ``packages/grafana-prometheus`` make.
 """
@@ -19,7 +19,7 @@ from tests.processes.guides import blocks, run_shell, sql_blocks
 from tests.processes.promql_api import START, Api, metric, point, refresh, write_metrics, write_samples
 from tests.processes.web import request
 
-METRICS, SQL = yaml.safe_load(blocks("grafana.md", "yaml")[0])["datasources"]
+METRICS, SQL = yaml.safe_load(blocks("guides/grafana.md", "yaml")[0])["datasources"]
 DURATION = "http_server_request_duration_seconds"
 PERIOD = {"start": START, "end": START + 300}
 #: What the editor adds to each request for a list.
@@ -44,11 +44,14 @@ def grafana(tmp_path_factory):
     directory = tmp_path_factory.mktemp("grafana")
     with Cluster(directory, size=1) as cluster:
         (node,) = cluster.nodes
-        for statement in sql_blocks("grafana.md")[0]:
+        for statement in sql_blocks("guides/grafana.md")[0]:
             node.sql(statement)
         api = Api(node, login=f"{METRICS['basicAuthUser']}:{METRICS['secureJsonData']['basicAuthPassword']}")
         assert (api.query("up"), api.ask("labels"), api.ask("metadata")) == ({}, [], {})
-        assert run_shell(blocks("promql.md", "sh")[0], node, directory) == blocks("promql.md", "json")[0].strip()
+        assert (
+            run_shell(blocks("guides/promql.md", "sh")[0], node, directory)
+            == blocks("guides/promql.md", "json")[0].strip()
+        )
         write_samples(node, "prometheus", encode_series({"__name__": "up", "job": "a.b"}, [(START * 1000, 0)]))
         exemplar = {"time_unix_nano": (START + 10) * 10**9, "as_double": 0.5, "trace_id": b"\1" * 16}
         points = [
@@ -87,7 +90,9 @@ def test_the_query_editor_finds_the_metrics_of_all_agents(grafana):
 
 def test_the_metrics_panel_has_its_variable_its_series_and_its_exemplars(grafana):
     assert grafana.ask("label/job/values", "GET", match=f"{DURATION}_count", **PERIOD) == ["a.b"]
-    query = blocks("grafana.md", "promql")[0].replace("$job", r"(a\\.b|other)").replace("$__rate_interval", "2m15s")
+    query = (
+        blocks("guides/grafana.md", "promql")[0].replace("$job", r"(a\\.b|other)").replace("$__rate_interval", "2m15s")
+    )
     (series,) = grafana.ask("query_range", query=query, step=60, timeout="60s", **PERIOD)["result"]
     assert series["metric"] == {"job": "a.b"}
     assert [(time, float(value)) for time, value in series["values"]] == [
@@ -120,7 +125,7 @@ def run_panel(grafana):
             "$__timeGroupAlias(time, $__interval)": "time_bucket('60.000s',time) AS \"time\"",
             "${search:percentencode}": quote(box, safe=""),
         }
-        (statement,) = sql_blocks("grafana.md")[number]
+        (statement,) = sql_blocks("guides/grafana.md")[number]
         text = re.sub("|".join(map(re.escape, macros)), lambda macro: macros[macro[0]], statement)
         return [(time.timestamp(), *rest) for time, *rest in connection.execute(text)]
 
@@ -159,7 +164,9 @@ def test_the_text_of_the_search_box_arrives_unchanged(run_panel, box, found):
 
 
 def test_the_statements_about_promql_run(grafana):
-    results = [[grafana.node.sql(statement) for statement in block][-1]["rows"] for block in sql_blocks("promql.md")]
+    results = [
+        [grafana.node.sql(statement) for statement in block][-1]["rows"] for block in sql_blocks("guides/promql.md")
+    ]
     assert (
         json.dumps(results)
         == '[[["search", 1.0], ["shop", 2.0]], [[60.0]], [["requests_total", {"host": "a"}, 120.0]]]'

@@ -48,7 +48,7 @@ def wait_for_alerts(node, count):
 
 
 def test_the_file_of_the_manual_loads(load, tmp_path):
-    (tmp_path / "rules.yml").write_text(blocks("rule-files.md", "yaml")[0])
+    (tmp_path / "rules.yml").write_text(blocks("guides/rule-files.md", "yaml")[0])
     assert load(tmp_path).splitlines() == [
         "created targets",
         "Groups: 1 created, 0 changed, 0 removed, 0 unchanged.",

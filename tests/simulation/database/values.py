@@ -1,4 +1,7 @@
-"""States what a column does with a value: it stores it, converts it, widens or refuses it (docs/inferred-types.md)."""
+"""States what a column does with a value: it stores it, converts it, widens or refuses it.
+
+The rules are those of docs/reference/inferred-types.md.
+"""
 
 from __future__ import annotations
 

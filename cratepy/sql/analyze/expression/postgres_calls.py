@@ -1,7 +1,7 @@
 """Gives calls PostgreSQL's meaning, for SQL that is analyzed with ``compatibility = postgres``.
 
 A call that CrateDB defines differently is replaced by calls of other functions, so the plan does not depend on the
-setting. docs/compatibility.md lists the differences.
+setting. docs/reference/compatibility.md lists the differences.
 """
 
 from __future__ import annotations
