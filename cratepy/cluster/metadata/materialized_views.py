@@ -112,7 +112,9 @@ def end_refresh(state: ClusterState, command: EndRefresh) -> ClusterState:
         if claim.is_creation:
             return drop_tables(state, (table.uuid,))
         rollup = view.rollup and view.rollup.end_revision()
-        view = replace(view, claim=None, error=command.error, failed_ms=command.ended_ms, rollup=rollup)
+        view = replace(view, claim=None, rollup=rollup)
+        if not command.is_withdrawn:
+            view = replace(view, error=command.error, failed_ms=command.ended_ms)
         state = with_definitions(state, (replace(table, materialized=view),))
         return drop_tables(state, (claim.staging_uuid,)) if claim.staging_uuid else state
     view = replace(

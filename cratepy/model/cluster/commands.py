@@ -190,6 +190,8 @@ class EndRefresh(msgspec.Struct, frozen=True, tag_field="$", tag="end_refresh", 
     progress: RollupProgress | None = None
     #: For a rollup whose expired rows were deleted, a time after all that remain, if that may be before its boundary.
     expired_before_us: int | None = None
+    #: True if the error is no fault of the view, which then does not record it. An older master records it anyway.
+    is_withdrawn: bool = False
 
 
 class RestoreHistory(msgspec.Struct, frozen=True, tag_field="$", tag="restore_history", kw_only=True):

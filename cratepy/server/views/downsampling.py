@@ -64,8 +64,12 @@ class Downsampler:
     async def _begin_handover(self, source: TableDefinition) -> AsyncIterator[Handover]:
         async with AsyncExitStack() as stack:
             handover = Handover(self._cluster, self._services, self._refresher, source, stack)
-            await handover.claim(keeps_whole_rows=self.has_boundaries)
-            yield handover
+            try:
+                await handover.claim(keeps_whole_rows=self.has_boundaries)
+                yield handover
+            except VersionConflict as conflict:
+                await handover.withdraw(conflict)
+                raise
 
     def describe_removal(self, table: TableDefinition, boundary: Boundary, *, by_partitions: bool) -> Removal:
         """Return the record of a round of retention that is about to remove rows of a table."""

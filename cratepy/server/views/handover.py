@@ -13,8 +13,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import AsyncExitStack, aclosing
 
+import trio
 from msgspec.structs import replace
 
+from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, VersionConflict
 from cratepy.execution.engine.constants import fold
@@ -123,6 +125,15 @@ class Handover:
             for claimed in self._claimed
         )
         await self._cluster.submit(replace(command, ends=tuple(ends)))
+
+    async def withdraw(self, conflict: VersionConflict) -> None:
+        """Release the claims after another change came first, such as a new rollup or the start of a snapshot.
+
+        The rollups are healthy, so they record no error, which would raise an operator's alert.
+        """
+        with trio.move_on_after(limits.VIEW_RELEASE_WAIT_S):
+            for claimed in self._claimed:
+                await self._refresher.release(claimed.view, claimed.claim, conflict.message, is_withdrawn=True)
 
 
 def _has_unmergeable(state: ClusterState, view: TableDefinition) -> bool:

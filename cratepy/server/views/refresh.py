@@ -199,7 +199,7 @@ class ViewRefresher:
                 scope.shield = True
                 for table, view in list_materialized_views(self._cluster.state):
                     if view.claim is not None and view.claim.id == claim.id:
-                        await self._release(table, claim, message)
+                        await self.release(table, claim, message)
             raise
         finally:
             self._claim_ids.remove(claim.id)
@@ -247,14 +247,22 @@ class ViewRefresher:
                 continue
             is_own = claim.process_id == self._cluster.transport.ephemeral_id
             if is_own or (self._cluster.is_master and claim.process_id not in living):
-                await self._release(table, claim, _ABANDONED)
+                await self.release(table, claim, _ABANDONED)
 
-    async def _release(self, view: TableDefinition, claim: RefreshClaim, error: str) -> None:
-        """Ask the master once to end a refresh with an error."""
+    async def release(
+        self, view: TableDefinition, claim: RefreshClaim, error: str, *, is_withdrawn: bool = False
+    ) -> None:
+        """Ask the master once to end a refresh with an error, which the view records unless it ``is_withdrawn``."""
         error = error[: limits.VIEW_ERROR_CHARS_MAX]
         try:
             await self._cluster.submit(
-                EndRefresh(view_oid=view.oid, claim_id=claim.id, ended_ms=self._clock.wall_ms(), error=error)
+                EndRefresh(
+                    view_oid=view.oid,
+                    claim_id=claim.id,
+                    ended_ms=self._clock.wall_ms(),
+                    error=error,
+                    is_withdrawn=is_withdrawn,
+                )
             )
         except CrateError as failure:
             logger.debug("could not end the refresh of %s, will retry: %s", view.name, failure.message)
