@@ -186,6 +186,8 @@ ROW_PATTERNS_CACHED_MAX: Final = 256
 LONG_VALUES_PATTERNS_CACHED_MAX: Final = 64
 #: The types whose function for reading the text of a parameter is kept.
 PARAMETER_READERS_CACHED_MAX: Final = 256
+#: The types for which casts remember whether their values have another form inside an object.
+KEY_TYPES_CACHED_MAX: Final = 1024
 #: The exponents of sortable numerics whose headers are kept, for encoding and again for decoding.
 NUMERIC_HEADERS_CACHED_MAX: Final = 512
 

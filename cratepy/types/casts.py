@@ -408,7 +408,7 @@ def has_time_form(data_type: DataType) -> bool:
     return definition_of(innermost(data_type)).to_document is not None
 
 
-@functools.cache
+@functools.lru_cache(limits.KEY_TYPES_CACHED_MAX)
 def _has_other_form(data_type: DataType) -> bool:
     """Return True if values of this type are represented differently inside an object."""
     return has_time_form(data_type) or innermost(data_type).kind in JSON_TEXT_KINDS
