@@ -1,6 +1,6 @@
 """cratepy: a shared-nothing distributed SQL database.
 
-The names in ``__all__`` are the only public Python interface (see ``docs/guides/python.md``). They are imported
+The names in ``__all__`` are the only public Python interface (see ``docs/reference/python.md``). They are imported
 on first use, because every node imports this module too.
 
 Every node is equal: it speaks PostgreSQL and HTTP, plans statements, and runs them on the nodes that own the shards.

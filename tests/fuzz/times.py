@@ -87,7 +87,8 @@ class TimeQueries:
     def __init__(self, chance: random.Random, number: int, is_postgres: bool = False) -> None:
         self.chance, self.is_postgres = chance, is_postgres
         self.zone, self.change = setting(number)
-        #: In UTC, CrateDB's meaning prints no offset, and prefers a timestamp without a zone (docs/start/moving.md).
+        #: In UTC, CrateDB's meaning prints no offset, and prefers a timestamp without a zone
+        #: (docs/reference/differences.md).
         self.drops_zones = self.zone == "UTC" and not is_postgres
 
     def statement(self) -> str:

@@ -1,4 +1,4 @@
-"""Checks the table of the types of frames in ``docs/guides/python.md`` against a node."""
+"""Checks the table of the types of frames in ``docs/reference/python.md`` against a node."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 
 import cratepy
 
-_MANUAL = Path(__file__).parents[2] / "docs/guides/python.md"
+_MANUAL = Path(__file__).parents[2] / "docs/reference/python.md"
 
 
 def check_manual(db, heading, samples, make_frame):

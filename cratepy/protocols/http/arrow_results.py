@@ -1,7 +1,7 @@
 """Converts the columns of a result to the Arrow types that clients receive.
 
 Most columns are sent as they are executed. The others are converted with Arrow's kernels, or once for each distinct
-value. ``docs/guides/http.md`` lists the types, and clients rely on them.
+value. ``docs/reference/http.md`` lists the types, and clients rely on them.
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@ def run(node, statements, directory):
 
 @needs_curl
 def test_a_file_is_queried_and_uploaded(node, tmp_path):
-    (tmp_path / "export.csv").write_text("Day,Power (kWh),zip\n2024-01-30,1.5,01067\n2024-01-31,2.5,10115\n")
+    (tmp_path / "export.csv").write_text(blocks("guides/files.md", "text")[0])
     assert run(node, sql_blocks("guides/files.md")[0], tmp_path)[-1]["rows"] == [[1704067200000, 4.0]]
     run_shell(blocks("guides/files.md", "sh")[0], node, tmp_path)
     node.sql("REFRESH TABLE meters")

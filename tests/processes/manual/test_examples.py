@@ -26,10 +26,12 @@ PAGES = [
     "docs/reference/errors.md",
     "docs/guides/table-design.md",
     "docs/guides/changing-a-schema.md",
-    "docs/guides/time-series.md",
+    "docs/reference/postgresql.md",
+    "docs/reference/objects.md",
     "docs/guides/objects-and-arrays.md",
     "docs/guides/full-text-search.md",
     "docs/guides/geo.md",
+    "docs/guides/vectors.md",
     "docs/operations/inspecting.md",
 ]
 
@@ -81,6 +83,10 @@ def test_a_wrong_example_is_noticed(node, text, tmp_path):
         check_page(text, node, tmp_path)
 
 
+def test_the_reference_on_time_series_continues_the_examples_of_the_guide(node, tmp_path):
+    check_page(read("docs/guides/time-series.md") + read("docs/reference/time-series.md"), node, tmp_path)
+
+
 def test_rows_are_piped_from_postgres_as_shown(node, postgres, tmp_path):
     with psycopg.connect(postgres, autocommit=True) as connection:
         connection.execute("CREATE TABLE customers AS SELECT 1 AS id, 'Ada' AS name")
@@ -91,8 +97,8 @@ def test_rows_are_piped_from_postgres_as_shown(node, postgres, tmp_path):
 @pytest.mark.parametrize(
     ("page", "header", "column"),
     [
-        ("docs/start/moving.md", "Expression | CrateDB", 2),
-        ("docs/guides/objects-and-arrays.md", "Expression | Result", 1),
+        ("docs/reference/differences.md", "Expression | CrateDB", 2),
+        ("docs/reference/objects.md", "Expression | Result", 1),
     ],
 )
 def test_the_listed_expressions_give_the_listed_json(node, page, header, column):
@@ -109,7 +115,8 @@ def test_the_differences_from_postgres_are_as_listed(request, server, column):
         except psycopg.DataError:
             return "an error"
 
-    rows, running = table_rows("docs/start/moving.md", "Expression | PostgreSQL"), request.getfixturevalue(server)
+    rows = table_rows("docs/reference/differences.md", "Expression | PostgreSQL")
+    running = request.getfixturevalue(server)
     with psycopg.connect(running if server == "postgres" else running.dsn, autocommit=True) as connection:
         connection.execute("SET TIME ZONE 'UTC'")
         assert {row[0]: answer(row[0]) for row in rows} == {row[0]: row[column] for row in rows}

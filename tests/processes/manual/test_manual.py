@@ -24,7 +24,6 @@ def node(tmp_path_factory):
         pytest.param("guides/user-functions", marks=pytest.mark.linux),
         "guides/foreign-tables",
         "guides/dialects",
-        "guides/vectors",
         "guides/blobs",
         "guides/logs",
     ],
