@@ -71,8 +71,8 @@ def alertmanager():
 def test_vmalert_fires_the_alert_of_the_manual_and_records_its_rule(node, alertmanager, tmp_path):
     for statement in (*sql_blocks("guides/grafana.md")[0], *sql_blocks("guides/ingest-prometheus.md")[0]):
         node.sql(statement)
-    (tmp_path / "rules.yml").write_text(blocks("guides/grafana.md", "yaml")[1].replace("for: 1m", "for: 2s"))
-    script = blocks("guides/grafana.md", "sh")[0].replace("\\\n", "").replace("http://127.0.0.1:4200", node.url)
+    (tmp_path / "rules.yml").write_text(blocks("reference/alerts.md", "yaml")[0].replace("for: 1m", "for: 2s"))
+    script = blocks("reference/alerts.md", "sh")[0].replace("\\\n", "").replace("http://127.0.0.1:4200", node.url)
     script = script.replace(":9093", f":{alertmanager.server_port}").replace(":8880", f":{free_ports(1)[0]}")
     command = [
         find_program("vmalert"),

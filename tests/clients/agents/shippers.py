@@ -41,7 +41,7 @@ class Shipper(Agent):
     def launch(self):
         raise NotImplementedError
 
-    def read_example(self, language, word, page="guides/logs.md"):
+    def read_example(self, language, word, page="guides/log-shippers.md"):
         """Return a configuration of the manual with the test's address, file and token."""
         text = re.sub(r"(node1|127\.0\.0\.1):4200", self._address, find_example(page, language, word))
         text = re.sub(r"cratepy_token_…|\$\{(env:)?CRATEPY_TOKEN\}", self._token, text)
@@ -190,7 +190,7 @@ def create_shipper_users(node):
     """Create the users with the first statements of both pages, and return the token of the shippers."""
     replies = [
         node.sql(statement)
-        for page in ("guides/ingest-opentelemetry.md", "guides/logs.md")
+        for page in ("guides/ingest-opentelemetry.md", "guides/log-shippers.md")
         for statement in sql_blocks(page)[0]
     ]
     return replies[-1]["rows"][0][0]

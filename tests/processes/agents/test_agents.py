@@ -310,13 +310,15 @@ def test_on_conflict_decides_about_existing_keys(node: Node) -> None:
 
 
 def test_the_examples_of_the_manual_run(node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    create_user, queries, declare, settings, sort, ahead, failures = sql_blocks("guides/ingest.md")
+    create_user, queries, declare, settings, retention, ahead, failures = sql_blocks("guides/ingest.md")
+    sort = sql_blocks("reference/agent-tables.md")[0]
     try:
         ((token,),) = [node.sql(statement) for statement in (*declare, *create_user)][-1]["rows"]
         monkeypatch.setenv("CRATEPY_TOKEN", token)
         assert run_shell(blocks("guides/ingest.md", "sh")[0], node, tmp_path) == ""
         assert [len(query(node, statement)) for statement in queries] == [2, 2, 2]
         node.sql(*settings)
+        node.sql(*retention)
         node.sql(*sort)
         node.sql(*ahead)
         assert len(node.sql(*failures)["cols"]) == 8

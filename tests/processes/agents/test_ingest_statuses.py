@@ -1,4 +1,4 @@
-"""Each protocol of agents gets the statuses that the table in ``docs/guides/ingest.md`` lists."""
+"""Each protocol of agents gets the statuses that the table in ``docs/reference/agents.md`` lists."""
 
 import base64
 import contextlib
@@ -93,5 +93,5 @@ def test_each_outcome_has_the_listed_status_in_each_protocol(tmp_path):
         for table in ("m", "samples", "logs"):
             node.sql(f'ALTER TABLE otel.{table} SET ("blocks.write" = true)')
         found.append(send_all([now]))
-    assert found == [row[1 : 1 + len(PROTOCOLS)] for row in table_rows("docs/guides/ingest.md", "Outcome")]
+    assert found == [row[1 : 1 + len(PROTOCOLS)] for row in table_rows("docs/reference/agents.md", "Outcome")]
     assert denied_agent == found[-1]

@@ -43,7 +43,8 @@ def test_an_alert_of_each_kind_reaches_its_receivers(tmp_path: Path) -> None:
                 session.execute(f"CREATE RECEIVER barred TYPE webhook WITH (url = '{url}/barred')".encode())
             for block in sql_blocks("guides/alerts.md"):
                 for statement in block:
-                    node.sql(statement.replace("http://127.0.0.1:9093", url))
+                    if "RECEIVER printer" not in statement:  # test_agent_guides.py runs it with its program.
+                        node.sql(statement.replace("http://127.0.0.1:9093", url))
             names = ("host_down", "many_timeouts", "low_stock")
             for name in names:
                 node.sql(f"ALTER ALERT {name} SET (interval = '1s', for = '0s')")

@@ -137,7 +137,7 @@ def test_every_error_code_is_listed_once_with_each_of_its_sqlstates():
     ],
 )
 def test_every_analyzer_and_component_is_listed(header, names):
-    cells = [re.sub(r"\(.*?\)", "", row[0]) for row in table_rows("docs/guides/full-text-search.md", header)]
+    cells = [re.sub(r"\(.*?\)", "", row[0]) for row in table_rows("docs/reference/search.md", header)]
     assert set(re.findall(r"\w+", " ".join(cells))) == set(names)
 
 

@@ -25,7 +25,7 @@ def node(tmp_path_factory):
         "guides/foreign-tables",
         "guides/dialects",
         "guides/blobs",
-        "guides/logs",
+        "guides/log-shippers",
     ],
 )
 def test_the_statements_of_a_page_run(node, page):

@@ -1,7 +1,7 @@
 """Arranges the points of line protocol as batches, with a table for each measurement and a column for each field.
 
 A point is identified by its series and its time, as in InfluxDB. A timestamp column has microseconds, so the remaining
-nanoseconds are a key column of their own. See ``docs/guides/ingest.md`` for the layout.
+nanoseconds are a key column of their own. See ``docs/reference/agent-tables.md`` for the layout.
 """
 
 from __future__ import annotations
