@@ -22,7 +22,7 @@ _T = TypeVar("_T")
 
 
 class CacheName(StrEnum):
-    """The name under which caches are counted. ``docs/operations/monitoring.md`` says what each holds."""
+    """The name under which caches are counted. ``docs/reference/monitoring.md`` says what each holds."""
 
     PLANS = auto()
     PLAN_TEMPLATES = auto()

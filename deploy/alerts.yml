@@ -1,5 +1,5 @@
 # Prometheus alert rules for cratepy. List this file under rule_files, and scrape each cluster as its own job.
-# docs/operations/monitoring.md explains the metrics. Adjust the thresholds to your needs.
+# docs/reference/monitoring.md explains the metrics. Adjust the thresholds to your needs.
 groups:
   - name: cratepy-cluster
     rules:

@@ -140,5 +140,5 @@ def test_threads_share_a_cache(counters: CacheCounters) -> None:
 
 
 def test_the_manual_explains_every_cache() -> None:
-    page = (Path(__file__).parents[1] / "docs/operations/monitoring.md").read_text()
+    page = (Path(__file__).parents[1] / "docs/reference/monitoring.md").read_text()
     assert [name for name in CacheName if f"| `{name}` |" not in page] == []

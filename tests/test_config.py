@@ -108,8 +108,8 @@ _VALUES = {
 
 
 def _guide() -> dict[str, str]:
-    """Return the effect that the operations guide documents for each setting."""
-    text = (Path(__file__).parents[1] / "docs" / "operations" / "configuration.md").read_text()
+    """Return the effect that the reference documents for each setting."""
+    text = (Path(__file__).parents[1] / "docs" / "reference" / "discovery-settings.md").read_text()
     rows = [line.split("|") for line in text.splitlines() if line.startswith("| `")]
     return {name: row[2].strip() for row in rows for name in re.findall(r"`([^`]+)`", row[1])}
 

@@ -1,4 +1,4 @@
-"""The users of the test, and a reference implementation of the rule in docs/operations/security.md."""
+"""The users of the test, and a reference implementation of the rule in docs/reference/privileges.md."""
 
 from __future__ import annotations
 

@@ -126,7 +126,8 @@ def test_the_dashboard_the_alert_rules_and_the_manual_name_metrics_that_exist(no
             request(node, "GET", "/metrics")[1].decode(),
         )
     )
-    for file in ("deploy/grafana.json", "deploy/alerts.yml", "docs/operations/monitoring.md"):
+    pages = ("docs/operations/monitoring.md", "docs/reference/monitoring.md")
+    for file in ("deploy/grafana.json", "deploy/alerts.yml", *pages):
         named = set(re.findall(r"\b(?:cratepy|process)_\w+", (Path(__file__).parents[3] / file).read_text()))
         named.discard("cratepy_missing_processes")  # Only a machine with several processes has it: test_supervisor.
         assert set() < named <= {name.split()[0] for name in metrics(node)} | without_samples

@@ -6,6 +6,7 @@ Only the server's address and secret are replaced.
 from __future__ import annotations
 
 import re
+import shutil
 from pathlib import Path
 
 from harness.processes import Cluster, Node, polls
@@ -23,11 +24,12 @@ def _check(node: Node) -> None:
 
 
 def test_each_procedure_of_the_guide_does_what_it_says(tmp_path: Path) -> None:
-    (directory,) = re.findall(r"^path.repo: (.*)$", GUIDE.read_text(), re.MULTILINE)
+    (directory,) = re.findall(r"^ *path.repo: (.*)$", GUIDE.read_text(), re.MULTILINE)
     settings = (f"path.repo={tmp_path}{directory}",)
     statements = [statement for block in sql_blocks("operations/backups.md") for statement in block]
-    drill = next(place for place, text in enumerate(statements) if text.startswith("CREATE REPOSITORY drill"))
     there = next(place for place, text in enumerate(statements) if "readonly = true" in text)
+    takeover = statements.index("RESET GLOBAL cluster.retention.interval")
+    back = next(place for place, text in enumerate(statements) if text.startswith("CREATE REPOSITORY offsite"))
     with Cluster(tmp_path / "old", size=1, settings=settings) as old, S3Server() as server:
         node = old.nodes[0]
         node.sql("CREATE TABLE readings (id INTEGER PRIMARY KEY, v TEXT)")
@@ -41,16 +43,19 @@ def test_each_procedure_of_the_guide_does_what_it_says(tmp_path: Path) -> None:
             if statement.startswith("SELECT"):
                 assert [row[:2] for row in result["rows"]] == [["monday", "SUCCESS"]]
         _check(node)
-        with Cluster(tmp_path / "new", size=1, settings=settings) as new:
-            for statement in statements[there : there + 2]:
-                new.nodes[0].sql(statement)
-            _check(new.nodes[0])
-        with Cluster(tmp_path / "spare", size=1, settings=settings) as spare:
-            results = [spare.nodes[0].sql(statement) for statement in statements[drill:]]
+        shutil.copytree(f"{tmp_path}{directory}/nightly", tmp_path / "copy" / "nightly")
+        with Cluster(tmp_path / "new", size=1, settings=(f"path.repo={tmp_path / 'copy'}",)) as new:
+            successor = new.nodes[0]
+            results = [successor.sql(statement) for statement in statements[there:takeover]]
             answers = [[row[:2] for row in result["rows"]] for result in results if result["cols"]]
             assert answers == [[["monday", "SUCCESS"]], [["monday", "SUCCESS"]], [[3, 3]]]
-            _check(spare.nodes[0])
-        for statement in statements[there + 2 : drill]:
+            _check(successor)
+            successor.sql("VERIFY SNAPSHOT nightly.monday")
+            for statement in statements[takeover:back]:
+                successor.sql(statement)
+            states = "SELECT state FROM sys.snapshots"
+            assert any(successor.sql(states)["rows"] == [["SUCCESS"], ["SUCCESS"]] for _ in polls(60))
+        for statement in statements[back:]:
             node.sql(statement.replace("http://10.0.0.9:9000", server.endpoint).replace("…", SECRET_KEY))
         left = "SELECT repository, state FROM sys.snapshots"
         assert any(node.sql(left)["rows"] == [["hourly", "SUCCESS"]] for _ in polls(60))

@@ -125,6 +125,9 @@ def test_from_first_start_to_a_locked_down_node(tmp_path: Path) -> None:
         newcomer.as_crate("CREATE TABLE logs.salaries (a INT); CREATE TABLE logs.events (a INT)")
         newcomer.as_crate(newcomer.example("sql", "CREATE ROLE readers"))
         newcomer.as_crate(newcomer.example("sql", "jwt ="))
+        newcomer.as_crate(newcomer.example("sql", "CREATE USER dashboard"))
+        (token,) = newcomer.as_crate(newcomer.example("sql", "CREATE TOKEN"))
+        assert token.startswith("cratepy_token_")
         ann = f"psql 'host=127.0.0.1 port={newcomer.psql} user=ann dbname=crate' -At -c "
         assert newcomer.run(f"{ann} 'SELECT count(*) FROM events'", "another one") == "0\n"
         assert newcomer.run(f"{ann} 'SHOW statement_timeout'", "another one") == "30s\n"
