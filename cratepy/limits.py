@@ -888,7 +888,7 @@ INGEST_PATIENCE_S_MIN: Final = 0.05
 #: The part of that wait which may be predicted for a new request, so that few are deferred after they have waited.
 INGEST_PREDICTED_SHARE: Final = 0.6
 #: A user is in a hurry while their requests run for more than this part of that wait. Each then takes twice the places.
-INGEST_HURRY_SHARE: Final = 0.15
+INGEST_HURRY_SHARE: Final = 0.4
 #: The last starts of a user's requests from which the wait of the next is predicted.
 INGEST_PACE_SAMPLES: Final = 64
 #: The largest ``max_rows_per_second`` and ``max_active_series``.
@@ -1078,6 +1078,8 @@ NEW_CLIENTS_PER_TURN: Final = 2
 ACCEPTS_PER_TURN: Final = 64
 ACCEPTED_MAX: Final = 1_024
 ACCEPTED_IN_ORDER_S: Final = 0.1
+#: After that time, the newest connections are served first, but one in so many is the oldest.
+ACCEPTED_OLDEST_EVERY: Final = 4
 #: Without epoll, a client whose next request is still unread is checked this often for having disconnected.
 CLIENT_HANGUP_CHECK_S: Final = 0.2
 #: The limits on open files that are tried if the hard limit is refused, as macOS refuses an unlimited one.
@@ -1108,7 +1110,7 @@ SCHEDULED_USERS_MAX: Final = 20_000
 #: The small fragments that run in the engine at once.
 ENGINE_CALLS_MAX: Final = 40
 #: The share of its time for which a thread may stand still while the event loop is working.
-GIVE_WAY_SHARE: Final = 0.33
+GIVE_WAY_SHARE: Final = 0.6
 #: The turns for which the event loop is watched after a thread has last offered that.
 GIVE_WAY_WATCHED_TURNS: Final = 200
 #: New containers that start a garbage collection. At Python's 700, the rows of each bulk request are traversed and

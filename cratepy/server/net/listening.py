@@ -8,6 +8,7 @@ protocol.
 from __future__ import annotations
 
 import contextlib
+import itertools
 import logging
 import socket
 from abc import ABC, abstractmethod
@@ -118,9 +119,11 @@ class ClientListener(ABC):
         """Accept connections until cancelled, and serve each in its own task.
 
         A crowd is let in a few at a time, so that the requests which have begun get on. If that falls behind, the
-        newest come first, because in their own order each might be served just as its client gives up.
+        newest come first, because in their own order each might be served just as its client gives up. Every few
+        are the oldest instead, so that a patient client does not wait for as long as the overload lasts.
         """
         acceptor, waiting = Acceptor(listener), deque[tuple[ClientSocket, float]]()
+        picks = itertools.count(1)
         try:
             while True:
                 accepted = [] if waiting else [await acceptor.accept()]
@@ -131,7 +134,8 @@ class ClientListener(ABC):
                 while len(waiting) > limits.ACCEPTS_PER_TURN and waiting[0][1] < late and waiting[0][0].is_hung_up:
                     waiting.popleft()[0].close()
                 for _ in range(min(len(waiting), self._count_new_clients())):
-                    client, since = waiting.pop() if waiting[0][1] < late else waiting.popleft()
+                    takes_newest = waiting[0][1] < late and next(picks) % limits.ACCEPTED_OLDEST_EVERY != 0
+                    client, since = waiting.pop() if takes_newest else waiting.popleft()
                     client.delay_s = now - since
                     nursery.start_soon(self._run_client, client)
                 await trio.lowlevel.checkpoint()
