@@ -46,8 +46,8 @@ def run_overload(directory: Path, *, seconds: float, seed: int, report: Callable
         (node,) = cluster.nodes
         _prepare(node)
         usual_ms = _time_queries(node, seconds / 8)
-        _measure_rate(node, 2, seconds / 6)  # The first rows only fill the buffers, which no node could keep up.
-        best = max(_measure_rate(node, senders, seconds / 3) for senders in (2, 8))
+        best = max(_measure_rate(node, senders, seconds) for senders in (2, 8))
+        _renew_table(node)
         before, cpu_s = _count_rows(node), _read_cpu_s(node)
         with _crowd(node, period_s=SENDERS * _ROWS / (LOAD_FACTOR * best), seed=seed) as replies:
             began = time.monotonic()
@@ -83,9 +83,14 @@ def _prepare(node: Node) -> None:
         lines = (f"disk,host=h{host} reads={step} {_START_S + 10 * step}" for host in range(30) for step in range(90))
         client.request("/write?db=viewer&precision=s", "\n".join(lines).encode(), {})
         client.sql("REFRESH TABLE viewer.disk")
+    _time_queries(node, 1)
+
+
+def _renew_table(node: Node) -> None:
+    """Begin a measurement with a new table, so that it does not pay for merging the rows of the one before."""
+    node.sql("DROP TABLE IF EXISTS shipper.logs")
     for _ in range(5):
         assert _send(node, PATIENCE_S) == "stored"
-    _time_queries(node, 1)
 
 
 def _make_headers(user: str) -> dict[str, str]:
@@ -113,6 +118,7 @@ def _measure_rate(node: Node, senders: int, seconds: float) -> float:
             stored += _send(node, PATIENCE_S) == "stored"
         return stored
 
+    _renew_table(node)
     began = time.monotonic()
     with ThreadPoolExecutor(senders) as pool:
         return sum(pool.map(send_all, range(senders))) * _ROWS / (time.monotonic() - began)
