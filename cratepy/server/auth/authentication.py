@@ -11,12 +11,12 @@ guessing without letting an attacker lock a user out.
 from __future__ import annotations
 
 import hashlib
-import hmac
 import secrets
 from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from fnmatch import fnmatchcase
+from hashlib import blake2b
 from ipaddress import ip_address
 from typing import Final
 
@@ -184,7 +184,8 @@ class Authenticator:
     async def check_password(self, client: Client, password: str | None) -> Login:
         """Log the client in if the password is correct and has not expired. Raises Unauthorized otherwise."""
         text, verifier = self._get_verifier(client.user)
-        proof = hmac.digest(self._key, f"{client.user}\0{password}".encode("utf-8", "surrogatepass"), "sha256")
+        # Unlike HMAC, a keyed BLAKE2 of a short text keeps the interpreter's lock, which a busy node is slow to return.
+        proof = blake2b(f"{client.user}\0{password}".encode("utf-8", "surrogatepass"), key=self._key).digest()
         if text is not None and self._verified_passwords.get(proof) == text:
             return admit_by_secret(self._roles(), client.user, None, now_ms=self._clock.wall_ms())
         is_right = password is not None and await trio.to_thread.run_sync(

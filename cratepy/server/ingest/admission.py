@@ -131,6 +131,13 @@ class Admission:
             check_s += limits.INGEST_STALL_S  # Thousands may wait, so each looks less and less often.
         senders.starts.append(trio.current_time())
 
+    def adjust_decoders(self) -> None:
+        """Decode one request at a time while senders give up.
+
+        A second decoder then only competes for the interpreter's lock with the requests that are nearly finished.
+        """
+        self._decoders.resize(1 if self._has_recent_departure else limits.INGEST_DECODE_THREADS_MAX)
+
     def note_decoded(self, holder: object) -> None:
         """Let more requests start, to hide this one's wait for disks and replicas, unless each has to end soon."""
         if not self._is_hurried():

@@ -303,6 +303,7 @@ class Call:
         """
         load, allowance, wanted_bytes = self.load, self.allowance, 0
         await self.take_turn()
+        load.admission.adjust_decoders()
         async with self._hold(load.threads):
             while True:
                 try:

@@ -38,6 +38,8 @@ from cratepy.server.net.portable_poll import PortablePoll
 _log = logging.getLogger(__name__)
 
 _RECEIVE_BYTES: Final = 64 * limits.KIB
+#: A refused body is discarded in few reads, because an overloaded node refuses many.
+_DISCARD_BYTES: Final = limits.MIB
 #: The most bytes that are joined or encrypted for one send.
 _SEND_BYTES: Final = limits.MIB
 #: The buffers of TLS never shrink, so they get one record at a time.
@@ -434,6 +436,7 @@ class ClientSocket:
         Closing immediately would reset the connection, and the client could lose the last reply.
         """
         self.on_readable = None
+        self._tls = None  # Nothing is decrypted only to be discarded.
         try:
             self._socket.shutdown(socket.SHUT_WR)
         except OSError as error:
@@ -443,6 +446,8 @@ class ClientSocket:
             while True:
                 scope.deadline = min(trio.current_time() + limits.CONNECTION_LINGER_S, end)
                 await self.receive()
+                with contextlib.suppress(OSError):  # The next read finds any error again.
+                    self._socket.recv(_DISCARD_BYTES)
                 await trio.lowlevel.checkpoint()
 
     def close(self) -> None:

@@ -132,3 +132,16 @@ def test_requests_that_wait_for_a_shard_do_not_hold_up_the_others():
         await model.send(timeout_s=5)
 
     assert simulate(scenario) == {"stored": 101}
+
+
+def test_one_request_is_decoded_at_a_time_only_while_senders_give_up():
+    async def scenario(model, _nursery):
+        admission = model.load.admission
+        admission.note_departure(1)
+        admission.adjust_decoders()
+        assert model.load.threads.places == 1
+        await trio.sleep(limits.INGEST_PATIENCE_KEPT_S)
+        admission.adjust_decoders()
+        assert model.load.threads.places == limits.INGEST_DECODE_THREADS_MAX
+
+    simulate(scenario)
