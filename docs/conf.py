@@ -29,10 +29,13 @@ html_copy_source = html_show_copyright = html_use_index = False
 
 #: The sections of the sidebar, by folder. A new page in one of these folders appears without any edit here.
 SECTIONS = {
-    "docs": "Guides",
+    "docs": "Manual",
+    "docs/start": "Start",
+    "docs/guides": "Guides",
     "docs/operations": "Operations",
     "docs/reference": "Reference",
-    "docs/architecture": "Architecture",
+    "docs/releases": "Releases",
+    "docs/architecture": "Internals",
     "docs/architecture/formats": "File formats",
     "docs/decisions": "Design decisions",
 }
@@ -47,18 +50,25 @@ def setup(app: Sphinx) -> None:
 def _add_navigation(app: Sphinx, page: str, source: list[str]) -> None:
     """Append the sidebar's table of contents to the root page, so that no page needs Sphinx's own markup.
 
-    Each section starts with its README, followed by the pages that the index links to, in that order, and the rest.
+    Each section starts with its README, followed by the pages that the indexes list, in that order, and the rest.
     """
     if page != root_doc:
         return
-    index = Path(app.srcdir, "docs/README.md").read_text(encoding="utf-8")
-    listed = [f"docs/{name}" for name in re.findall(r"\]\(([\w/-]+)\.md", index)]
+    listed = [*_list_indexed_pages(app, "docs"), *_list_indexed_pages(app, "docs/architecture")]
     ordered = dict.fromkeys([*(f"{folder}/README" for folder in SECTIONS), *listed, *sorted(app.env.found_docs)])
     for folder, caption in SECTIONS.items():
         pages = [name for name in ordered if name in app.env.found_docs and name.rpartition("/")[0] == folder]
+        if folder == "docs/releases":
+            pages.insert(0, "CHANGELOG")
         source[0] += _toctree(caption, pages)
     source[0] += _toctree("Development", ["CONTRIBUTING"])
-    source[0] += _toctree("Releases", ["CHANGELOG"])
+
+
+def _list_indexed_pages(app: Sphinx, folder: str) -> list[str]:
+    """Return the pages that the tables of a folder's README link to."""
+    lines = Path(app.srcdir, folder, "README.md").read_text(encoding="utf-8").splitlines()
+    tables = "".join(line for line in lines if line.startswith("|"))
+    return [f"{folder}/{name}" for name in re.findall(r"\]\(([\w./-]+)\.md", tables)]
 
 
 def _toctree(caption: str, pages: list[str]) -> str:

@@ -43,5 +43,5 @@ def test_pages_and_sources_refer_only_to_decisions_that_exist() -> None:
 
 
 def test_broken_references_are_found() -> None:
-    text = "[Decision 0001](0001-struts.md), 0001-structs.md, decisions 0002 and\n0004, docs/decisions/0015, port 0999"
+    text = "[Decision 0001](0001-struts.md), 0001-structs.md, decisions 0023 and\n0004, docs/decisions/0015, port 0999"
     assert _find_broken_references(text) == ["0001-struts.md", "0004", "0015"]

@@ -1,10 +1,12 @@
-"""The Markdown files are readable as plain text."""
+"""The Markdown files are readable as plain text, and they and the sources name only what the other has."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator
 from pathlib import Path
+
+from cratepy import limits
 
 ROOT = Path(__file__).parents[1]
 LINE_LENGTH_MAX = 120
@@ -34,3 +36,15 @@ def test_lines_of_prose_are_not_too_long() -> None:
         for page in pages
         for number in _long_prose_lines(page.read_text(encoding="utf-8"))
     ]
+
+
+def test_the_page_of_limits_names_only_constants_that_exist() -> None:
+    rows = re.findall(r"([^|\n]*)\|$", (ROOT / "docs/reference/limits.md").read_text(encoding="utf-8"), re.MULTILINE)
+    names = set(re.findall(r"`([A-Z_]+)`", " ".join(rows)))
+    assert names
+    assert names - set(vars(limits)) == set()
+
+
+def test_sources_name_only_pages_that_exist() -> None:
+    sources = "".join(path.read_text(encoding="utf-8") for path in (ROOT / "cratepy").rglob("*.py"))
+    assert [page for page in set(re.findall(r"\bdocs/[\w./-]+\.md", sources)) if not (ROOT / page).exists()] == []

@@ -1,7 +1,8 @@
 """Decides when the cluster has recovered from this node's restart, so that the next node may be stopped.
 
 An orchestrator such as Kubernetes has one readiness check for two purposes: it sends clients to ready nodes, and it
-stops the next node when the last one is ready. The answer therefore has three rules (decision 0119):
+stops the next node when the last one is ready. The answer therefore has three rules
+(docs/architecture/coordination.md):
 
 - It waits only for shard copies that are on their way. A copy that no node may take would hold it up for ever.
 - It never changes back. A new table, or the restart of another node, would otherwise cost all nodes their clients.

@@ -7,7 +7,7 @@ INTRODUCTION = (
     "Every type can hold NULL. `CAST(value AS type)` and `value::type` convert between types. The results of the "
     "examples are shown as JSON, the way HTTP returns them."
 )
-_RANGES = "[range](../guides/clients.md#enums-composite-types-and-ranges)"
+_RANGES = "[range](postgresql.md#enums-composite-types-and-ranges)"
 _CATALOGS = "It is meant for queries on `pg_catalog`."
 #: An example value and a description for each type.
 TYPES = {

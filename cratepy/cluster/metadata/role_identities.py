@@ -1,4 +1,4 @@
-"""Keeps users of the same name apart while roles are created, dropped and restored (decision 0096).
+"""Keeps users of the same name apart while roles are created, dropped and restored (docs/architecture/security.md).
 
 Objects name their owners. That is safe because a user who is dropped owns nothing under their name afterwards: DROP
 USER is refused for most kinds of object, and the others get the user's :attr:`Role.dropped_name` as their owner.

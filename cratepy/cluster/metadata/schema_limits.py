@@ -1,4 +1,4 @@
-"""Refuses a command that would take a schema beyond its limit on shards (decision 0098)."""
+"""Refuses a command that would take a schema beyond its limit on shards (docs/architecture/security.md)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Lets all tables write the newest segment format, once no node of an earlier version can be expected back.
 
 The step cannot be undone, because a node that lacks the format may not join afterwards
-(:mod:`cratepy.cluster.state.features`). Decision 0084 gives the reasons for its conditions.
+(:mod:`cratepy.cluster.state.features`). docs/architecture/segments.md gives the reasons for its conditions.
 """
 
 from __future__ import annotations

@@ -5,7 +5,7 @@
     local ─► uploading ─► cold ─► downloading ─► replicating ─► local
                                         ▲───────────────┘ a shard is lost before it has replicas
 
-The partition refuses writes in all four phases. Decision 0117 has the protocol.
+The partition refuses writes in all four phases. docs/architecture/repositories.md has the protocol.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Carries the character U+0000 through pg_dump and psql, which end every string at it (decision 0055).
+"""Carries the character U+0000 through pg_dump and psql, which end every string at it (docs/architecture/dumps.md).
 
 The results that pg_dump reads have an escape sequence in its place, wherever it is: in a value, a name, a comment or a
 definition. pg_dump copies the sequence into its own queries and into the dump, and a session that serves or restores a

@@ -1,7 +1,7 @@
 """Determines which types of a table were inferred from values, and which of them may still be widened.
 
 A column, or an object key at any depth, is identified by the column's definition and a path of ``Keys``. Arrays add
-nothing to a path: the keys of an array of objects are those of its elements. See decision 0037.
+nothing to a path: the keys of an array of objects are those of its elements. See docs/architecture/types.md.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Determines whether a table keeps values that conflict with the types of its object keys. See decision 0038."""
+"""Determines whether a table keeps values that conflict with the types of its object keys.
+
+See docs/architecture/types.md.
+"""
 
 from __future__ import annotations
 

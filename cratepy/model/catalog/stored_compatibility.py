@@ -1,4 +1,4 @@
-"""Records in stored SQL whether it has CrateDB's or PostgreSQL's meaning (decision 0060).
+"""Records in stored SQL whether it has CrateDB's or PostgreSQL's meaning (docs/architecture/types.md).
 
 A comment after the first token names the compatibility. It travels with the text through snapshots, subscriptions and
 SHOW CREATE TABLE, and PostgreSQL ignores it::

@@ -1,4 +1,4 @@
-"""Decides whether a running dump holds back the retention of a relation (decision 0101)."""
+"""Decides whether a running dump holds back the retention of a relation (docs/architecture/dumps.md)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Counts the shard copies of each schema, and reads the limits that an operator has set for them (decision 0098)."""
+"""Counts the shard copies of each schema, and reads the limits that an operator has set for them.
+
+See docs/architecture/security.md.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
 """Collects the entries of the audit log on one node. :mod:`cratepy.server.audit_writer` writes them to the table.
 
-See decision 0120.
+See docs/architecture/security.md.
 """

@@ -2,7 +2,7 @@
 
 The two are independent. A hold in the cluster state only asks the master to wait
 (:mod:`cratepy.model.cluster.dump_holds`). A dump is right because its session notes when each rollup last took over
-rows, and reads neither the rollup nor its source once that has changed. Decision 0101 has the reasons.
+rows, and reads neither the rollup nor its source once that has changed. docs/architecture/dumps.md has the reasons.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 Any node can then answer ``sys.checks``, and a primary refuses writes while one of its replicas has no memory for them.
 A node sends its whole list when that changes, and repeats it while it is not empty. The others forget a list that is
-not repeated. Nothing is stored: a node finds its problems again when it replays its translogs. See decision 0099.
+not repeated. Nothing is stored: a node finds its problems again when it replays its translogs. See
+docs/architecture/storage.md.
 """
 
 from __future__ import annotations

@@ -6,8 +6,8 @@ Keywords of other databases (QUALIFY, PIVOT, CACHE, …) therefore cannot change
 sql/general/lexical-structure).
 
 Only sqlglot's tokenizer is loaded, because the grammar is our own. Importing the whole package would load the parsers,
-generators and expressions of thirty databases, which costs 28 MiB and a tenth of a second at every start (decision
-0005).
+generators and expressions of thirty databases, which costs 28 MiB and a tenth of a second at every start
+(docs/architecture/compiler.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Decides which schema supplies a metric that several have, if a query names no schema (decision 0097).
+"""Decides which schema supplies a metric that several have, if a query names no schema (docs/architecture/promql.md).
 
 The tables are ordered: first those in the schemas of ``promql.schema_order``, and then the others by their age. A table
 *yields* to an earlier one in another schema, which means that it supplies no metric that the earlier one has. This

@@ -8,7 +8,7 @@ label of an object column, the directory has the sorted values and the posting l
     starts       0     2     3     4         stretches: first row, length, first and last time
     postings   0 3     1     2
 
-The directory includes deleted rows. See decision 0108.
+The directory includes deleted rows. See docs/architecture/indexes.md.
 """
 
 from __future__ import annotations
