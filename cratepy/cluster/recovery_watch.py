@@ -2,12 +2,12 @@
 
 An orchestrator such as Kubernetes has one readiness check for two purposes: it sends clients to ready nodes, and it
 stops the next node when the last one is ready. The answer therefore has three rules
-(docs/architecture/coordination.md):
+(docs/architecture/coordination.md#readiness-after-a-restart):
 
 - It waits only for shard copies that are on their way. A copy that no node may take would hold it up for ever.
 - It never changes back. A new table, or the restart of another node, would otherwise cost all nodes their clients.
-- A voter that starts while another voter is away waits only for primaries. The absent node is not ready either, which
-  keeps further nodes from being stopped, and it waits for all copies when it returns.
+- If another voting node is down when this one starts, this one does not wait for replicas. The absent node is not
+  ready, which keeps further nodes from being stopped, and it waits for all copies when it returns.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Provides the HTTP connection over which the Python interface and the shell talk to a node.
 
 A session outlives its socket. Each reply carries the session's state, and each request returns the latest state, from
-which any node restores the session (docs/architecture/clients.md).
+which any node restores the session (docs/architecture/clients.md#sessions-over-http).
 """
 
 from __future__ import annotations

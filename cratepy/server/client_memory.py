@@ -8,8 +8,8 @@
 
 The node alone decides how long ``decoded`` and ``work`` are held, and any thread takes from them through an
 ``Allowance``. How long ``requests`` and ``replies`` are held depends on the client, so they are each a :class:`Share`,
-which takes memory back from slow clients. ``ClientSocket`` uses those two for every route. What a session keeps
-between its requests is counted in ``sessions``, and is never taken back. See docs/architecture/clients.md.
+which takes memory back from slow clients. ``ClientSocket`` uses those two for every route. What a session keeps between
+its requests is counted in ``sessions``, and is never taken back. See docs/architecture/clients.md#memory-of-clients.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Converts what clients and files send to the type of a column or a parameter, by value or by column.
 
 Every route ends here, in the casts of the target's record. A route may first rewrite spellings of its own, but converts
-nothing itself. See docs/architecture/types.md.
+nothing itself. See docs/architecture/types.md#one-record-for-each-type.
 
 A *raw value* is a decoded JSON value or a Decimal. A column of them becomes an array of ``stored_type``, with NULL and
 an error for each bad row. The length of a string or a vector is left to the writer, unless it is an array's element.

@@ -1,7 +1,9 @@
-"""Keeps users of the same name apart while roles are created, dropped and restored (docs/architecture/security.md).
+"""Keeps users of the same name apart while roles are created, dropped and restored.
 
 Objects name their owners. That is safe because a user who is dropped owns nothing under their name afterwards: DROP
 USER is refused for most kinds of object, and the others get the user's :attr:`Role.dropped_name` as their owner.
+
+See docs/architecture/security.md#dropped-users.
 """
 
 from __future__ import annotations

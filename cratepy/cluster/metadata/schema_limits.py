@@ -1,4 +1,7 @@
-"""Refuses a command that would take a schema beyond its limit on shards (docs/architecture/security.md)."""
+"""Refuses a command that would take a schema beyond its limit on shards.
+
+See docs/architecture/security.md#limits-of-schemas.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Lets all tables write the newest segment format, once no node of an earlier version can be expected back.
 
 The step cannot be undone, because a node that lacks the format may not join afterwards
-(:mod:`cratepy.cluster.state.features`). docs/architecture/segments.md gives the reasons for its conditions.
+(:mod:`cratepy.cluster.state.features`). For the reasons for its conditions, see
+docs/architecture/segments.md#changing-the-format.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Finds the rows that a client already has in the result of a second execution of its query.
 
 What the client gets in the end must be a correct result of that second execution: the same rows, and in an order that
-the query allows (docs/architecture/life-of-a-query.md). Rows are compared by 128-bit hashes of their SQL values.
+the query allows (docs/architecture/life-of-a-query.md#losing-a-node). Rows are compared by 128-bit hashes of their SQL
+values.
 """
 
 from __future__ import annotations

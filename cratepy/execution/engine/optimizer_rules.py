@@ -2,7 +2,7 @@
 
 Our planner has already pushed down filters, limits and sorts, ordered the joins and removed subqueries, so a DataFusion
 rule stays on only for a stated reason. A test compares these lists with the installed version. The reasons for this
-design are in docs/architecture/engine.md.
+design are in docs/architecture/engine.md#optimizer-rules.
 """
 
 from __future__ import annotations

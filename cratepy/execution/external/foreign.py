@@ -1,7 +1,8 @@
 """Reads foreign tables through asyncpg, on an asyncio loop separate from trio. Each scan has its own connection.
 
-CrateDB supports neither asyncpg's cursors nor its type introspection (docs/architecture/security.md). Rows are
-therefore read with DECLARE and FETCH, and asyncpg passes all values through as raw bytes.
+CrateDB supports neither asyncpg's cursors nor its type introspection
+(docs/architecture/security.md#outgoing-connections). Rows are therefore read with DECLARE and FETCH, and asyncpg passes
+all values through as raw bytes.
 """
 
 from __future__ import annotations

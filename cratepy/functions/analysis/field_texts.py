@@ -2,7 +2,7 @@
 
 The dots of a name may lie within a key or between nested keys, and arrays are looked into. A name can therefore have
 several values, which are joined by form feeds. Being one text, the result is scanned like a sub-column, and a condition
-on it is tested once for each distinct value of a block (docs/architecture/search.md).
+on it is tested once for each distinct value of a block (docs/architecture/search.md#finding-every-field).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A regular expression is the definition: the term occurs as written, in any case, and does not begin or end inside a word
 of the ``logs`` analyzer. A terminal's changes of color are no part of a word, and may stand beside any punctuation. An
-index only finds the same rows sooner (docs/architecture/search.md).
+index only finds the same rows sooner (docs/architecture/search.md#from-a-search-box-to-conditions).
 """
 
 from __future__ import annotations

@@ -5,7 +5,8 @@
     local ─► uploading ─► cold ─► downloading ─► replicating ─► local
                                         ▲───────────────┘ a shard is lost before it has replicas
 
-The partition refuses writes in all four phases. docs/architecture/repositories.md has the protocol.
+The partition refuses writes in all four phases. For the protocol, see
+docs/architecture/repositories.md#cold-partitions.
 """
 
 from __future__ import annotations

@@ -1,8 +1,10 @@
-"""Carries the character U+0000 through pg_dump and psql, which end every string at it (docs/architecture/dumps.md).
+"""Carries the character U+0000 through pg_dump and psql, which end every string at it.
 
 The results that pg_dump reads have an escape sequence in its place, wherever it is: in a value, a name, a comment or a
 definition. pg_dump copies the sequence into its own queries and into the dump, and a session that serves or restores a
 dump turns it back before it parses a statement. The data of COPY has ``\\000`` instead.
+
+See docs/architecture/dumps.md#text-that-psql-can-read.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Determines which types of a table were inferred from values, and which of them may still be widened.
 
 A column, or an object key at any depth, is identified by the column's definition and a path of ``Keys``. Arrays add
-nothing to a path: the keys of an array of objects are those of its elements. See docs/architecture/types.md.
+nothing to a path: the keys of an array of objects are those of its elements. See
+docs/architecture/types.md#inferred-types.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Decides which column of a table each key of a file or of a data frame goes to.
 
 The name of a column cannot hold a dot, so the key ``user.id`` gets the column ``user_id``. That is also the name of
-another key. A column therefore remembers the key that it was made for (``ColumnDefinition.source_key``), and a key
-that finds its name taken gets a numbered one. See docs/architecture/life-of-a-write.md.
+another key. A column therefore remembers the key that it was made for (``ColumnDefinition.source_key``), and a key that
+finds its name taken gets a numbered one. See docs/architecture/life-of-a-write.md#keys-with-dots.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Records in stored SQL whether it has CrateDB's or PostgreSQL's meaning (docs/architecture/types.md).
+"""Records in stored SQL whether it has CrateDB's or PostgreSQL's meaning.
 
 A comment after the first token names the compatibility. It travels with the text through snapshots, subscriptions and
 SHOW CREATE TABLE, and PostgreSQL ignores it::
@@ -11,6 +11,8 @@ read the text differently.
 
 A second comment, ``/* revised rules */``, marks SQL that relies on a rule which has changed since 0.3.0. Stored SQL
 without it goes on computing what it did (``Context.follows_revised_rule``).
+
+See docs/architecture/types.md#compatibility.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Decides whether a running dump holds back the retention of a relation (docs/architecture/dumps.md)."""
+"""Decides whether a running dump holds back the retention of a relation.
+
+See docs/architecture/dumps.md#dumps-and-retention.
+"""
 
 from __future__ import annotations
 

@@ -3,8 +3,8 @@
     head ──► login ──► prefix of the message ──► waits for memory ──► rest of the message ──► endpoint ──► reply
 
 A stream's window is opened beyond its first 64 KiB only once the node's account of clients' memory has room for the
-whole message. The connection's task therefore never stops reading because of one call, and a slow call loses its
-memory without harm to the others. See docs/architecture/ingest.md.
+whole message. The connection's task therefore never stops reading because of one call, and a slow call loses its memory
+without harm to the others. See docs/architecture/ingest.md#grpc.
 """
 
 from __future__ import annotations

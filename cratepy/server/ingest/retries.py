@@ -2,7 +2,7 @@
 
 That needs the sender's own ids, or times that show that an equal request cannot hold new records. Other records get
 generated ids, because losing a line is worse than storing it twice. Nothing here may depend on the node or its clock.
-See docs/architecture/logs.md.
+See docs/architecture/logs.md#repeated-requests.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Decides whether an error is the fault of an agent's data, and which HTTP status tells the agent so.
 
 An agent drops its data after most statuses below 500. Only data that is itself wrong may get one of those. Everything
-that time or an operator can mend gets 503, the only status that all agents retry. docs/architecture/ingest.md has the
-sources.
+that time or an operator can mend gets 503, the only status that all agents retry. For what each sender retries, see
+docs/architecture/ingest.md#statuses.
 """
 
 from __future__ import annotations

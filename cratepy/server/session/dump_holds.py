@@ -2,7 +2,8 @@
 
 The two are independent. A hold in the cluster state only asks the master to wait
 (:mod:`cratepy.model.cluster.dump_holds`). A dump is right because its session notes when each rollup last took over
-rows, and reads neither the rollup nor its source once that has changed. docs/architecture/dumps.md has the reasons.
+rows, and reads neither the rollup nor its source once that has changed. For the reasons, see
+docs/architecture/dumps.md#dumps-and-retention.
 """
 
 from __future__ import annotations

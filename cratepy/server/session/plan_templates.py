@@ -9,7 +9,7 @@ parameters in place of the literals that have varied. Later texts get that very 
 
 A template is accepted if filling it in gives the statement that the compiler made of the literal text, with the same
 types, output names and shards. Another value is filled in only if it is the same kind of literal and converts without
-loss; otherwise its text is compiled. docs/architecture/plan-cache.md has the reasons.
+loss; otherwise its text is compiled. For the reasons, see docs/architecture/plan-cache.md#plan-templates.
 """
 
 from __future__ import annotations

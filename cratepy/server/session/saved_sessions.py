@@ -1,8 +1,9 @@
 """Saves the state of a session as a line of text, and restores it in a new session, possibly on another node.
 
-An HTTP client keeps the text, so that its session outlives a connection (docs/architecture/clients.md). The text is not
-trusted: restoring it does only what the user could do with statements. Cursors and the values of ``currval`` are not
-saved, and prepared statements only while there is room. Using one of those after it was lost is an error.
+An HTTP client keeps the text, so that its session outlives a connection
+(docs/architecture/clients.md#sessions-over-http). The text is not trusted: restoring it does only what the user could
+do with statements. Cursors and the values of ``currval`` are not saved, and prepared statements only while there is
+room. Using one of those after it was lost is an error.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 Any node can then answer ``sys.checks``, and a primary refuses writes while one of its replicas has no memory for them.
 A node sends its whole list when that changes, and repeats it while it is not empty. The others forget a list that is
 not repeated. Nothing is stored: a node finds its problems again when it replays its translogs. See
-docs/architecture/storage.md.
+docs/architecture/storage.md#errors-in-building-a-segment.
 """
 
 from __future__ import annotations

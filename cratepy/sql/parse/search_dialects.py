@@ -1,7 +1,7 @@
 """Extends the syntax of a search by the forms of Kibana, Lucene, Loki and VictoriaLogs.
 
 Nearly each of these forms can also be a piece of a pasted line. Three rules keep such a line findable, and keep a
-search from finding nothing without a word (docs/architecture/search.md):
+search from finding nothing without a notice (docs/architecture/search.md#finding-every-field):
 
 1. What has two readings finds the rows of both, as ``error: timeout`` does.
 2. What is only searched as text, but looks like more, gets a notice (:mod:`cratepy.sql.parse.search_hints`).

@@ -1,6 +1,6 @@
 """Chooses between the basic reading of a search and the one with the forms of other search boxes.
 
-See docs/architecture/search.md.
+See docs/architecture/search.md#finding-every-field.
 
 ``search_record`` prefers the latter. Programs rely on what ``search`` finds, also in a DELETE, so it prefers the former
 and only learns more names of fields. Neither refuses a text that is valid in the basic syntax.

@@ -12,9 +12,9 @@
 Within ``field:(…)``, a value may follow a comparison, as in ``status:(>=500 <600)``.
 
 People paste pieces of log lines, which are full of colons, brackets and quotes. A character is therefore an operator
-only at the start of a word or after the name of a field, and the parser has to know these names.
-docs/architecture/search.md has the reasons. Views store the text of their ``search``, so what this parser makes of a
-text must never change.
+only at the start of a word or after the name of a field, and the parser has to know these names. For the reasons, see
+docs/architecture/search.md#from-a-search-box-to-conditions. Views store the text of their ``search``, so what this
+parser makes of a text must never change.
 """
 
 from __future__ import annotations

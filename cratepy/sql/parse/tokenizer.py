@@ -7,7 +7,7 @@ sql/general/lexical-structure).
 
 Only sqlglot's tokenizer is loaded, because the grammar is our own. Importing the whole package would load the parsers,
 generators and expressions of thirty databases, which costs 28 MiB and a tenth of a second at every start
-(docs/architecture/compiler.md).
+(docs/architecture/compiler.md#parse).
 """
 
 from __future__ import annotations

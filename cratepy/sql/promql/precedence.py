@@ -1,4 +1,4 @@
-"""Decides which schema supplies a metric that several have, if a query names no schema (docs/architecture/promql.md).
+"""Decides which schema supplies a metric that several have, if a query names no schema.
 
 The tables are ordered: first those in the schemas of ``promql.schema_order``, and then the others by their age. A table
 *yields* to an earlier one in another schema, which means that it supplies no metric that the earlier one has. This
@@ -15,6 +15,8 @@ only if both schemas are in ``promql.schema_order``, or neither is. For example:
 
 The metrics of line protocol are columns, so the compiler knows them. Those of the other tables are rows, and a query
 lists them just before the evaluation.
+
+See docs/architecture/promql.md#one-schema-for-each-metric.
 """
 
 from __future__ import annotations

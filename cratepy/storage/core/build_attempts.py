@@ -1,7 +1,7 @@
 """Records why a shard copy cannot build a segment from its rows, and decides when it tries again.
 
 Such an error comes from the rows or from a bug, not from the disk. It would repeat on every copy and at every replay,
-so it must not fail the copy. See docs/architecture/storage.md.
+so it must not fail the copy. See docs/architecture/storage.md#errors-in-building-a-segment.
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 A permanent disk error (a failed fsync, an I/O error) fails the copy: nothing more is acknowledged or written, and the
 cluster creates another copy. A full disk is not a failure: the operation is refused or deferred, acknowledged data
-stays, and work resumes when there is space. See ``docs/architecture/storage.md``.
+stays, and work resumes when there is space. See docs/architecture/storage.md#failures.
 """
 
 from __future__ import annotations

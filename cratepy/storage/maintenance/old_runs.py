@@ -1,7 +1,9 @@
-"""Chooses the sorted runs of old data that a merge joins into one long run. See docs/architecture/segments.md.
+"""Chooses the sorted runs of old data that a merge joins into one long run.
 
 A run is *old* when its time is ``RUN_OLD_MS`` behind the table's newest rows. Ages come from the data and not from a
 clock, so a table that is no longer written keeps its last hours in short runs, and all copies choose alike.
+
+See docs/architecture/segments.md#old-runs.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
 The bounds of the key columns exclude blocks, so keys that are newer than all of a segment's read nothing of it. A block
 that remains is searched by bisection if it is sorted by the key, and otherwise through a hash index, which is built on
 demand and kept in the node's cache of indexes. A run whose blocks overlap first asks its index of series
-(:mod:`cratepy.storage.segment.series_index`). See docs/architecture/segments.md.
+(:mod:`cratepy.storage.segment.series_index`). See docs/architecture/segments.md#finding-a-row.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Decides how each block of a segment stores its object columns: as texts, or as shapes and sub-columns.
 
 Repeated objects are stored as a dictionary of texts, which writing never parses. Varying objects are split
-(:mod:`cratepy.storage.segment.object_shapes`). See docs/architecture/segments.md.
+(:mod:`cratepy.storage.segment.object_shapes`). See docs/architecture/segments.md#objects.
 """
 
 from __future__ import annotations

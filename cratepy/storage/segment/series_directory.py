@@ -8,7 +8,7 @@ label of an object column, the directory has the sorted values and the posting l
     starts       0     2     3     4         stretches: first row, length, first and last time
     postings   0 3     1     2
 
-The directory includes deleted rows. See docs/architecture/indexes.md.
+The directory includes deleted rows. See docs/architecture/indexes.md#the-directory-of-series.
 """
 
 from __future__ import annotations

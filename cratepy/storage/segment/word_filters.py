@@ -2,7 +2,7 @@
 
 A word is here a run of ASCII letters and digits in any case, so the format depends on no version of Unicode. The list
 has the form of the filters of values (:mod:`cratepy.storage.segment.block_filters`), but serves all columns at once.
-One page therefore answers a search of the whole record. See docs/architecture/indexes.md.
+One page therefore answers a search of the whole record. See docs/architecture/indexes.md#searching-for-words.
 """
 
 from __future__ import annotations

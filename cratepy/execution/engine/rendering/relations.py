@@ -7,7 +7,7 @@ interface to DataFusion because it is readable in EXPLAIN and is DataFusion's be
 The engine discards the order of a subquery, so a sort is carried outwards (see :class:`_Select`) until an operator
 above it makes the order meaningless. The engine also draws wrong conclusions from the orders that it knows of, and
 those rules cannot be switched off. No operator may therefore see the order of its input: limits, windows and merge
-joins pass their columns through ``opaque`` (docs/architecture/engine.md). ::
+joins pass their columns through ``opaque`` (docs/architecture/engine.md#optimizer-rules). ::
 
   Limit 3 ← Sort [#5 DESC] ← Aggregation [#4] [#5 count(*)] ← Filter ← Scan
   SELECT * FROM (SELECT greatest(c4) AS c4, count(*) AS c5 FROM i0 WHERE … GROUP BY c4) AS r1

@@ -1,8 +1,8 @@
 """Chooses the one type in which values are compared or combined, so that no operand is changed on the way.
 
 Every construct that brings values together asks :func:`fit_operands`: comparisons, IN, ANY and ALL, CASE, arrays,
-VALUES, set operations, and the functions whose arguments share a type, such as ``coalesce`` and ``lag``.
-docs/architecture/types.md has the reasons.
+VALUES, set operations, and the functions whose arguments share a type, such as ``coalesce`` and ``lag``. For the
+reasons, see docs/architecture/types.md#comparing-values.
 """
 
 from __future__ import annotations
