@@ -30,13 +30,27 @@ jobs:
       - run: make test ARGS="--share ${{ matrix.share }}"
 
   check:
-    name: Lint, types, imports and the manual
+    name: Lint, types and imports
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v6
       - uses: ./.github/actions/setup
-      - run: make --keep-going check docs
+      - run: make --keep-going check
+
+  site:
+    name: The manual as a site
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v6
+      - uses: ./.github/actions/setup
+      - run: make docs
+      - uses: actions/upload-artifact@v7
+        with:
+          name: site
+          path: build/docs
+          if-no-files-found: error
 
   macos:
     name: macOS
