@@ -1,5 +1,7 @@
 """Tests the manual's installation commands against the committed source."""
 
+import json
+import platform
 import re
 import shutil
 import subprocess
@@ -8,8 +10,10 @@ import venv
 from pathlib import Path
 
 import pytest
+from packaging.utils import canonicalize_name
 
 from harness.processes import Cluster
+from tests.packages.test_image import CONSTRAINTS, list_requirements, read_pins
 from tests.processes.examples import check_page, find_examples
 from tests.processes.web import request
 
@@ -50,6 +54,16 @@ def test_an_installed_node_serves_everything(programs, source, tmp_path, monkeyp
         if source == "wheel":
             check_python_interface(programs, node)
     assert b"memory.limit" in subprocess.check_output([programs / "cratepy", "config"])
+
+
+def test_pip_needs_exactly_the_pinned_wheels_for_the_image(programs):
+    """This also finds an indirect dependency without a pin, and pins that conflict with each other."""
+    if (sys.platform, platform.machine(), sys.version_info[:2]) != ("linux", "x86_64", (3, 11)):
+        pytest.skip("not applicable: the pins were chosen for another platform")
+    resolve = ["install", "--quiet", "--dry-run", "--ignore-installed", "--only-binary=:all:", "--report=-"]
+    command = [programs / "pip", *resolve, "--constraint", CONSTRAINTS, *map(str, list_requirements())]
+    packages = [entry["metadata"] for entry in json.loads(subprocess.check_output(command))["install"]]
+    assert {canonicalize_name(package["name"]): package["version"] for package in packages} == read_pins()
 
 
 def check_python_interface(programs, node):
