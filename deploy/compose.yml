@@ -1,13 +1,14 @@
 # Three nodes on one machine; see docs/operations/installing.md.
 x-node: &node
   build: { context: .., dockerfile: deploy/Containerfile }
-  command: [--config, /etc/cratepy/crate.yml]
+  command: [--config, /etc/cratepy/crate.yml, -Cmemory.limit=2gb]
   configs: [{ source: settings, target: /etc/cratepy/crate.yml }]
   environment:
     CLUSTER_SECRET: ${CLUSTER_SECRET:?a long random text}
     CRATEPY_PASSWORD: ${CRATEPY_PASSWORD:?the password of the user admin}
-  # A container runs one process for each 2 GiB, up to the number of its processors.
-  mem_limit: 2g
+  # A container runs one process for each 2 GiB of memory.limit, up to the number of its processors.
+  # A node can exceed that budget for a moment, so keep this limit a quarter higher.
+  mem_limit: 2560m
   restart: unless-stopped
   stop_grace_period: 1m
 

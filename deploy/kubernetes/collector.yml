@@ -1,14 +1,34 @@
 # Ships the logs of all pods to the table otel.logs; see docs/operations/kubernetes.md.
 apiVersion: v1
+kind: Namespace
+metadata:
+  name: cratepy-collector
+  labels:
+    # Only this level lets a pod mount the machine's log files. Run nothing else in this namespace.
+    pod-security.kubernetes.io/enforce: privileged
+---
+# The Collector only sends, so nothing may connect to it.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: cratepy-collector
+  namespace: cratepy-collector
+spec:
+  podSelector: {}
+  policyTypes: [Ingress]
+---
+apiVersion: v1
 kind: Secret
 metadata:
   name: cratepy-collector
+  namespace: cratepy-collector
 # It is empty on purpose. The pods start once you have added the key token.
 ---
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: cratepy-collector
+  namespace: cratepy-collector
 data:
   collector.yml: |
     extensions:
@@ -37,7 +57,8 @@ data:
             to: resource["service.name"]
     exporters:
       otlp_http:
-        endpoint: http://cratepy:4200
+        # The second part of this name is the namespace of the database.
+        endpoint: http://cratepy.cratepy.svc:4200
         headers: {Authorization: "Bearer ${env:CRATEPY_TOKEN}"}
         timeout: 30s
         retry_on_failure: {max_elapsed_time: 0}
@@ -59,6 +80,7 @@ apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: cratepy-collector
+  namespace: cratepy-collector
 spec:
   selector:
     matchLabels:

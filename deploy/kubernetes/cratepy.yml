@@ -56,6 +56,27 @@ spec:
     - {name: http, port: 4200, targetPort: http}
     - {name: postgres, port: 5432, targetPort: postgres}
 ---
+# Keeps other pods away from the transport ports. Outgoing connections, as to buckets and webhooks, are not limited.
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: cratepy
+spec:
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: cratepy
+  policyTypes: [Ingress]
+  ingress:
+    # Each process has its own transport port. Not all network plugins know ranges, so this rule names no ports.
+    - from:
+        - podSelector:
+            matchLabels:
+              app.kubernetes.io/name: cratepy
+    # Clients have to log in, and may come from anywhere. Add "from" here to admit only some.
+    - ports:
+        - port: 4200
+        - port: 5432
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -121,7 +142,7 @@ spec:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - name: MEMORY_LIMIT
-              valueFrom: {resourceFieldRef: {resource: limits.memory}}
+              valueFrom: {resourceFieldRef: {resource: requests.memory}}
             - name: CLUSTER_SECRET
               valueFrom: {secretKeyRef: {name: cratepy, key: cluster-secret}}
             - name: CRATEPY_PASSWORD
@@ -130,10 +151,12 @@ spec:
             - {name: http, containerPort: 4200}
             - {name: postgres, containerPort: 5432}
             - {name: transport, containerPort: 4300}
-          # A pod runs one process for each 2 GiB, up to its limit on processors.
+          # The requested memory becomes memory.limit. A node can exceed that budget for a moment, so the limit at which
+          # the kernel kills it is a quarter higher. A pod runs one process for each 2 GiB of the request, up to its
+          # limit on processors.
           resources:
             requests: {cpu: "2", memory: 4Gi}
-            limits: {cpu: "2", memory: 4Gi}
+            limits: {cpu: "2", memory: 5Gi}
           # A node is live without a master and while it recovers. Only one that does not answer is restarted.
           startupProbe:
             httpGet: {path: /health/live, port: http}

@@ -51,7 +51,7 @@ class PodLogCollector(Agent):
 
     def __init__(self, directory, node, token):
         super().__init__(directory)
-        objects = read_manifest("collector.yml", {"http://cratepy:4200": node.url})
+        objects = read_manifest("collector.yml", {"http://cratepy.cratepy.svc:4200": node.url})
         pod = objects["DaemonSet", "cratepy-collector"]["spec"]["template"]["spec"]
         (container,) = pod["containers"]
         self._arguments = list(map(mount_volumes(objects, pod, directory), container["args"]))
@@ -75,7 +75,7 @@ class PodLogCollector(Agent):
 
 
 def test_the_collector_stores_each_line_of_the_pods_once(tmp_path):
-    ((query,),) = sql_blocks("operations/kubernetes.md")[2:]
+    ((query,),) = sql_blocks("operations/kubernetes.md")[:1]
     with Cluster(tmp_path / "cluster", size=1) as cluster:
         (node,) = cluster.nodes
         with PodLogCollector(tmp_path / "collector", node, prepare_for_logs(node)) as collector:
@@ -96,7 +96,7 @@ def test_the_collector_stores_each_line_of_the_pods_once(tmp_path):
             write("before the start", "  indented état", '{"level": "warn"}')
             collector.write("shop_web-0", "nginx", "stderr P a long ", "stderr P line in ", "stderr F three parts")
             bodies.append("a long line in three parts")
-            collector.write("db_cratepy-collector-x7k2p", "collector", "stderr F its own line")
+            collector.write("cratepy-collector_cratepy-collector-x7k2p", "collector", "stderr F its own line")
             collector.start_container()
             check_stored()
             assert {tuple(row[1:4]) for row in node.sql(query)["rows"]} == {("shop", "web-0", "nginx")}

@@ -53,8 +53,8 @@ def build_environment(container: Any, fields: Mapping[str, str], secret: Mapping
                 value = fields[path]
             case {"valueFrom": {"secretKeyRef": {"name": name, "key": key}}}:
                 value = secret[name, key]
-            case {"valueFrom": {"resourceFieldRef": {"resource": "limits.memory"}}}:
-                value = str(int(container["resources"]["limits"]["memory"].removesuffix("Gi")) << 30)
+            case {"valueFrom": {"resourceFieldRef": {"resource": "requests.memory"}}}:
+                value = str(int(container["resources"]["requests"]["memory"].removesuffix("Gi")) << 30)
             case _:
                 raise AssertionError(variable)
         environment[variable["name"]] = value

@@ -1,6 +1,7 @@
 """Runs the command, environment, settings and probes of the Kubernetes manifests through the life of a cluster.
 
 ``tests/clients/test_kubernetes.py`` checks the manifests against the schemas, and runs the Collector.
+``tests/kubernetes/admission.py`` gives them to a real API server.
 """
 
 from __future__ import annotations
@@ -21,17 +22,17 @@ import psutil
 import psycopg
 import pytest
 
-from cratepy import limits
+from cratepy import __version__, limits
 from cratepy.cluster.discovery.discovery import BOOTSTRAP_GRACE_S
 from cratepy.model.cluster.state import format_address
 from harness.processes import SqlError, polls
 from tests.processes.guides import blocks, sql_blocks
-from tests.processes.kubelet import MANIFESTS, Pod, StatefulSet, read_manifest
+from tests.processes.kubelet import MANIFESTS, Pod, StatefulSet, build_environment, read_manifest
 
 pytestmark = pytest.mark.linux
 PAGE = "operations/kubernetes.md"
 ROWS = 300
-#: The memory limit with which a pod runs one process.
+#: The requested memory with which a pod runs one process.
 SMALL = "2Gi"
 
 
@@ -76,6 +77,26 @@ def test_the_objects_of_the_manifests_fit_each_other_and_the_image():
     hook_s = int(container["lifecycle"]["preStop"]["exec"]["command"][1])
     assert pod["terminationGracePeriodSeconds"] > hook_s + limits.PROCESSES_STOP_S
     assert f"\nUSER {pod['securityContext']['runAsUser']}\n" in (MANIFESTS.parent / "Containerfile").read_text()
+    assert container["image"].endswith(f":{__version__}")
+    assert container["image"] in "".join(blocks(PAGE, "sh"))
+
+
+def test_the_network_policy_opens_only_the_ports_of_clients_to_other_pods():
+    objects = read_manifest("cratepy.yml")
+    nodes = objects["StatefulSet", "cratepy"]["spec"]["selector"]
+    client_ports = [{"port": port["port"]} for port in objects["Service", "cratepy"]["spec"]["ports"]]
+    policy = objects["NetworkPolicy", "cratepy"]["spec"]
+    assert policy["podSelector"] == nodes
+    assert policy["ingress"] == [{"from": [{"podSelector": nodes}]}, {"ports": client_ports}]
+
+
+def test_a_pod_has_room_above_its_budget_and_a_process_for_each_processor(tmp_path):
+    with StatefulSet(tmp_path) as pods:
+        fields = {"metadata.name": "cratepy-0", "status.podIP": "127.0.0.1"}
+        budget_bytes = int(build_environment(pods.container, fields, pods.secret)["MEMORY_LIMIT"])
+        enforced = pods.container["resources"]["limits"]
+    assert int(enforced["memory"].removesuffix("Gi")) << 30 >= 1.25 * budget_bytes
+    assert budget_bytes // limits.AUTO_PROCESS_MEMORY_BYTES == int(enforced["cpu"])
 
 
 def test_the_secrets_are_empty_and_the_manual_fills_every_key():
@@ -241,7 +262,7 @@ def test_the_manual_logs_in_and_scales_up_and_down(tmp_path):
         password = pods.secret["cratepy", "admin-password"]
         psycopg.connect(host=first.address, port=pods.ports["postgres"], user="admin", password=password).close()
 
-        (exclude, count), (reset,) = sql_blocks(PAGE)[:2]
+        (exclude, count), (reset,) = sql_blocks(PAGE)[1:]
         fourth = pods.add_pod()
         fourth.start()
         fourth.wait_for_probe("readinessProbe")
