@@ -16,7 +16,7 @@ SPHINX := $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: nightly coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -60,6 +60,13 @@ test-portable: $(COMPILED)  ## the tests with real processes, whose nodes use th
 # exec lets the runner receive the signal that ends make, so that it stops its parts.
 nightly: $(COMPILED)  ## every long suite with fresh seeds, within two and a half hours; resumes (DEEP=1 PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
 	@exec $(BIN)/python -m tests.nightly $(PARTS) $(if $(filter-out 0,$(DEEP)),--deep) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
+
+nightly-debs:  ## install the Debian packages that make nightly needs (root; Debian starts the servers among them)
+	apt-get install -y --no-install-recommends git curl openssl strace iproute2 iptables chromium \
+		postgresql postgresql-client sqlsmith prometheus prometheus-alertmanager victoria-metrics \
+		default-jdk-headless maven $(if $(shell command -v npm),,npm)
+
+nightly-tools: drivers client-tools .drivers/kubernetes/bin/kube-apiserver  ## install its other tools into .drivers (needs nightly-debs, Go 1.26 and micromamba)
 
 # Measuring slows everything down, so a test that fails here does not prevent the report.
 coverage: $(COMPILED)  ## the lines that the tests and their nodes run, as a report in build/coverage (ARGS=tests/storage)
@@ -122,6 +129,17 @@ netns: $(COMPILED)  ## real nodes in network namespaces, cut and paused (root; a
 packages: $(COMPILED)  ## installs from a wheel and from git; upgrades from earlier commits under load (needs the git history)
 	@$(BIN)/python -m pytest tests/packages/installs.py tests/packages/upgrades.py $(ARGS)
 
+kubernetes: $(STAMP) .drivers/kubernetes/bin/kube-apiserver  ## the manifests and the manual's commands against a real API server (needs micromamba and the git history)
+	@$(BIN)/python -m pytest tests/kubernetes/admission.py $(ARGS)
+
+# The versions that pip chooses depend on Python's, so this uses that of deploy/Containerfile.
+pins:  ## pin the image's dependencies to the newest versions that pyproject.toml allows (needs python3.11 on Linux)
+	@python3.11 -m venv --clear build/pins
+	@build/pins/bin/python -I -m pip install --quiet --disable-pip-version-check --no-compile -e '.[javascript,traces]'
+	@echo '# The versions that deploy/Containerfile installs. "make pins" writes this file.' > build/pins/constraints.txt
+	@build/pins/bin/python -I -m pip freeze --exclude cratepy >> build/pins/constraints.txt
+	@mv build/pins/constraints.txt deploy/constraints.txt && rm -r build/pins
+
 console:  ## build the web console again after a change of its sources (needs npm)
 	@cd cratepy/server/console && npm install --silent --no-package-lock && npm run --silent build
 
@@ -175,6 +193,11 @@ clients: $(COMPILED) client-tools  ## drivers, ORMs, data frames, dbt, agents an
 .drivers/seaweedfs/bin/weed:
 	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs SeaweedFS, an S3 server." >&2; exit 1; }
 	@micromamba create --yes --quiet --prefix $(CURDIR)/.drivers/seaweedfs --override-channels --channel conda-forge seaweedfs
+
+.drivers/kubernetes/bin/kube-apiserver:
+	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs Kubernetes' API server." >&2; exit 1; }
+	@micromamba create --yes --quiet --prefix $(CURDIR)/.drivers/kubernetes --override-channels --channel conda-forge \
+		kubernetes-server=1.34 kubernetes-client=1.34 etcd
 
 .drivers/telegraf: $(wildcard tests/clients/agents/telegraf/*)
 	@cd tests/clients/agents/telegraf && go build -o $(CURDIR)/$@ .

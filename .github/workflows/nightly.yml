@@ -46,8 +46,10 @@ jobs:
         with:
           fetch-depth: 0 # The upgrades start from earlier commits.
       - uses: ./.github/actions/setup
-      - if: matrix.part == 'clients'
+      - if: matrix.part == 'clients' || matrix.part == 'kubernetes'
         uses: mamba-org/setup-micromamba@v2
+      - if: matrix.part == 'kubernetes'
+        run: make .drivers/kubernetes/bin/kube-apiserver
       - if: matrix.part == 'clients'
         run: make client-tools PYTHON=python
       - if: startsWith(matrix.part, 'tests-')

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from tests.crash.killing import strace_refusal
+from tests.kubernetes import control_plane
 from tests.netns.network import unavailable
 from tests.netns.scenarios import SCENARIOS
 from tests.shares import Share
@@ -320,10 +321,17 @@ def _single_suites(run: Run) -> Iterator[Part]:
     """Yield the suites that have one part each. Those of pytest run whole, unless the machine is too slow for that."""
     yield run.pytest("costs", _COSTS, Minutes(share=8, ending=0.3, deep=6), cores=1)
     command = f"tests.privileges --users {run.count(200)}"
-    yield run.program("privileges", command, Minutes(share=5, ending=0.2, deep=16), cores=1)
+    yield run.program("privileges", command, Minutes(share=3.5, ending=0.2, deep=16), cores=1)
     yield run.pytest("clients", _CLIENTS, Minutes(share=11, ending=0.5, deep=8), cores=1)
     packages = "tests/packages/installs.py tests/packages/upgrades.py"
     yield run.pytest("packages", packages, Minutes(share=12, ending=0.7, deep=8), cores=1, needs=(_needs_history,))
+    yield run.pytest(
+        "kubernetes",
+        "tests/kubernetes/admission.py",
+        Minutes(share=1.5, ending=0.2, deep=1),
+        cores=1,
+        needs=(_needs_kubernetes, _needs_history),
+    )
     yield Part(name="demo-check", arguments=("-m", "demo", "--check"), minutes=3, cores=1)
     # A shorter soak would end before its caches are full, so it has the same length in every run.
     yield Part(name="soak", arguments=("-m", "tests.soak", "--minutes", "18"), minutes=20, last_lines=40)
@@ -348,6 +356,10 @@ def _needs_postgres() -> str | None:
 
 def _needs_sqlsmith() -> str | None:
     return None if shutil.which("sqlsmith") else "needs SQLsmith: apt-get install -y sqlsmith"
+
+
+def _needs_kubernetes() -> str | None:
+    return None if (control_plane.PROGRAMS / "kube-apiserver").exists() else "needs Kubernetes: make nightly-tools"
 
 
 def _needs_history() -> str | None:

@@ -1,0 +1,1 @@
+"""Tests the manifests against a real control plane of Kubernetes (``make kubernetes``)."""
