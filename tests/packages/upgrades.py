@@ -16,7 +16,6 @@ import psutil
 import psycopg
 import pytest
 
-from cratepy import __version__
 from harness.processes import Cluster, SqlError, checked_out, polls
 from harness.prometheus import encode_series
 from harness.shippers import encode_lines
@@ -32,7 +31,6 @@ from tests.processes.web import request
 
 FIRST_FORMAT, WITH_REPLICAS = "790f2d3", "c5023aa"
 FIRST_RELEASE, SECOND_RELEASE, LATEST_RELEASE = "d204bc2", "006f5d27", "013ce313"
-LATEST_VERSION = "0.3.0"
 #: The format of the segments that the last two releases write.
 SEGMENT_FORMATS = {SECOND_RELEASE: 3, LATEST_RELEASE: 5}
 #: A version from before segments of format 3 and the limits of users.
@@ -264,8 +262,9 @@ def test_the_data_snapshots_and_programs_of_a_release_keep_working(tmp_path, com
         wait_for(first, "green")
         assert _read_answers(last) == saved
 
-        if commit == LATEST_RELEASE and __version__ == LATEST_VERSION:
-            return  # A node recognizes a downgrade by the version number, which changes only with the next release.
+        if commit == LATEST_RELEASE:
+            # This release knows the format of the segments, so only a new feature stops it after an override.
+            last.sql("""ALTER TABLE otel.logs SET ("retention.column" = 'time', "retention.max_size" = '50gb')""")
         assert "uses features of a later version" in _downgrade(last, release)
         last.prefix = ()
         last.start()
