@@ -12,7 +12,7 @@ import numpy as np
 import pyarrow as pa
 from msgspec.structs import replace
 
-from cratepy.execution.promql.sample_rows import NumberedRuns, ScannedRuns, as_column, keep_runs_with_values
+from cratepy.execution.promql.sample_rows import NumberedRuns, Runs, as_column, keep_runs_with_values
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.labels import NAME, Labels
 from cratepy.functions.promql.series import Context
@@ -20,7 +20,7 @@ from cratepy.model.plan.relations import SeriesInput
 
 
 def split_fields(
-    given: SeriesInput, parts: Sequence[ScannedRuns], tag_rows: np.ndarray, tags: Labels, context: Context
+    given: SeriesInput, parts: Sequence[Runs], tag_rows: np.ndarray, tags: Labels, context: Context
 ) -> NumberedRuns:
     """Return the runs of each field with the input that reads it. ``tag_rows`` has the row of ``tags`` for each run."""
     field_inputs = [replace(given, fields=(field,)) for field in given.fields]

@@ -37,7 +37,6 @@ from cratepy.execution.promql.sample_rows import (
     InputRows,
     Runs,
     SampleRows,
-    ScannedRuns,
     SelectedRows,
     as_column,
     encode_values,
@@ -63,7 +62,7 @@ _Derive = Callable[[np.ndarray], pa.Array]
 class SeriesRuns(NamedTuple):
     """Runs that each have samples of one of Prometheus' series."""
 
-    runs: ScannedRuns
+    runs: Runs
     #: Says how the samples are read from the rows.
     given: SeriesInput
     #: For each run, the index of its label set.
@@ -83,7 +82,7 @@ class _ListColumns(NamedTuple):
 class _ItemTable(NamedTuple):
     """The lists of some rows as a matrix, with a row for each item and a column for each of those rows."""
 
-    runs: ScannedRuns
+    runs: Runs
     positions: np.ndarray
     items: np.ndarray
 
@@ -181,7 +180,7 @@ class OtlpSeries:
         kept = is_wanted[codes].nonzero()[0]
         return SelectedRows(part.rows, kept if part.positions is None else part.positions[kept], len(kept))
 
-    def _keep_each_name(self, runs: ScannedRuns, *, needs_targets: bool) -> ScannedRuns:
+    def _keep_each_name(self, runs: Runs, *, needs_targets: bool) -> Runs:
         """Return one of the runs that give the same names, and with ``needs_targets`` one of each resource."""
         spend_work(_PART_NS + _RUN_NS * len(runs.starts) // 16)
 
@@ -207,7 +206,7 @@ class OtlpSeries:
         """Return False if a matcher such as ``job=~"a|b"`` rules out a series before it is split."""
         return all([labels.get(name, "") in values for name, values in self._listed])  # noqa: C419 - it is faster
 
-    def _describe(self, runs: ScannedRuns) -> list[_Series]:
+    def _describe(self, runs: Runs) -> list[_Series]:
         """Return the stored series of each run."""
         keys = _read_keys(runs, self._keys)
         known = self._known
@@ -231,11 +230,11 @@ class OtlpSeries:
                     _SERIES.put((origin, self._signature, key), series, size=_measure_series(series))
         return [known[key] for key in keys]
 
-    def _read(self, runs: ScannedRuns, name: str, positions: np.ndarray) -> list[Any]:
+    def _read(self, runs: Runs, name: str, positions: np.ndarray) -> list[Any]:
         column = self._columns.get(name)
         return [None] * len(positions) if column is None else read_values(runs.rows, column, positions)
 
-    def _split_targets(self, runs: ScannedRuns, series: Sequence[_Series]) -> Iterator[SeriesRuns]:
+    def _split_targets(self, runs: Runs, series: Sequence[_Series]) -> Iterator[SeriesRuns]:
         """Yield the runs of ``target_info``. Most series of a resource have the same times, and one of them will do."""
         times: np.ndarray = runs.rows.numbers(as_column(self._input.given.time), runs.positions)[0].view(np.int64)
         # Runs count as having the same times if they agree in the first time, in the sum of all, and in their length.
@@ -253,7 +252,7 @@ class OtlpSeries:
             always_one = {"value": lambda positions: pa.array(np.ones(len(positions)))}
             yield self._derive(runs.take(np.array(chosen)), always_one, numbers, has_markers=False)
 
-    def _split_kind(self, kind: str, runs: ScannedRuns, series: Sequence[_Series]) -> Iterator[SeriesRuns]:
+    def _split_kind(self, kind: str, runs: Runs, series: Sequence[_Series]) -> Iterator[SeriesRuns]:
         """Yield the series that the module's table gives for one kind of metric."""
         if kind in ("gauge", "sum"):
             yield from self._split_column(runs, series, "value", "")
@@ -266,15 +265,11 @@ class OtlpSeries:
             if series:
                 yield self._derive(runs, self._list_native_columns(runs.rows), self._number_all(series, ""))
 
-    def _keep_named(
-        self, runs: ScannedRuns, series: Sequence[_Series], ending: str
-    ) -> tuple[ScannedRuns, Sequence[_Series]]:
+    def _keep_named(self, runs: Runs, series: Sequence[_Series], ending: str) -> tuple[Runs, Sequence[_Series]]:
         """Return the runs, and their series, whose name with an ending such as ``_sum`` the selector accepts."""
         return _keep(runs, series, [self._accepts(stored.name + ending) for stored in series])
 
-    def _split_column(
-        self, runs: ScannedRuns, series: Sequence[_Series], name: str, ending: str
-    ) -> Iterator[SeriesRuns]:
+    def _split_column(self, runs: Runs, series: Sequence[_Series], name: str, ending: str) -> Iterator[SeriesRuns]:
         """Yield the runs of the series whose samples are the values of a column."""
         if name not in self._columns:
             return
@@ -286,7 +281,7 @@ class OtlpSeries:
         if series:
             yield self._derive(runs, {"value": self._columns[name]}, self._number_all(series, ending))
 
-    def _split_lists(self, kind: str, runs: ScannedRuns, series: Sequence[_Series]) -> Iterator[SeriesRuns]:
+    def _split_lists(self, kind: str, runs: Runs, series: Sequence[_Series]) -> Iterator[SeriesRuns]:
         """Split the points of histograms or summaries into one series for each bucket or quantile."""
         if not series:
             return
@@ -309,7 +304,7 @@ class OtlpSeries:
             yield from self._split_items(kind, runs.take(np.array(indexes)), alike, np.frombuffer(packed_bounds))
 
     def _split_items(
-        self, kind: str, runs: ScannedRuns, series: Sequence[_Series], bounds: np.ndarray
+        self, kind: str, runs: Runs, series: Sequence[_Series], bounds: np.ndarray
     ) -> Iterator[SeriesRuns]:
         """Yield the runs once for each of the bounds or quantiles that all their rows have."""
         columns = _LISTS[kind]
@@ -326,7 +321,7 @@ class OtlpSeries:
             yield self._derive(runs, {"value": value}, self._number_all(series, columns.ending, further))
 
     def _read_item(
-        self, runs: ScannedRuns, name: str, width: int, index: int, positions: np.ndarray, *, is_cumulative: bool
+        self, runs: Runs, name: str, width: int, index: int, positions: np.ndarray, *, is_cumulative: bool
     ) -> pa.Array:
         """Return one of the first ``width`` items of each row's list, or the sum of the items up to it."""
         table = self._last_table
@@ -374,7 +369,7 @@ class OtlpSeries:
 
     def _derive(
         self,
-        runs: ScannedRuns,
+        runs: Runs,
         fields: Mapping[str, Column | _Derive],
         label_numbers: list[int],
         *,
@@ -425,7 +420,7 @@ class OtlpSeries:
         return self._numbers[target]
 
 
-def _read_keys(runs: ScannedRuns, keys: Sequence[Column]) -> list[Hashable]:
+def _read_keys(runs: Runs, keys: Sequence[Column]) -> list[Hashable]:
     """Return the key of each run's series."""
     columns = []
     for key in keys:
@@ -457,9 +452,7 @@ def _measure_series(series: _Series) -> int:
     return _SERIES_BYTES + sum([_LABEL_BYTES + len(name) + len(value) for name, value in labels])
 
 
-def _keep(
-    runs: ScannedRuns, series: Sequence[_Series], is_kept: Sequence[bool]
-) -> tuple[ScannedRuns, Sequence[_Series]]:
+def _keep(runs: Runs, series: Sequence[_Series], is_kept: Sequence[bool]) -> tuple[Runs, Sequence[_Series]]:
     if all(is_kept):
         return runs, series
     indexes = np.flatnonzero(is_kept)

@@ -7,7 +7,7 @@ For example, rows with the keys ``7 7 7 9 9`` are two *runs*, and only the label
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol
 
 import numpy as np
 import pyarrow as pa
@@ -30,8 +30,12 @@ _RUN_ROWS_MIN: Final = 8
 Positions = np.ndarray | None
 
 
-class RunRows(Protocol):
+class SampleRows(Protocol):
     """Rows whose columns are read only when they are needed."""
+
+    @property
+    def origin(self) -> Hashable | None:
+        """Identifies immutable data in which equal keys have equal labels, or is None if that is not known."""
 
     def array(self, column: Column, positions: Positions) -> pa.Array:
         """Return a column's values for the rows at these positions, which must be in ascending order."""
@@ -41,14 +45,6 @@ class RunRows(Protocol):
 
     def flags(self, column: Column, positions: Positions) -> np.ndarray | None:
         """Return in which rows a boolean column is true, or None if it is in none. The positions have any order."""
-
-
-class SampleRows(RunRows, Protocol):
-    """Rows in which the series have yet to be found."""
-
-    @property
-    def origin(self) -> Hashable | None:
-        """Identifies immutable data in which equal keys have equal labels, or is None if that is not known."""
 
     def codes(self, column: Column, positions: Positions) -> np.ndarray:
         """Return numbers that are equal for the rows whose values are."""
@@ -61,9 +57,6 @@ class SampleRows(RunRows, Protocol):
 
     def texts(self, column: Column, positions: Positions) -> tuple[np.ndarray, Mapping[str | None, int]]:
         """Return a code for each row's text, and the code of each text. Codes count from 0, and some may be unused."""
-
-
-_Rows = TypeVar("_Rows", bound=RunRows, covariant=True)
 
 
 @dataclass(slots=True)
@@ -235,7 +228,7 @@ def as_column(expression: Expression) -> Column:
     return expression
 
 
-def _read_flags(rows: RunRows, column: Column, positions: Positions) -> np.ndarray | None:
+def _read_flags(rows: SampleRows, column: Column, positions: Positions) -> np.ndarray | None:
     flags = read_array(rows, column, positions)
     return flags.fill_null(False).to_numpy(zero_copy_only=False) if flags.true_count else None
 
@@ -256,10 +249,10 @@ def encode_values(values: pa.Array) -> np.ndarray:
 
 
 @dataclass(slots=True)
-class Runs(Generic[_Rows]):
+class Runs:
     """Selected rows, arranged in runs that each belong to one series. The rows of a series keep their order."""
 
-    rows: _Rows
+    rows: SampleRows
     positions: Positions
     #: Where each run starts in ``positions``, and how long it is.
     starts: np.ndarray
@@ -275,7 +268,7 @@ class Runs(Generic[_Rows]):
         """The positions of all rows, even if none is left out."""
         return np.arange(self.lengths.sum()) if self.positions is None else self.positions
 
-    def take(self, indexes: np.ndarray) -> Runs[_Rows]:
+    def take(self, indexes: np.ndarray) -> Runs:
         """Return the runs with these ascending indexes."""
         if len(indexes) == len(self.starts):
             return self
@@ -284,14 +277,10 @@ class Runs(Generic[_Rows]):
         return Runs(self.rows, positions, to_offsets(lengths)[:-1], lengths)
 
 
-#: Runs that were found by reading the keys of rows.
-ScannedRuns = Runs[SampleRows]
-
-
 class KnownRuns(NamedTuple):
     """Runs whose series a head or a directory has named."""
 
-    runs: Runs[SampleRows]
+    runs: Runs
     #: Stands for the head or the segment, without keeping it in memory. A number in it always has the same labels.
     origin: Hashable
     #: The number of each run's series there.
@@ -308,13 +297,13 @@ class KnownRuns(NamedTuple):
 class NumberedRuns:
     """The runs of one input with their series. Each part has runs, and says how their samples are read."""
 
-    parts: Sequence[tuple[Runs[RunRows], SeriesInput]]
+    parts: Sequence[tuple[Runs, SeriesInput]]
     #: For the runs of all parts, the row of ``labels``.
     series: np.ndarray
     labels: Labels
 
 
-def keep_runs_with_values(runs: ScannedRuns, column: Column) -> tuple[ScannedRuns, np.ndarray]:
+def keep_runs_with_values(runs: Runs, column: Column) -> tuple[Runs, np.ndarray]:
     """Return the runs in which a column of numbers is not always NULL, and their indexes."""
     is_valid = runs.rows.numbers(column, runs.positions)[1] if runs.rows.may_be_null(column) else None
     if is_valid is None:
@@ -323,7 +312,7 @@ def keep_runs_with_values(runs: ScannedRuns, column: Column) -> tuple[ScannedRun
     return runs.take(indexes), indexes
 
 
-def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence[Column]) -> ScannedRuns:
+def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence[Column]) -> Runs:
     """Arrange ``count`` rows by their keys. Rows that are sorted by series, as after a merge, stay as they are."""
     codes = [rows.codes(key, positions) for key in keys]
     bounds = _find_bounds(codes, count)
@@ -345,7 +334,7 @@ def _find_bounds(codes: Sequence[np.ndarray], count: int) -> np.ndarray:
     return changes.nonzero()[0]
 
 
-def read_values(rows: RunRows, column: Column, positions: np.ndarray) -> list[Any]:
+def read_values(rows: SampleRows, column: Column, positions: np.ndarray) -> list[Any]:
     """Return the SQL values of a column at positions in any order."""
     if column.type == BIGINT and (found := rows.numbers(column, positions))[1] is None:
         values: list[Any] = found[0].tolist()
@@ -353,7 +342,7 @@ def read_values(rows: RunRows, column: Column, positions: np.ndarray) -> list[An
     return from_arrow(read_array(rows, column, positions), column.type)
 
 
-def read_array(rows: RunRows, column: Column, positions: Positions) -> pa.Array:
+def read_array(rows: SampleRows, column: Column, positions: Positions) -> pa.Array:
     """Return a column at positions in any order."""
     if positions is None or (positions[1:] > positions[:-1]).all():
         return rows.array(column, positions)

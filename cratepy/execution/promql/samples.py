@@ -21,7 +21,7 @@ from cratepy.execution.promql.sample_rows import (
     InputRows,
     NumberedRuns,
     Positions,
-    RunRows,
+    SampleRows,
     as_column,
     find_runs,
     read_array,
@@ -192,19 +192,19 @@ def _number_points(
     return NumberedRuns(parts, np.array(numbers, np.int64), labels)
 
 
-def _read_times(rows: RunRows, positions: Positions, given: SeriesInput) -> np.ndarray:
+def _read_times(rows: SampleRows, positions: Positions, given: SeriesInput) -> np.ndarray:
     """Return the times of rows in milliseconds. The scan's filter has left none that is NULL."""
     times = rows.numbers(as_column(given.time), positions)[0]
     return times // 1000 if given.time.type.has_micros else times
 
 
-def _read_staleness(rows: RunRows, positions: Positions, given: SeriesInput) -> np.ndarray | None:
+def _read_staleness(rows: SampleRows, positions: Positions, given: SeriesInput) -> np.ndarray | None:
     """Return which rows are staleness markers, or None if none is."""
     return None if given.is_stale is None else rows.flags(as_column(given.is_stale), positions)
 
 
 def _read_floats(
-    rows: RunRows, positions: Positions, given: SeriesInput
+    rows: SampleRows, positions: Positions, given: SeriesInput
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray | None]:
     """Return the times and the values of rows, and which of them are samples (None if all)."""
     values, is_valid = rows.numbers(as_column(given.fields[0].expression), positions)
@@ -216,7 +216,7 @@ def _read_floats(
 
 
 def _read_histograms(
-    labels: Labels, series: np.ndarray, rows: RunRows, positions: Positions, given: SeriesInput
+    labels: Labels, series: np.ndarray, rows: SampleRows, positions: Positions, given: SeriesInput
 ) -> Samples:
     from cratepy.functions.promql import native
 

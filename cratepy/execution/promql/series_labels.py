@@ -18,8 +18,8 @@ from cratepy.errors import PromqlEvaluationError
 from cratepy.execution.promql.sample_rows import (
     KnownRuns,
     NumberedRuns,
-    RunRows,
     Runs,
+    SampleRows,
     as_column,
     read_array,
     read_values,
@@ -48,7 +48,7 @@ _BYTE_NS: Final = 10
 _EXPRESSION_NS: Final = 20_000
 
 #: Rows, and the positions among them of one row of each of some series.
-_FirstRows = tuple[RunRows, np.ndarray]
+_FirstRows = tuple[SampleRows, np.ndarray]
 
 
 #: The memory of a part in the key of a cache entry.
@@ -98,7 +98,7 @@ def number_known_series(
 
 
 def number_series(
-    given: SeriesInput, parts: Sequence[Runs[RunRows]], statement: StatementContext, context: Context
+    given: SeriesInput, parts: Sequence[Runs], statement: StatementContext, context: Context
 ) -> tuple[np.ndarray, Labels]:
     """Return the number of the series of each run of the parts, and the labels of each number.
 
