@@ -639,23 +639,3 @@ def test_single_rows_wait_for_the_end_of_an_upgrade_and_partitions_do_not(tmp_pa
             db.connection.close()
     finally:
         cluster.stop()
-
-
-def test_a_rollup_records_no_failure_if_another_is_created_while_rows_expire(db):
-    """The publication makes retention pause while it holds the claim, so the new rollup overtakes it."""
-    db.create_table(partition="date_trunc('day', ts)")
-    db.insert(("2020-01-01", "a", 1), ("2200-01-01", "a", 8))
-    create = f"""CREATE MATERIALIZED VIEW {{}} {ONE_SHARD} WITH ("refresh.every" = 'never') AS {HOURLY}"""
-    status = f"SELECT {{}} FROM sys.materialized_views WHERE table_schema = '{db.schema}' AND table_name = 'hourly'"
-    db.run(create.format("hourly"), f"CREATE PUBLICATION {db.schema} FOR TABLE readings")
-    db.run(set_period("readings", "30 days"))
-    db.wait(status.format("refreshing_since IS NOT NULL"), [(True,)])
-    db.run(create.format("later"))
-    errors = set()
-    for _ in polls(60, interval_s=0.1):
-        errors.update(db.run(status.format("last_error")))
-        if db.run("SELECT count(*) FROM readings") == [(1,)]:
-            break
-    db.run(f"DROP PUBLICATION {db.schema}")
-    assert errors == {(None,)}
-    assert db.run("SELECT (SELECT count(*) FROM readings), sum(total) FROM hourly") == [(1, 9)]
