@@ -11,9 +11,11 @@ import pytest
 from harness.processes import Cluster, SqlError, polls
 from harness.prometheus import compress, encode_series
 from tests.processes.agents.test_prometheus import HEADERS
+from tests.processes.waiting import wait_for
 from tests.processes.web import request
 
-START_S = 1_769_900_000
+#: All samples lie in one partition. With two, it would depend on their placement which nodes compute a window.
+START_S = 1_770_026_400
 
 
 @pytest.fixture(scope="module")
@@ -89,6 +91,8 @@ def test_slow_panels_count_for_their_user_on_every_node_and_let_that_user_ask_mo
     create_user(node, "slow")
     assert send_lines(node, "slow", range(8), range(8000))[0] == 204
     node.sql("REFRESH TABLE slow.samples")
+    holders = "SELECT count(*), count(DISTINCT node['id']) FROM sys.shards WHERE schema_name = 'slow' AND num_docs > 0"
+    wait_for(node, holders, [[2, 2]])
     node.sql("GRANT DQL ON TABLE sys.scheduler TO slow")
     query = {
         "query": " + ".join(f"sum(quantile_over_time(0.{part}, samples_v[9h]))" for part in range(1, 20)),
@@ -102,5 +106,7 @@ def test_slow_panels_count_for_their_user_on_every_node_and_let_that_user_ask_mo
     with ExitStack() as stack:
         for _ in range(6):
             stack.enter_context(socket.create_connection((node.host, node.http_port))).sendall(head.encode())
-        assert any(ask(node, "slow", busy + "7") == [[2]] for _ in polls(60))
-    assert any(node.sql(busy + "1")["rows"] == [[0]] for _ in polls(60))
+        # The panels need minutes, so none ends before its connection does. The seventh turn is the question itself.
+        is_counted = any(ask(node, "slow", busy + "7") == [[2]] for _ in polls(60))
+        assert is_counted, node.sql("SELECT * FROM sys.scheduler WHERE username = 'slow'")
+    wait_for(node, busy + "1", [[0]])
