@@ -808,6 +808,7 @@ def test_the_histogram_is_split_by_values_of_any_type_and_its_legend_filters(pag
         page.go_back()
     press(page, "Exclude 502")
     sees(page, "11 records")
+    expect(locate_lines(page)).to_have_count(11)  # The lines and their count are the replies to two queries.
     page.locator(".record summary").filter(has=page.get_by_text("1.0", exact=True)).click()
     press(page, "Only o.<u>k' = 1")
     expect(locate_lines(page)).to_have_text(["1.0"])

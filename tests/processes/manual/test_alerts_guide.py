@@ -12,7 +12,7 @@ import psycopg
 
 from harness.processes import Cluster
 from tests.processes.guides import sql_blocks
-from tests.processes.waiting import polls
+from tests.processes.waiting import polls, wait_for
 
 
 def test_an_alert_of_each_kind_reaches_its_receivers(tmp_path: Path) -> None:
@@ -35,7 +35,7 @@ def test_an_alert_of_each_kind_reaches_its_receivers(tmp_path: Path) -> None:
             request = urllib.request.Request(f"{node.url}/v1/logs", body, {"Content-Type": "application/json"})
             urllib.request.urlopen(request).close()
             node.sql("SET GLOBAL PERSISTENT audit.enabled = true")
-            node.sql("CREATE RULE GROUP scrape AS RECORD up AS PROMQL '0'")
+            node.sql("CREATE RULE GROUP scrape WITH (interval = '1s') AS RECORD up AS PROMQL '0'")
             node.sql(f"CREATE RECEIVER hook TYPE webhook WITH (url = '{url}/hook', token = 't')")
             node.sql("CREATE USER u WITH (password = 'p')")
             node.sql("GRANT AL, DDL TO u")
@@ -50,8 +50,9 @@ def test_an_alert_of_each_kind_reaches_its_receivers(tmp_path: Path) -> None:
                 node.sql(f"ALTER ALERT {name} SET (interval = '1s', for = '0s')")
             targets = (("/api/v2/alerts", None), ("/hook", "Bearer t"))
             refusals = "SELECT name FROM sys.receivers WHERE last_error LIKE '%files.allowed_networks%'"
+            wait_for(node, refusals, [["barred"]])
             for _ in polls(60):
-                if len(received) >= len(targets) * len(names) and node.sql(refusals)["rows"] == [["barred"]]:
+                if len(received) >= len(targets) * len(names):
                     break
             assert received == {(*target, name) for target in targets for name in names}
             with urllib.request.urlopen(f"{node.url}/metrics") as reply:

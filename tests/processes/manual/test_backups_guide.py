@@ -11,6 +11,7 @@ from pathlib import Path
 
 from harness.processes import Cluster, Node, polls
 from tests.processes.guides import sql_blocks
+from tests.processes.waiting import wait_for
 from tests.storage.repository.s3_server import SECRET_KEY, S3Server
 
 GUIDE = Path(__file__).parents[3] / "docs" / "operations" / "backups.md"
@@ -40,6 +41,9 @@ def test_each_procedure_of_the_guide_does_what_it_says(tmp_path: Path) -> None:
             if statement.startswith("INSERT"):
                 node.sql("DELETE FROM readings WHERE id = 2")
             result = node.sql(statement)
+            if statement.startswith("CREATE SNAPSHOT POLICY"):
+                # Its first snapshot begins at once, and would be partial if a later step dropped a table meanwhile.
+                wait_for(node, "SELECT state FROM sys.snapshots WHERE repository = 'hourly'", [["SUCCESS"]])
             if statement.startswith("SELECT"):
                 assert [row[:2] for row in result["rows"]] == [["monday", "SUCCESS"]]
         _check(node)
