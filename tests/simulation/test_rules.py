@@ -413,6 +413,17 @@ def test_the_offset_moves_the_query_of_a_rule_and_not_those_of_its_templates() -
     _play(script)
 
 
+def test_an_alert_fires_although_an_annotation_has_too_many_queries() -> None:
+    async def script(scene: _Scene) -> None:
+        calls = [f'{{{{ query "vector({number})" | first | value }}}}' for number in range(17)]
+        annotations = f"{{eight = '{''.join(calls[:8])}', nine = '{''.join(calls[8:])}'}}"
+        await scene.sql(f"CREATE ALERT a WITH (annotations = {annotations}) AS PROMQL '1'")
+        shown = "SELECT state, annotations['eight'], left(annotations['nine'], 6) FROM sys.alerts"
+        await scene.wait_for(shown, ("firing", "01234567", "<error"))
+
+    _play(script)
+
+
 _SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 8))]
 
 

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.background import describe_error
-from cratepy.errors import CircuitBreaking, Condition, CrateError, RequestTimeout
+from cratepy.errors import Condition, CrateError, RequestTimeout
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
@@ -194,7 +194,7 @@ class Evaluation:
                         # As in Prometheus, the group's offset does not apply here.
                         answer = await self._query(group, replace(rule, language="promql", query=text), self._now_ms)
                         answers[text], rows = answer.samples, rows + len(answer.samples)
-        raise CircuitBreaking(f"A template may run fewer than {limits.RULE_TEMPLATE_ROUNDS_MAX} queries in a row")
+        return await trio.to_thread.run_sync(partial(make, is_last_round=True))
 
     async def _query(self, group: RuleGroup, rule: Rule, time_ms: int) -> Answer:
         answer = await run_query(self._session, group, rule, time_ms)

@@ -75,10 +75,12 @@ def make_alerts(
     *,
     now_ms: int,
     bytes_max: int,
+    is_last_round: bool = False,
 ) -> dict[LabelSet, Alert]:
     """Return a new, pending alert for each sample. Raises CrateError and QueriesNeeded.
 
-    ``answers`` has the results of the queries in templates, with None for one that has failed.
+    ``answers`` has the results of the queries in templates, with None for one that has failed. In the last round,
+    a query that it lacks counts as failed too.
     """
     texts = (*rule.labels.values(), *rule.annotations.values())
     templates = {text: parse_template(text) for text in texts if "{{" in text}
@@ -86,9 +88,9 @@ def make_alerts(
     needed: dict[str, None] = {}
 
     def query(text: str, *, is_label: bool) -> list[Sample]:
-        if text not in answers:
+        if text not in answers and not is_last_round:
             raise QueriesNeeded(text)
-        if (answer := answers[text]) is None:
+        if (answer := answers.get(text)) is None:
             # An alert with other labels would be another alert, so that has to fail the rule.
             raise (Condition if is_label else SQLParseError)("A query in a template has failed")
         return answer
