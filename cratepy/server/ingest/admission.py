@@ -75,7 +75,7 @@ class Admission:
         self._senders: WeakKeyDictionary[Account, _Senders] = WeakKeyDictionary()
         #: If each sender is a user of its own, none of them gives up often enough to learn from.
         self._shared_patience = _Patience(users_min=limits.INGEST_DEPARTURES // 2)
-        self._moved_at = self._left_at = -math.inf
+        self._moved_at = self._left_at = self._overloaded_until = -math.inf
         #: How often the lane is filled anew at the next stall. This grows for as long as no request ends.
         self._stall_rounds = 1
 
@@ -132,11 +132,12 @@ class Admission:
         senders.starts.append(trio.current_time())
 
     def adjust_decoders(self) -> None:
-        """Decode one request at a time while senders give up.
+        """Decode one request at a time while many senders give up.
 
         A second decoder then only competes for the interpreter's lock with the requests that are nearly finished.
         """
-        self._decoders.resize(1 if self._has_recent_departure else limits.INGEST_DECODE_THREADS_MAX)
+        is_overloaded = trio.current_time() < self._overloaded_until
+        self._decoders.resize(1 if is_overloaded else limits.INGEST_DECODE_THREADS_MAX)
 
     def note_decoded(self, holder: object) -> None:
         """Let more requests start, to hide this one's wait for disks and replicas, unless each has to end soon."""
@@ -158,6 +159,8 @@ class Admission:
         senders.run_s = math.inf
         self._shared_patience.add(departure)
         self._left_at = departure.at
+        if self._read_patience_s(senders) < math.inf:
+            self._overloaded_until = departure.at + limits.INGEST_PATIENCE_KEPT_S
 
     def _is_hurried(self) -> bool:
         senders = self._find_senders(self.lane.open_account())

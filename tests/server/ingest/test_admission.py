@@ -134,14 +134,19 @@ def test_requests_that_wait_for_a_shard_do_not_hold_up_the_others():
     assert simulate(scenario) == {"stored": 101}
 
 
-def test_one_request_is_decoded_at_a_time_only_while_senders_give_up():
+def test_one_request_is_decoded_at_a_time_only_while_many_senders_give_up():
+    async def count_decoders(model, *, departures):
+        session = Session(model.services, user="red", aborts_transactions=False, protocol="http")
+        with model.load.admit(call := Call(LARGE, session, model.load, body_bytes_max=10**7)):
+            for _ in range(departures):
+                model.load.admission.note_departure(1)
+            await call.decode(len, predict=None)
+        return model.load.threads.places
+
     async def scenario(model, _nursery):
-        admission = model.load.admission
-        admission.note_departure(1)
-        admission.adjust_decoders()
-        assert model.load.threads.places == 1
+        assert await count_decoders(model, departures=1) == 2
+        assert await count_decoders(model, departures=limits.INGEST_DEPARTURES) == 1
         await trio.sleep(limits.INGEST_PATIENCE_KEPT_S)
-        admission.adjust_decoders()
-        assert model.load.threads.places == limits.INGEST_DECODE_THREADS_MAX
+        assert await count_decoders(model, departures=0) == 2
 
     simulate(scenario)
