@@ -97,14 +97,20 @@ class Durability:
             # A demoted primary's global checkpoint no longer advances, and its translog may be truncated.
             waiter(primary_changed_error(copy))
             return
-        if copy.global_checkpoint is not None:
-            # Notify the replicas immediately, so that they write the operation while it is being synced here.
-            waiter = after_all(2, waiter)
-            copy.global_checkpoint.when_reached(copy.last_seq_no, waiter)
-            if not copy.is_synchronous:
-                waiter(None)
-                return
-        self._gather(copy, position, lambda failure: self._completed.append((waiter, failure)))
+        if (checkpoint := copy.global_checkpoint) is None:
+            self._gather(copy, position, partial(self._hand_to_loop, waiter))
+        elif not copy.is_synchronous or copy.synced_position >= position:
+            checkpoint.when_reached(copy.last_seq_no, waiter)
+        else:
+            # The replicas write the operation while it is being synced here. The local sync usually ends first, and
+            # then need not wake the event loop.
+            count_down = _count_down(2)
+            checkpoint.when_reached(copy.last_seq_no, partial(count_down, waiter))
+            self._gather(copy, position, partial(count_down, partial(self._hand_to_loop, waiter)))
+
+    def _hand_to_loop(self, waiter: OnDone, failure: BaseException | None) -> None:
+        """Have the event loop call a waiter. Runs on the committer's thread."""
+        self._completed.append((waiter, failure))
 
     def _gather(self, copy: Shard, position: int, on_synced: OnDone) -> None:
         """Have a sync requested at the end of this turn, after which a thread of the committer calls ``on_synced``."""
@@ -132,15 +138,7 @@ class Durability:
 
         The event loop is woken only once, for the last position.
         """
-        # Several committer threads call `note`. The counter gives each call a distinct number.
-        numbers, failures = itertools.count(1), list[BaseException]()
-
-        def note(failure: BaseException | None) -> None:
-            if failure is not None:
-                failures.append(failure)
-            if next(numbers) == len(written):
-                self._completed.append((waiter, failures[0] if failures else None))
-
+        note = partial(_count_down(len(written)), partial(self._hand_to_loop, waiter))
         for copy, position in written:
             self._gather(copy, position, note)
 
@@ -190,6 +188,20 @@ class _TurnEnd(trio.abc.Instrument):
             self._turns_left -= 1
             if not self._turns_left:
                 trio.lowlevel.remove_instrument(self)
+
+
+def _count_down(count: int) -> Callable[[OnDone, BaseException | None], None]:
+    """Return a function for ``count`` calls from any threads. The last passes the first failure to its callback."""
+    # The counter gives each call a distinct number.
+    numbers, failures = itertools.count(1), list[BaseException]()
+
+    def note(done: OnDone, failure: BaseException | None) -> None:
+        if failure is not None:
+            failures.append(failure)
+        if next(numbers) == count:
+            done(failures[0] if failures else None)
+
+    return note
 
 
 def _notify_all(waiters: Sequence[tuple[int, OnDone]], failure: BaseException | None) -> None:

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import queue
 from pathlib import Path
 from unittest import mock
 
 import pytest
 import trio
+import trio.testing
 
 from cratepy import limits
 from cratepy.errors import OutcomeUnknown, ShardFailed, TooManyRequests
 from cratepy.future import Future
 from cratepy.shards.primary.durability import Durability
+from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from tests.fake_clock import FakeClock
@@ -67,6 +70,43 @@ def test_the_event_loop_is_woken_once_for_all_shards_of_a_write(tmp_path: Path) 
     trio.run(wait)
     assert all(copy.synced_position >= position for copy, position in written)
     assert len(calls) == 1
+    store.close()
+
+
+@pytest.mark.parametrize("is_replica_first", [True, False])
+@pytest.mark.parametrize("failure", [None, ShardFailed("a test")])
+def test_a_write_waits_for_its_disk_and_its_replica_in_either_order(
+    tmp_path: Path, is_replica_first: bool, failure: ShardFailed | None
+) -> None:
+    store = ShardStore(tmp_path, clock=FakeClock())
+    copy, position = _written(store)
+    durability, checkpoint = Durability(store), GlobalCheckpoint(on_wanted=lambda: None)
+    checkpoint.start_tracking(-1)
+    copy.replication.set_global_checkpoint(checkpoint)
+    outcome = Future[object]()
+
+    async def main() -> None:
+        with mock.patch.object(store, "when_durable") as held:
+            durability.when_durable(copy, position, outcome.complete)
+            await trio.testing.wait_all_tasks_blocked()
+            assert held.called, "the sync does not wait for the replica"
+            if is_replica_first:
+                checkpoint.advance(copy.last_seq_no)
+                await trio.testing.wait_all_tasks_blocked()
+        assert not outcome.is_complete
+        if failure:
+            copy.fail(failure.message)
+        for request in held.call_args_list:
+            store.when_durable(*request.args)
+        if not is_replica_first:
+            store.when_durable(copy, position, (answers := queue.SimpleQueue[object]()).put)
+            answers.get()
+            assert not outcome.is_complete
+            checkpoint.advance(copy.last_seq_no)
+            assert outcome.is_complete, "no further turn of the event loop is needed"
+        assert type(await outcome.wait()) is type(failure)
+
+    trio.run(main)
     store.close()
 
 
