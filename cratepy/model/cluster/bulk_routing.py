@@ -53,10 +53,7 @@ def hash_routing_tails(head: str, tails: np.ndarray) -> np.ndarray:
 
     Each row of ``tails`` (uint8) has the rest of a string. Both parts are ASCII, and have an even length.
     """
-    state: np.ndarray = np.zeros(1, np.uint32)
-    for mixed in _mix_block(np.frombuffer(head.encode("utf-16-le"), "<u4").copy()):
-        _absorb(state, mixed)
-    state = state.repeat(len(tails))
+    state: np.ndarray = np.full(len(tails), _undo_finish(mmh3.hash(head.encode("utf-16-le")), len(head)), np.uint32)
     for mixed in _mix_block(tails.astype("<u2").view("<u4")).T:
         _absorb(state, mixed)
     return _finish(state, np.array([len(head) + tails.shape[1]], np.uint32)).view(np.int32).astype(np.int64)
@@ -107,6 +104,14 @@ def _finish(
     state *= np.uint32(0xC2B2AE35)
     state ^= state >> np.uint32(16)
     return state
+
+
+def _undo_finish(hashed: int, length: int) -> int:
+    """Return the state that :func:`_finish` turns into a hash. The factors are the inverses of its own modulo 2**32."""
+    state = hashed % 2**32
+    state = (state ^ state >> 16) * 0x7ED1B41D % 2**32
+    state = (state ^ state >> 13 ^ state >> 26) * 0xA5CB9243 % 2**32
+    return state ^ state >> 16 ^ length * 2
 
 
 def _mix_block(block: np.ndarray[Any, np.dtype[np.uint32]]) -> np.ndarray[Any, np.dtype[np.uint32]]:

@@ -38,8 +38,8 @@ from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.storage.segment.shredding import shred
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import DataType
-from cratepy.types.fixed_width import is_constant
+from cratepy.types.data_types import INTEGER, DataType
+from cratepy.types.fixed_width import is_constant, view_numbers
 
 #: Generates the given number of new row ids.
 TakeIds = Callable[[int], list[str]]
@@ -148,7 +148,7 @@ def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
     hashes = block.routing_hashes
     if layout.partitioned_by:
         if hashes is None and layout.definition.shards > 1:
-            hashes = routing_hashes(_routing_values(block))
+            hashes = _hash_routing_values(block)
         block.partitioned = group_by_partition(block, hashes)
     elif layout.definition.shards == 1:
         block.shards = np.zeros(block.count, dtype=np.int64)
@@ -157,6 +157,14 @@ def set_ids(block: RowBlock, take_ids: TakeIds) -> None:
     else:
         block.shards = shards_of_hashes(hashes, layout.definition)
     assert len(block.ids) == block.count or errors
+
+
+def _hash_routing_values(block: RowBlock) -> np.ndarray[Any, np.dtype[np.int64]]:
+    """Return the hash of each row's routing value. Series that are grouped by target have few distinct values."""
+    if block.series is None or (placement := block.layout.placement) is None:
+        return routing_hashes(_routing_values(block))
+    places = block.columns[placement.oid].dictionary_encode()
+    return routing_hashes(key_array(places.dictionary, INTEGER)).take(view_numbers(places.indices))
 
 
 def _routing_values(block: RowBlock) -> Sequence[str] | pa.StringArray:
@@ -233,7 +241,7 @@ def assign_partition_shards(block: RowBlock, state: ClusterState) -> list[Partit
     if all(partition is None or partition.shards == 1 for partition in definitions):
         block.shards = np.full(block.count, first, dtype=np.int64)
     else:
-        hashes = routing_hashes(_routing_values(block)) if partitioned.hashes is None else partitioned.hashes
+        hashes = _hash_routing_values(block) if partitioned.hashes is None else partitioned.hashes
         block.shards = first + hashes % routing_shards // factors
     if None not in found:
         return []
