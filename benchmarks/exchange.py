@@ -5,11 +5,11 @@ single node, and counts the bytes exchanged.
 from __future__ import annotations
 
 import re
-
-import psutil
+from functools import partial
 
 from benchmarks import clicks, engines, hits
 from benchmarks.common import Claim
+from benchmarks.scale.meters import measure_usage
 from benchmarks.scale.options import Options
 from harness.processes import Node
 
@@ -41,15 +41,11 @@ def _measure_cpu(size: int, options: Options) -> dict[str, float]:
     with options.running(size) as nodes:
         first, found = nodes[0], {}
         load(first, options.exchange_rows)
-        ours, processes = (
-            engines.cratepy(first),
-            [psutil.Process(node.process.pid) for node in nodes if node.process],
-        )
+        ours = engines.cratepy(first)
         for name, sql in QUERIES.items():
             engines.milliseconds(ours, sql)
-            before = [sum(process.cpu_times()[:2]) for process in processes]
-            engines.milliseconds(ours, sql, RUNS)
-            spent = [(sum(p.cpu_times()[:2]) - then) * 1000 / RUNS for p, then in zip(processes, before, strict=True)]
+            usage = measure_usage(nodes, partial(engines.milliseconds, ours, sql, RUNS), samples_lock=False)
+            spent = [cpu_s * 1000 / RUNS for cpu_s in usage.cpu_s]
             sent = sum(map(int, re.findall(r"sent=(\d+)", ours(f"EXPLAIN ANALYZE {sql}")[-1][0])))
             print(f"{name:26} CPU {', '.join(f'{ms:.0f}' for ms in spent)} ms; {sent:,} bytes sent", flush=True)
             found[name] = max(spent)

@@ -18,7 +18,7 @@ import numpy as np
 from benchmarks.common import Claim
 from benchmarks.live import queries
 from benchmarks.live.client import Client
-from benchmarks.live.log_lines import Search, Shippers
+from benchmarks.live.log_lines import LINES_PER_FLUSH, Search, Shippers
 from benchmarks.live.senders import SCRAPE_S, Request, Scraper
 from benchmarks.scale.meters import measure_usage
 from benchmarks.scale.options import Options
@@ -75,10 +75,23 @@ class _Traffic:
         self._scraper, self._shippers = Scraper(hosts=self._hosts, pods=1), Shippers(is_ours=True)
         self._now_s = (int(time.time()) // SCRAPE_S - options.past_scrapes - options.scrapes - 1) * SCRAPE_S
         self._chance = random.Random(0)
+        #: How far into its scrape each request of samples lies that has not been sent, from 0 to 1.
+        self._shares: dict[bytes, float] = {}
 
     def scrape(self) -> list[Request]:
         self._now_s += SCRAPE_S
-        return self._scraper.scrape((self._now_s - SCRAPE_S) * 1000)
+        requests = self._scraper.scrape((self._now_s - SCRAPE_S) * 1000)
+        self._shares |= {request.body: index / len(requests) for index, request in enumerate(requests)}
+        return requests
+
+    def choose_node(self, request: Request, count: int) -> int:
+        """Return the node for a request. Samples of a host keep theirs, which has learned its series after a scrape."""
+        return int(self._shares.pop(request.body, self._chance.random()) * count)
+
+    def collect_lines(self) -> list[Request]:
+        """Return requests of 1,000 lines, as a collector sends them."""
+        encode = partial(self._shippers.encode, start_ms=self._now_s * 1000, seconds=1000 // LINES_PER_FLUSH)
+        return list(map(encode, range(self._shipper_count)))
 
     def encode(self, scrapes: int) -> dict[str, list[Request]]:
         """Return the requests of each activity for the time of some scrapes."""
@@ -107,7 +120,7 @@ def _measure_day(nodes: Sequence[Node], options: Options, *, load: int, targets:
     for table in ("prometheus.samples", "otel.logs"):
         nodes[0].sql(f"DROP TABLE IF EXISTS {table}")
     nodes[0].sql(f"SET GLOBAL ingest.grouped_targets = '{targets}'")
-    traffic, day_s, chance = _Traffic(options, load), options.scrapes * SCRAPE_S, random.Random(1)
+    traffic, day_s = _Traffic(options, load), options.scrapes * SCRAPE_S
     with contextlib.ExitStack() as stack:
         urls = (f"http://127.0.0.1:{node.http_port}" for node in nodes)
         clients = [stack.enter_context(contextlib.closing(Client([url]))) for url in urls]
@@ -115,7 +128,8 @@ def _measure_day(nodes: Sequence[Node], options: Options, *, load: int, targets:
         def run(name: str, requests: Sequence[Request], seconds: float) -> None:
             began = time.perf_counter()
             for number, request in enumerate(requests, 1):
-                if b'"metric"' not in chance.choice(clients).send(request) and name in _PROMQL:
+                client = clients[traffic.choose_node(request, len(nodes))]
+                if b'"metric"' not in client.send(request) and name in _PROMQL:
                     raise WrongData(f"no series for {request.body!r}")
                 time.sleep(max(0, began + seconds * number / len(requests) - time.perf_counter()))
 
@@ -133,11 +147,19 @@ def _measure_day(nodes: Sequence[Node], options: Options, *, load: int, targets:
         idle = np.array(measure_usage(nodes, lambda: time.sleep(least_s), samples_lock=False).cpu_s) / least_s
         costs = {_IDLE: idle * day_s}
         print(f"    {_IDLE:<20} {idle.mean():8.3f} cores for each node")
-        for name, requests in traffic.encode(options.scrapes).items():
+
+        def measure(name: str, requests: Sequence[Request]) -> np.ndarray:
             began = time.perf_counter()
             usage = measure_usage(nodes, partial(run, name, requests, least_s), samples_lock=False)
-            costs[name] = np.array(usage.cpu_s) - idle * (time.perf_counter() - began)
-            _print_cost(name, costs[name], requests)
+            cpu_s: np.ndarray = np.array(usage.cpu_s) - idle * (time.perf_counter() - began)
+            _print_cost(name, cpu_s, requests)
+            return cpu_s
+
+        for name, requests in traffic.encode(options.scrapes).items():
+            costs[name] = measure(name, requests)
+        if targets:  # The guide to sizing needs this cost too, which is no part of the day.
+            run("lines", traffic.collect_lines(), 0)
+            measure("1,000 lines", traffic.collect_lines())
     return costs
 
 
