@@ -193,7 +193,7 @@ class Run:
             self._prices.create(self._session)
             self._events.create(self._session)
             self._archive.create(self._session)
-            self._samples.create(self._session)
+            self._samples.create(self._session, is_grouped=self._session.chance.random() < 1 / 2)
             self._bucket.create_repository(self._session)
             wait_green(network)
             if self._subscriber is not None:

@@ -48,8 +48,10 @@ class Samples:
         self.acknowledged: dict[int, float] = {}
         self._counts = counts
 
-    def create(self, session: Session) -> None:
-        """Let the first scrape create the table."""
+    def create(self, session: Session, *, is_grouped: bool = False) -> None:
+        """Let the first scrape create the table. With ``is_grouped``, that groups some of its targets."""
+        if is_grouped:
+            session.ask("SET GLOBAL ingest.grouped_targets = 'pod-1, pod-2, pod-3'")
         self._send(session.nodes[0], 0)
         session.ask(f"ALTER TABLE {SAMPLES} SET (\"unassigned.node_left.delayed_timeout\" = '5s')")
 
@@ -63,7 +65,7 @@ class Samples:
         """Send a scrape once. Raises Unknown, or AssertionError for a reply after which an agent would drop it."""
         time_ms = (FIRST_SECOND + scrape) * 1000
         series = [
-            prometheus.encode_series({"__name__": "load", "pod": pod}, [(time_ms, value)])
+            prometheus.encode_series({"__name__": "load", "instance": pod[:5], "pod": pod}, [(time_ms, value)])
             for pod, value in list_samples(scrape).items()
         ]
         body = prometheus.compress(b"".join(series))

@@ -255,7 +255,7 @@ class Generator:
         left, right = self._vector(depth), self._vector(self._chance.randrange(depth + 1))
         if self._chance.random() < 0.15:
             info = self._dataset.prefix + "info"
-            return Expression(f"(({left.text}) * on (host) group_left (version) {info})", left.precision)
+            return Expression(f"(({left.text}) * on (instance) group_left (version) {info})", left.precision)
         operator, precision = self._operator(max(left.precision, right.precision))
         first, second, label = _operand(left, operator), _operand(right, operator), self._label()
         forms = [
@@ -295,7 +295,7 @@ class Generator:
 
     def _other_function(self, depth: int) -> Expression:
         buckets = self._choose((self._selector("bucket"), f"rate({self._range('bucket')})"))
-        buckets = self._choose(("{}", "sum by (le) ({})", "sum without (host, zone) ({})")).format(buckets)
+        buckets = self._choose(("{}", "sum by (le) ({})", "sum without (instance, zone) ({})")).format(buckets)
         scalar = self._scalar(depth)
         return self._choose(
             (

@@ -21,7 +21,7 @@ from harness.prometheus import STALE, encode_fields, encode_series, encode_varin
 #: The samples cross midnight, and so two partitions. Prometheus accepts samples for an hour before its newest.
 START_MS: Final = 1_735_689_600_000 - 25 * 60_000
 SPAN_MS: Final = 50 * 60_000
-LABELS: Final = {"job": ("api", "db", "web-1"), "host": ("a", "b", "c.d", "é"), "zone": ("", "north", "south")}
+LABELS: Final = {"job": ("api", "db", "web-1"), "instance": ("a", "b", "c.d", "é"), "zone": ("", "north", "south")}
 BOUNDS: Final = ("0.1", "0.5", "1", "2.5", "+Inf")
 _SPECIAL: Final = (math.nan, math.inf, -math.inf, 0.0, 1.0, -2.5, 7.0)
 
@@ -85,14 +85,14 @@ def generate(seed: int) -> Dataset:
                 add("bucket", labels | {"le": bound}, list(points))
             times = [time for time, is_up in scrapes if is_up]
             add("native", labels, list(zip(times, _histograms(chance), strict=False)))
-    for host in LABELS["host"]:
+    for host in LABELS["instance"]:
         # One version replaces the other, so a match on the host has two partners, but never at once.
         change = START_MS + chance.randrange(SPAN_MS)
         times = list(range(START_MS + (0 if dataset.is_aligned else 7), START_MS + SPAN_MS, 60_000))
         later = [time for time in times if time > change]
         earlier = [(time, 1.0) for time in times if time <= change] + [(time, STALE) for time in later[:1]]
-        add("info", {"host": host, "version": "1"}, list(earlier))
-        add("info", {"host": host, "version": "2"}, [(time, 1.0) for time in later])
+        add("info", {"instance": host, "version": "1"}, list(earlier))
+        add("info", {"instance": host, "version": "2"}, [(time, 1.0) for time in later])
     return dataset
 
 

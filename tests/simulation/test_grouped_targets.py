@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator
 from contextlib import closing, contextmanager
+from itertools import product
 from typing import Any
 from unittest import mock
 from urllib.parse import urlencode
@@ -80,13 +81,18 @@ def test_small_requests_need_the_same_messages_in_a_cluster_of_any_size(nodes: i
     targets = [f"host{number}:9100" for number in range(12 * nodes)]
 
     async def script(cluster: Cluster) -> None:
-        await cluster.sql(f"{_GROUP}, ingest.number_of_shards = {nodes}, ingest.number_of_replicas = 1")
+        await cluster.sql(f"SET GLOBAL ingest.number_of_shards = {nodes}, ingest.number_of_replicas = 1")
+        await cluster.sql("SET GLOBAL ingest.grouped_targets = '*:9100'")
+        await cluster.sql(
+            "CREATE TABLE telegraf.disk (time TIMESTAMPTZ(6), host TEXT, path TEXT, used DOUBLE PRECISION,"
+            f" PRIMARY KEY (host, path, time)) CLUSTERED BY (host) INTO {nodes} SHARDS WITH (number_of_replicas = 1)"
+        )
         await write(cluster, encode_scrape(targets, 8, _MIDNIGHT_MS))
         await write(cluster, encode_scrape([_LARGE], 8 * len(targets), _MIDNIGHT_MS))
         await logs.send(cluster, logs.encode([(logs.FINE_NS, "first")]))
         await wait_all_started(cluster.world)
         await cluster.sql("REFRESH TABLE prometheus.samples")
-        # The target with half of all series is spread.
+        # The target with half of all series is spread, although nobody has named it.
         sizes = await cluster.sql("""SELECT num_docs FROM sys.shards WHERE table_name = 'samples' AND "primary" """)
         assert sum(size for (size,) in sizes) == 16 * len(targets)
         assert max(sizes)[0] < 1.5 * 16 * len(targets) / nodes
@@ -94,6 +100,7 @@ def test_small_requests_need_the_same_messages_in_a_cluster_of_any_size(nodes: i
         for process in cluster.processes[:3]:
             with closing((client := HttpClient(process, "crate")).connection):
                 counts.append(await count(client, targets[0], _MIDNIGHT_MS + 10_000 * len(counts)))
+                assert await count_for_telegraf(cluster, client, process.name) in product((0, 1), (1, 2))
         panels, scrapes, lines = zip(*counts, strict=True)
         with watch_messages() as asked:
             assert await ask(cluster, f'sum(cpu_0{{instance="{_LARGE}"}})')
@@ -114,6 +121,16 @@ def test_small_requests_need_the_same_messages_in_a_cluster_of_any_size(nodes: i
                 "/v1/logs", logs.encode([(logs.FINE_NS + n, str(start_ms)) for n in range(50)]), logs.JSON
             )
         return len(asked), len(written), len(logged)
+
+    async def count_for_telegraf(cluster: Cluster, client: HttpClient, host: str) -> tuple[int, int]:
+        lines = "".join(f"disk,host={host},path=/{n} used={n}.5 {_MIDNIGHT_MS}000000\n" for n in range(40))
+        with watch_messages() as written:
+            await client.post("/api/v2/write?bucket=telegraf", lines.encode(), {})
+        await cluster.sql("REFRESH TABLE telegraf.disk")
+        for _ in range(3):
+            with watch_messages() as asked:
+                assert len(await ask(client, f'disk_used{{host="{host}"}}', "telegraf")) == 40
+        return len(asked), len(written)
 
     run(script, nodes=nodes)
 

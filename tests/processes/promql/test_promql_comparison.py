@@ -64,11 +64,23 @@ def datasets(prometheus: str) -> dict[int, samples.Dataset]:
     return generated
 
 
-@pytest.mark.sampled(2)
 @pytest.mark.timeout(900)
-@pytest.mark.parametrize(("size", "has_segments"), [("_one_node", True), ("_three_nodes", True), ("_one_node", False)])
+@pytest.mark.parametrize(
+    ("size", "has_segments", "grouped"),
+    [
+        ("_one_node", True, ""),
+        pytest.param("_three_nodes", True, "", marks=pytest.mark.long),
+        ("_one_node", False, ""),
+        ("_three_nodes", True, "*, !b"),
+    ],
+)
 def test_random_queries_get_the_answers_of_prometheus(
-    size: str, has_segments: bool, prometheus: str, datasets: dict[int, samples.Dataset], request: pytest.FixtureRequest
+    size: str,
+    has_segments: bool,
+    grouped: str,
+    prometheus: str,
+    datasets: dict[int, samples.Dataset],
+    request: pytest.FixtureRequest,
 ) -> None:
     nodes = request.getfixturevalue(size).nodes
     tables = f"{SCHEMA}.samples, {SCHEMA}.histograms"
@@ -81,6 +93,9 @@ def test_random_queries_get_the_answers_of_prometheus(
     def ask_node(number: int, asked: Request) -> dict[str, Any]:
         return _ask(f"{nodes[number % len(nodes)].url}/api/v1/{asked.path}?schema={SCHEMA}", asked)
 
+    if grouped:
+        nodes[0].sql(f"SET GLOBAL ingest.grouped_targets = '{grouped}'")
+        request.addfinalizer(lambda: nodes[0].sql("RESET GLOBAL ingest.grouped_targets"))
     for number, message in enumerate(_encode_parts(datasets)):
         if number:
             nodes[0].sql(f"REFRESH TABLE {tables}")
