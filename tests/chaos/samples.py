@@ -47,9 +47,11 @@ class Samples:
         #: When each scrape that was sent was first acknowledged. A failed request may have stored some of its samples.
         self.acknowledged: dict[int, float] = {}
         self._counts = counts
+        self._is_grouped = False
 
     def create(self, session: Session, *, is_grouped: bool = False) -> None:
         """Let the first scrape create the table. With ``is_grouped``, that groups some of its targets."""
+        self._is_grouped = is_grouped
         if is_grouped:
             session.ask("SET GLOBAL ingest.grouped_targets = 'pod-1, pod-2, pod-3'")
         self._send(session.nodes[0], 0)
@@ -65,7 +67,7 @@ class Samples:
         """Send a scrape once. Raises Unknown, or AssertionError for a reply after which an agent would drop it."""
         time_ms = (FIRST_SECOND + scrape) * 1000
         series = [
-            prometheus.encode_series({"__name__": "load", "instance": pod[:5], "pod": pod}, [(time_ms, value)])
+            prometheus.encode_series({"__name__": "load", "pod": pod} | self._name_target(pod), [(time_ms, value)])
             for pod, value in list_samples(scrape).items()
         ]
         body = prometheus.compress(b"".join(series))
@@ -84,6 +86,9 @@ class Samples:
         assert reply.status == 204, f"{node.name} answered scrape {scrape} with {reply.status}: {text!r}"
         self.acknowledged[scrape] = min(self.acknowledged[scrape], time.monotonic())
         self._counts["scrapes"] += 1
+
+    def _name_target(self, pod: str) -> dict[str, str]:
+        return {"instance": pod[:5]} if self._is_grouped else {}
 
     def find_wrong_rows(self, rows: Rows, period: Period) -> Iterator[str]:
         """Describe what is wrong with the ``columns`` of a copy of the table."""
