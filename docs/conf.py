@@ -25,6 +25,9 @@ highlight_language = "text"
 # Pygments does not know all of cratepy's SQL, such as object literals.
 suppress_warnings = ["misc.highlighting_failure"]
 html_theme = "furo"
+html_static_path = ["static"]
+html_css_files = ["manual.css"]
+html_js_files = ["manual.js"]
 html_copy_source = html_show_copyright = html_use_index = False
 
 #: The sections of the sidebar, by folder. A new page in one of these folders appears without any edit here.
