@@ -622,9 +622,10 @@ class _Node:
         await trio.to_thread.run_sync(load_promql)
 
     def _log_ready(self) -> None:
-        """Log that the node is ready, with addresses at which ``crate`` needs no password by default."""
+        """Log that the node is ready, with its URL and the command that connects psql on this machine."""
         scheme = "https" if self._config.ssl_http_enabled else "http"
-        psql = f", psql -h 127.0.0.1 -p {self._ports.psql.number} -U crate doc" if self._ports.psql is not None else ""
+        port = self._ports.psql
+        psql = f", psql -h {port.local_host} -p {port.number} -U crate doc" if port is not None else ""
         address = format_address(self._config.network_host, self._ports.http.number)
         log.info("started: ready at %s://%s%s", scheme, address, psql)
 

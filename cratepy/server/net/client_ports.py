@@ -39,6 +39,12 @@ class ClientPort:
         return int(self.listeners[0].getsockname()[1])
 
     @property
+    def local_host(self) -> str:
+        """Return the address for clients on this machine, which is a loopback address if the port is open on one."""
+        address: str = self.listeners[-1].getsockname()[0]
+        return {"0.0.0.0": "127.0.0.1", "::": "::1"}.get(address, address)
+
+    @property
     def is_loopback_only(self) -> bool:
         return all(is_loopback(listener.getsockname()[0]) for listener in self.listeners)
 

@@ -57,3 +57,11 @@ def test_a_taken_port_is_named_when_a_later_one_is_used(caplog: pytest.LogCaptur
             assert caplog.messages == [
                 f"port {number} (http.port) is taken, so this node listens on port {ports.http.number}"
             ]
+
+
+@pytest.mark.parametrize(("host", "local_host"), [("127.0.0.1", "127.0.0.1"), ("0.0.0.0", "127.0.0.1"), ("::1", "::1")])
+def test_local_clients_are_told_an_address_on_which_the_port_is_open(host: str, local_host: str) -> None:
+    with open_client_ports(load_config(["http.port=0", "psql.port=0", f"network.host={host}"])) as ports:
+        assert ports.psql is not None
+        assert ports.psql.local_host == local_host
+        socket.create_connection((local_host, ports.psql.number)).close()
