@@ -140,3 +140,20 @@ def test_the_collector_keeps_its_lines_while_its_user_cannot_log_in(tmp_path, co
             collector.wait_until(collector.count_retries, "a retry")
             node.sql("ALTER USER shipper LOGIN")
             assert collector.wait_until_stored(node) == 0
+
+
+def test_a_restarted_collector_neither_repeats_nor_loses_lines(tmp_path):
+    with Cluster(tmp_path, size=1) as cluster:
+        (node,) = cluster.nodes
+        with FileCollector(tmp_path, f"{node.host}:{node.http_port}", create_shipper_users(node)) as collector:
+            collector.append(ROUND_LINES)
+            collector.wait_until_stored(node)
+            node.sql("ALTER USER shipper NOLOGIN")
+            collector.append(ROUND_LINES)
+            collector.wait_until(collector.count_retries, "a retry")
+            collector.process.terminate()
+            collector.process.wait(WAIT_S)
+            node.sql("ALTER USER shipper LOGIN")
+            collector.append(ROUND_LINES)
+            collector.launch()
+            assert collector.wait_until_stored(node) == 0

@@ -106,6 +106,7 @@ class FileCollector(Shipper):
         config["service"]["telemetry"] = {"metrics": {"level": "none"}, "logs": {"sampling": {"enabled": False}}}
         config["exporters"]["otlp_grpc"]["retry_on_failure"].update(initial_interval="1s", max_interval="2s")
         config["exporters"]["otlp_grpc"].update(options)
+        config["extensions"]["file_storage"]["directory"] = str(self.directory / "storage")
         (self.directory / "collector.yml").write_text(yaml.safe_dump(config))
         self.start("collector", "--config=collector.yml")
 
