@@ -513,6 +513,8 @@ PASSWORD_ITERATIONS: Final = 15_000
 PASSWORD_CHECKS_MAX: Final = 2
 #: The timeout for the TLS handshake of an HTTPS client.
 TLS_HANDSHAKE_S: Final = 10.0
+#: How often a query tests whether a client that had closed its side of the connection beforehand still listens.
+CLOSED_CLIENT_PROBE_S: Final = 0.5
 #: The longest token, the largest reply from a token issuer, the timeout for that reply, and the pause before the issuer
 #: is queried again.
 TOKEN_CHARS_MAX: Final = 16_384
@@ -799,7 +801,7 @@ ID_POOL_PARTS_MAX: Final = 16
 #: A batch stays on one shard if its rows times the table's shards are at most this. The pool then has about as many
 #: ids.
 ID_POOL_IDS_MAX: Final = 32_768
-#: Ids that are generated and hashed at a time for a pool.
+#: The fewest ids that are generated and hashed at a time for a pool.
 ID_POOL_REFILL_IDS: Final = 8_192
 #: Tables with a pool of ids, of 40 bytes each.
 ID_POOLS_MAX: Final = 32
@@ -1574,11 +1576,18 @@ LIKE_PATTERN_CHARS_MAX: Final = MIB
 REGEX_EXPANDED_ITEMS_MAX: Final = 100_000
 #: A longer literal in a regular expression is matched in pieces, because preparing one takes cubic time.
 REGEX_LITERAL_CHARS_MAX: Final = 64
+#: How much of one such literal a text is searched for at once, and how much if the literal only repeats itself.
+REGEX_SEARCHED_CHARS_MAX: Final = 4_096
+REGEX_PERIODIC_CHARS_MAX: Final = 400
 #: The estimated memory of the compiled LIKE patterns, and of the regular expressions, that are cached.
 PATTERN_CACHE_BYTES_MAX: Final = 80 * MIB
 #: Time one match of a regular expression may take: a quarter of a second and a microsecond per character of the text.
 REGEX_S: Final = 0.25
 REGEX_CHARACTER_S: Final = 0.000_001
+#: A long literal may be compared at every position, so a pattern gets that microsecond once more for each so many of
+#: its characters, up to this factor.
+REGEX_CHARS_PER_ALLOWANCE: Final = 128
+REGEX_ALLOWANCES_MAX: Final = 8
 #: The tokens (and regex matches), and their total characters, that all steps of an analyzer may produce from one
 #: string.
 ANALYSIS_TOKENS_MAX: Final = 4_000_000

@@ -33,6 +33,7 @@ from cratepy.functions.registry import SCALARS, can_cast, resolve, resolve_aggre
 from cratepy.functions.scalar.json.json_documents import contains
 from cratepy.functions.scalar.text.code_points import NORMAL_FORMS
 from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
+from cratepy.functions.scalar.text.patterns import find_matches
 from cratepy.functions.scalar.text.regex_translation import translate_pattern
 from cratepy.functions.signatures import Declaration
 from cratepy.functions.table_functions import TABLE_FUNCTIONS
@@ -128,7 +129,17 @@ def test_the_calls_that_once_froze_a_node_let_other_threads_run() -> None:
         # Each attempt needs a new pattern, because only its first search is slow.
         *(
             lambda pattern=pattern: compile_bounded(pattern.format("a" * 1_500))[0].search("b" + "a" * 3_000 + "c")
-            for pattern in ("{0}", "(?i){0}", "(?fi){0}", ".*?({0})", "{0}b|{0}c", "(?r){0}")
+            for pattern in (
+                "{0}",
+                "(?i){0}",
+                "(?fi){0}",
+                ".*?({0})",
+                "{0}b|{0}c",
+                "(?r){0}",
+                "{0}c",
+                "(?r){0}c",
+                "b{0}",
+            )
         ),
         partial(translate_pattern, "[" * SIZE),
         *(partial(split_standard, start + "_" * SIZE) for start in ("", "é ")),
@@ -230,3 +241,29 @@ def test_a_long_literal_matches_in_pieces(template: str) -> None:
         pattern, text = template.format("a" * length), "".join(f"{'a' * count}bA" for count in (62, 64, 65, 128, 300))
         ours, theirs = compile_bounded(pattern)[0].finditer(text), re.finditer(pattern, text)
         assert [match.span() for match in ours] == [match.span() for match in theirs]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "text"),
+    [
+        (f"{'a' * 900}b", "a" * 1_000_000),
+        (f"(?i){'ab' * 900}c", "AB" * 500_000),
+        (rf"\w+{'a' * 700}b{'a' * 700}", "a" * 20_000),
+        (rf"\w+{'a' * 300}", f"{'a' * 299}b" * 200),
+        ("a" * 900, f"{'a' * 899}b" * 500),
+    ],
+    ids=range(5),
+)
+def test_a_text_that_nearly_has_a_long_literal_everywhere_is_searched(pattern: str, text: str) -> None:
+    assert find_matches(pattern, "", text) == []
+
+
+def test_long_literals_are_found_in_both_directions() -> None:
+    chance = random.Random(effort.seed("literals"))
+    for _ in range(40):
+        literal = "".join(chance.choice(["a", "b", "ab"]) * chance.choice([1, 70, 450]) for _ in range(3))
+        text = f"{literal[1:]}-x{literal}y-{literal[:-1]}"
+        for template in ("{}", "(?r){}", r"\w({})\w", r"(?ri)\w{}\w", r"\b\w+?{}"):
+            pattern = template.format(literal)
+            ours, theirs = compile_bounded(pattern)[0].search(text), re.search(re.sub(r"\(\?ri?\)", "", pattern), text)
+            assert ours.span() == theirs.span(), pattern

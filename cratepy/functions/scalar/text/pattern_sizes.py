@@ -8,6 +8,7 @@ the package's own parse tree: a second parser could disagree with it about comme
 from __future__ import annotations
 
 import contextlib
+from functools import partial
 from typing import Any, Final
 
 import regex
@@ -23,6 +24,21 @@ ITEM_BYTES: Final = 400
 _pack_literal: Final[Any] = getattr(_PARSER.Sequence, "_flush_characters", None)
 
 
+def _choose_searched_string(literal: Any, reverse: bool) -> tuple[int, Any]:
+    """Return the offset and the longest start of a literal whose tables are cheap, for the search before a match.
+
+    The tables cost much only if a long end of the string occurs earlier in it too.
+    """
+    direction, step = -1 if reverse else 1, limits.REGEX_LITERAL_CHARS_MAX
+    characters = literal.characters[::direction][: limits.REGEX_SEARCHED_CHARS_MAX]
+    text, length_min = "".join(map(chr, characters)), limits.REGEX_PERIODIC_CHARS_MAX
+    if literal.case_flags & regex.IGNORECASE:
+        text, length_min = "".join(letter.upper().casefold()[0] for letter in text), length_min // 2
+    first_ends = {text[end - step : end]: end for end in range(len(text), step - 1, -1)}
+    length = max(length_min, *first_ends.values())
+    return 0, _PARSER.String(characters[:length][::direction], literal.case_flags)
+
+
 def _pack_literal_in_pieces(info: Any, characters: list[int], case_flags: int, items: list[Any]) -> None:
     """Append a run of literal characters to the items of a sequence, as several short strings.
 
@@ -33,9 +49,13 @@ def _pack_literal_in_pieces(info: Any, characters: list[int], case_flags: int, i
     _pack_literal(info, characters, case_flags, packed)
     step = limits.REGEX_LITERAL_CHARS_MAX
     for item in packed:
-        if isinstance(item, _PARSER.String) and item.case_flags != _PARSER.FULLIGNORECASE:
-            starts = range(0, len(item.characters), step)
-            items += [_PARSER.String(item.characters[start : start + step], item.case_flags) for start in starts]
+        is_long = isinstance(item, _PARSER.String) and len(item.characters) > step
+        if is_long and item.case_flags != _PARSER.FULLIGNORECASE:
+            for start in range(0, len(item.characters), step):
+                piece = _PARSER.String(item.characters[start : start + step], item.case_flags)
+                # A piece alone may occur everywhere in a text that lacks the literal.
+                piece.get_required_string = partial(_choose_searched_string, item)
+                items.append(piece)
         else:
             items.append(item)
 

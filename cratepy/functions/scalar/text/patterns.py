@@ -94,7 +94,8 @@ def match_with_limits(match: Callable[[float, bool], _T], pattern: str, text: st
 
     Raises SQLParseError if it runs out of time or memory.
     """
-    seconds = limits.REGEX_S + limits.REGEX_CHARACTER_S * len(text)
+    allowances = min(1 + len(pattern) // limits.REGEX_CHARS_PER_ALLOWANCE, limits.REGEX_ALLOWANCES_MAX)
+    seconds = limits.REGEX_S + limits.REGEX_CHARACTER_S * allowances * len(text)
     if len(text) >= limits.LARGE_VALUE_BYTES and _REPEATED_GROUP.search(pattern):
         check_result("a regular expression", 0, work_bytes=_REPETITION_BYTES * len(text))
     try:
