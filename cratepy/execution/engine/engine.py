@@ -19,7 +19,7 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError
+from cratepy.errors import CircuitBreaking, CrateError
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.engine import failures
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, limit_batch_rows
@@ -415,14 +415,20 @@ class Engine:
         flat = with_frame_sizes(flat, has_wide_rows=row_bytes >= limits.LARGE_VALUE_BYTES)
         flat = split_windows(flat, context, prefers_streaming=mode in NARROW_BATCH_ROWS)
         memory_bytes = self.memory_limit(context)
-        ctx = RenderContext(context, status, memory_bytes)
-        guard = JoinGuard(flat, [source.row_count for source in inputs], ctx)
         has_partitions = mode in (ExecutionMode.PARALLEL, ExecutionMode.MERGING)
-        sql = Renderer(
-            ctx, guard, gathers_sides=mode is ExecutionMode.MERGING, has_partitions=has_partitions
-        ).render_query(flat)
-        check_nesting(sql)
-        promise = Promise("the constants of a statement", limits.ENGINE_CONSTANT_COPIES * ctx.parameter_bytes)
+        for shares_constants in (False, True):
+            ctx = RenderContext(context, status, memory_bytes, shares_constants=shares_constants)
+            guard = JoinGuard(flat, [source.row_count for source in inputs], ctx)
+            sql = Renderer(
+                ctx, guard, gathers_sides=mode is ExecutionMode.MERGING, has_partitions=has_partitions
+            ).render_query(flat)
+            check_nesting(sql)
+            try:
+                promise = Promise("the constants of a statement", limits.ENGINE_CONSTANT_COPIES * ctx.parameter_bytes)
+                break
+            except CircuitBreaking:
+                if shares_constants:
+                    raise
         series_check = guard.bigint_check_kernel() if any(isinstance(source, Series) for source in inputs) else ""
         batch_rows = guard.batch_rows or (BATCH_ROWS if ctx.has_heavy_kernels else LONG_BATCH_ROWS)
         threads = self._partitions

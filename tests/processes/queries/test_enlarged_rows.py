@@ -60,6 +60,14 @@ def test_a_long_parameter_counts_with_its_real_size(node: Node) -> None:
     assert peak() < _MEMORY_MIB
 
 
+@pytest.mark.parametrize(("condition", "count"), [("a::text || b IN (?, '11')", 1), ("strpos(?, a::text || b) > 0", 2)])
+def test_a_parameter_that_is_too_long_to_be_copied_is_shared(node: Node, condition: str, count: int) -> None:
+    query = f"SELECT count(*) FROM generate_series(1, 3) a, generate_series(1, 3) b WHERE {condition}"
+    with peak_memory_mib(node) as peak:
+        assert node.sql(query, ["a" * 33_000_000 + "123"], timeout_s=300)["rows"] == [[count]]
+    assert peak() < _MEMORY_MIB
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("item", ["repeat('x', 10000000)", "repeat('x', 10000000) || v"])
 def test_many_statements_with_long_constants_are_answered_or_refused(node: Node, item: str) -> None:

@@ -144,6 +144,8 @@ class RenderContext:
     literal_bytes: int = 0
     #: The size of those that are query parameters, which the engine copies while it plans.
     parameter_bytes: int = 0
+    #: Whether large constants become UDFs instead. That saves the copies, but the engine treats them like columns.
+    shares_constants: bool = False
     #: The item of a select list that is being rendered.
     selected: Expression | None = None
     #: The number of constants in the SQL that may contain U+0000.
@@ -360,19 +362,18 @@ def _render_constant(expression: Expression, ctx: RenderContext) -> str | None:
     if ctx.constant_bytes > row_bytes_max():
         raise CircuitBreaking(f"Constants take more than the limit of {row_bytes_max()} bytes")
     if expression is ctx.selected and expression.type == TEXT and len(value or "") >= limits.LARGE_BATCH_BYTES:
-        return _render_long_text(value, ctx)
+        ctx.literal_bytes += value_bytes(value)
+        return _render_shared(encode_values([value], TEXT), ctx)
     return render_literal(value, expression.type, ctx)
 
 
-def _render_long_text(text: str, ctx: RenderContext) -> str:
-    """Render a text as a UDF whose rows all refer to one copy. The engine would make many copies of a parameter."""
-    ctx.literal_bytes += value_bytes(text)
-    row = encode_values([text], TEXT)
+def _render_shared(row: Any, ctx: RenderContext) -> str:
+    """Render an array of one value as a UDF that repeats it. The engine would make many copies of a parameter."""
 
     def repeat(counter: Any) -> Any:
         return take(row, np.zeros(len(counter), np.int64))
 
-    return f"{ctx.add_kernel(repeat, lambda: repeat, [pa.float64()], arrow_type(TEXT))}({_ROW_COUNTER})"
+    return f"{ctx.add_kernel(repeat, lambda: repeat, [pa.float64()], row.type)}({_ROW_COUNTER})"
 
 
 def render_literal(value: Any, data_type: DataType, ctx: RenderContext) -> str:
@@ -398,7 +399,10 @@ def render_literal(value: Any, data_type: DataType, ctx: RenderContext) -> str:
     ctx.nul_constants += "\0" in value if isinstance(value, str) else "\\x00" in repr(value)
     encoded = encode_values([value], data_type)
     # The estimate counts three bytes for every character of a text that is not pure ASCII.
-    ctx.parameter_bytes += min(value_bytes(value), encoded.get_total_buffer_size())
+    size_bytes = min(value_bytes(value), encoded.get_total_buffer_size())
+    if ctx.shares_constants and size_bytes >= limits.LARGE_BATCH_BYTES:
+        return _render_shared(encoded, ctx)
+    ctx.parameter_bytes += size_bytes
     return f"arrow_cast({ctx.add_parameter(encoded[0])}, '{arrow_name(data_type)}')"
 
 
