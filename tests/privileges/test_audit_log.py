@@ -298,3 +298,24 @@ async def test_statements_that_need_no_privilege_neither_flood_the_log_nor_hide_
             ("refusal", f"KILL '{ids['admin']}'", False),
         ]
         await node.run(f"KILL '{ids['admin']}'")
+
+
+@in_trio
+@mock.patch.object(limits, "AUDIT_KINDS_PER_CLIENT_MAX", 3)
+async def test_only_the_tokens_of_an_administrator_get_a_row_each():
+    async with start_audited() as node:
+        for user in ("ann", "admin"):
+            for name in "abcdefghij":
+                await node.attempt(f"CREATE TOKEN {name} FOR {user}", user)
+                await node.attempt(f"DROP TOKEN {name} FOR {user}", user)
+        assert await read(node, "event", "username = 'ann' AND stmt IS NOT NULL") == [("refusal",)] * 6
+        assert await read(node, "event", "username = 'admin'") == [("privileges",)] * 20
+
+
+@in_trio
+async def test_checks_name_a_repository_only_to_users_who_may_list_it():
+    async with start_node(SETUP[:2]) as node:
+        for table, shown in (("checks", "#1"), ("backups", "store")):
+            await node.run(f"GRANT DQL ON TABLE sys.{table} TO ann")
+            ((text,),) = await node.run("SELECT description FROM sys.checks WHERE id = 112", "ann")
+            assert text.endswith(f"Repositories: {shown} (no good snapshot).")

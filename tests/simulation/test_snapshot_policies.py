@@ -294,6 +294,8 @@ def test_a_policy_reports_that_the_files_of_dropped_snapshots_stay() -> None:
         await _wait(node, lambda policy: damaged.name in policy.upkeep.cleanup_error)
         state, now_ms = node.cluster.state, node.statements.for_sessions.clock.wall_ms()
         assert [check.id for check in background_checks(state, state, now_ms) if not check.passed] == [111]
+        (failed,) = (check for check in background_checks(state, state, now_ms, "stranger") if not check.passed)
+        assert "Affected: #1 (" in failed.description
         await node.sql(f'DROP SNAPSHOT r."{damaged.name}"')
         await _wait(node, lambda policy: not policy.upkeep.cleanup_error)
 

@@ -24,8 +24,10 @@ from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.invalid_settings import find_invalid_settings
 from cratepy.execution.system.large_targets import list_large_targets
 from cratepy.execution.system.rules import find_receiver_errors, list_failing_rules
+from cratepy.execution.system.shown_names import ShownNames
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.catalog_objects import RuleGroup
+from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.machines import count_data_machines, count_machines
@@ -224,17 +226,20 @@ def _check_tables(check_id: int, rule: str, failing: Sequence[TableDefinition]) 
     return Check(check_id, MEDIUM, f"{rule} Affected tables: {_list_names(names)}." if names else rule, not names)
 
 
-def background_checks(state: ClusterState, visible: ClusterState, now_ms: int) -> Iterator[Check]:
+def background_checks(
+    state: ClusterState, visible: ClusterState, now_ms: int, user: str = SUPERUSER
+) -> Iterator[Check]:
     """Yield the checks of backups, subscriptions, retention and rewrites, each only if the cluster has any.
 
     The checks of tables cover only those in ``visible``. Errors may name other tables, so no check quotes one.
     """
+    names = ShownNames(state, user)
     if state.snapshot_policies:
-        yield from _check_policies(state, now_ms)
+        yield from _check_policies(state, names, now_ms)
     if state.repositories:
-        yield _check_repositories(state, now_ms)
+        yield _check_repositories(state, names, now_ms)
     if state.subscriptions:
-        yield _check_subscriptions(state, now_ms)
+        yield _check_subscriptions(state, names, now_ms)
     if retained := list(list_retention(visible)):
         delayed = [
             f"{table.name} ({delay.cause} for {_format_duration(now_ms - delay.since_ms)})"
@@ -249,7 +254,7 @@ def background_checks(state: ClusterState, visible: ClusterState, now_ms: int) -
         yield _report(124, HIGH, rule, list_damaged_tables(visible))
     if state.cold_owners or state.cold_releases:
         rule = "The files of dropped cold partitions should be deleted."
-        yield _report(125, MEDIUM, rule, list_waiting_deletions(state))
+        yield _report(125, MEDIUM, rule, list_waiting_deletions(state, names))
     yield from _check_owners(state, visible, [table for table, _ in retained])
     if resizes := [resize for resize in list_resizes(state, visible) if resize.percent is not None]:
         listed = [f"{resize.definition.name} ({resize.percent:.0f} % copied, {resize.cause})" for resize in resizes]
@@ -280,15 +285,17 @@ def _check_owners(state: ClusterState, visible: ClusterState, retained: Sequence
         yield Check(117, MEDIUM, text, passed=False)
 
 
-def _check_policies(state: ClusterState, now_ms: int) -> Iterator[Check]:
+def _check_policies(state: ClusterState, names: ShownNames, now_ms: int) -> Iterator[Check]:
     """Yield the checks that no snapshot policy is overdue, and that no enabled one has an error."""
     policies = state.snapshot_policies.values()
     overdue = [
-        _describe_backup(policy.name, policy.outcomes, now_ms) for policy in policies if policy.is_overdue(now_ms)
+        _describe_backup(names.show("policy", policy.name), policy.outcomes, now_ms)
+        for policy in policies
+        if policy.is_overdue(now_ms)
     ]
     yield _report(110, HIGH, "Every snapshot policy should have a recent good snapshot.", overdue)
     failing = [
-        f"{policy.name} ({work})"
+        f"{names.show('policy', policy.name)} ({work})"
         for policy in policies
         for work, has_failed in (
             ("snapshot", policy.outcomes.failures),
@@ -300,9 +307,9 @@ def _check_policies(state: ClusterState, now_ms: int) -> Iterator[Check]:
     yield _report(111, HIGH, "The work of every snapshot policy should succeed; see sys.snapshot_policies.", failing)
 
 
-def _check_repositories(state: ClusterState, now_ms: int) -> Check:
+def _check_repositories(state: ClusterState, names: ShownNames, now_ms: int) -> Check:
     """Check that no repository's latest snapshot has failed recently, and state the age of the last good ones."""
-    backups = {name: state.backups.get(name, BackupOutcomes()) for name in state.repositories}
+    backups = {names.show("repository", name): state.backups.get(name, BackupOutcomes()) for name in state.repositories}
     ages = _list_names([_describe_backup(name, outcomes, now_ms) for name, outcomes in backups.items()])
     failed = [
         name
@@ -313,9 +320,9 @@ def _check_repositories(state: ClusterState, now_ms: int) -> Check:
     return _report(112, MEDIUM, rule, failed)
 
 
-def _check_subscriptions(state: ClusterState, now_ms: int) -> Check:
+def _check_subscriptions(state: ClusterState, names: ShownNames, now_ms: int) -> Check:
     behind = [
-        f"{subscription.subscription.name} ({subscription.state.lower()}"
+        f"{names.show('subscription', subscription.subscription.name)} ({subscription.state.lower()}"
         + (")" if subscription.lag_ms is None else f", {_format_duration(subscription.lag_ms)} behind)")
         for subscription in list_subscriptions(state, now_ms)
         if subscription.state == "FAILING" or (subscription.lag_ms or 0) > limits.SUBSCRIPTION_LAG_WARNING_MS
@@ -428,7 +435,7 @@ def _list_names(names: Sequence[str]) -> str:
 def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     """Yield the rows of ``sys.checks``."""
     redundancy = redundancy_checks(view.whole_state, view.state, view.local.missing_nodes())
-    background = background_checks(view.whole_state, view.state, view.context.now_ms)
+    background = background_checks(view.whole_state, view.state, view.context.now_ms, view.context.user)
     by_access = (*_check_stored_settings(view), *_check_segment_builds(view), *_check_retention_losses(view))
     others = (*_check_audit_log(view), *_check_rules(view), *_check_rollup_values(view))
     for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *others):
@@ -550,7 +557,8 @@ def _check_cold_files(view: SystemView) -> Iterator[Check]:
         failing = view.local.task_statuses()[Task.COLD_SCRUB].failing
         names = {cold.repository for cold in tiers if cold.damaged or f"repository [{cold.repository}]" in failing}
         rule = "The repositories should have all files of cold partitions; see the node's log."
-        yield _report(105, HIGH, rule, sorted(names))
+        shown = ShownNames(view.whole_state, view.context.user)
+        yield _report(105, HIGH, rule, sorted(shown.show("repository", name) for name in names))
 
 
 def _check_targets(view: SystemView) -> Iterator[Check]:

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from cratepy.execution.system.background_work import list_resizes, list_retention, list_subscriptions
-from cratepy.model.catalog.roles import Access
+from cratepy.execution.system.shown_names import ShownNames
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_awaited_rollups, is_locked_out
@@ -51,27 +51,12 @@ def collect_background_metrics(state: ClusterState, now_ms: int, user: str) -> I
         name: Metric(f"cratepy_{name.removesuffix('_total')}", text, "counter" if name.endswith("_total") else "gauge")
         for name, text in _DESCRIPTIONS.items()
     }
-    stand_ins = _number_hidden_names(state, Access(state.roles, user))
+    names = ShownNames(state, user)
     for sample in (_sample_backups, _sample_subscriptions, _sample_retention, _sample_rewrites):
         for name, labels, value in sample(state, now_ms):
-            shown = {label: stand_ins.get((label, text), text) for label, text in labels.items()}
+            shown = {label: names.show(label, text) for label, text in labels.items()}
             families[name].add_sample(f"cratepy_{name}", shown, float(value))
     yield from families.values()
-
-
-def _number_hidden_names(state: ClusterState, access: Access) -> dict[tuple[str, str], str]:
-    """Return a stand-in for each label and name that the user cannot read in a system table."""
-    repositories = {*state.repositories, *(policy.repository for policy in state.snapshot_policies.values())}
-    return {
-        (label, name): f"#{number}"
-        for label, names, tables in (
-            ("repository", repositories, ("repositories", "backups")),
-            ("policy", set(state.snapshot_policies), ("snapshot_policies",)),
-            ("subscription", set(state.subscriptions), ("subscriptions",)),
-        )
-        if not any(access.may("DQL", "sys", table) for table in tables)
-        for number, name in enumerate(sorted(names), 1)
-    }
 
 
 def _sample_backups(state: ClusterState, now_ms: int) -> Iterator[_Sample]:
