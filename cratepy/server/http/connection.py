@@ -50,6 +50,7 @@ from cratepy.server.http.arguments import (
     BulkArguments,
 )
 from cratepy.server.http.blobs import BLOB_PATH, handle_blob_request
+from cratepy.server.http.closed_clients import CONTINUE, run_while_client_listens
 from cratepy.server.http.fast_path import HttpFastPath
 from cratepy.server.http.login import HttpLogin
 from cratepy.server.http.readiness import LEVELS, unready_reason
@@ -190,7 +191,7 @@ class HttpConnection:
         for event in events:
             match event:
                 case ContinueExpected():
-                    client.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+                    client.write(CONTINUE)
                 case Request():
                     self._turns += 1
                     if self._turns % limits.CONNECTION_TURN_MAX == 0:
@@ -365,7 +366,8 @@ class HttpConnection:
             lent = self._agent_sessions.lend(request, user)
         with lent as session:
             session.agent_token = self._login.token
-            reply = await serve(
+            answer = partial(
+                serve,
                 endpoint,
                 request,
                 session,
@@ -374,6 +376,8 @@ class HttpConnection:
                 body_bytes_max=settings.body_bytes_max,
                 arrival=self._arrival,
             )
+            may_be_gone = self._client.is_hung_up and endpoint.is_query and not request.is_http_1_0
+            reply = await (run_while_client_listens(self._client, answer) if may_be_gone else answer())
         if endpoint.uses_sql_session:
             extra += self._report_session()
         encoded = reply.encode(request, extra + state_header(self._services))

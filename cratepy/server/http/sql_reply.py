@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any
 
 import pyarrow as pa
 import trio
@@ -20,7 +22,7 @@ from cratepy.execution.commands.key_updates import refuse_bulk_key_update
 from cratepy.execution.pending_jobs import Answer
 from cratepy.execution.results import BulkItem, Result, run_length_encode
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
-from cratepy.model.plan.plans import CompiledStatement
+from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.statements import SqlRequest, restore_key_digits
@@ -33,6 +35,7 @@ from cratepy.server.http.arguments import (
     find_cut_keys,
     get_target_types,
 )
+from cratepy.server.http.closed_clients import run_while_client_listens
 from cratepy.server.http.result_formats import ArrowEncoder, CsvEncoder, JsonEncoder, JsonLinesEncoder, ResultEncoder
 from cratepy.server.net.slices import admit_rows, count_result_bytes, is_quick, rows_per_slice
 from cratepy.server.net.sockets import ClientSocket
@@ -97,6 +100,16 @@ class SqlReply:
         if compiled.numeric_keys:
             request = await trio.to_thread.run_sync(restore_key_digits, request, compiled.numeric_keys)
         parameters = bind_arguments(compiled, request.arguments, types, session.settings)
+        answer = partial(self._execute_bound, request, compiled, parameters, on_result)
+        if self.client.is_hung_up and self.is_chunked and isinstance(compiled.plan, QueryPlan):
+            return await run_while_client_listens(self.client, answer, lambda: self.is_streaming)
+        return await answer()
+
+    async def _execute_bound(
+        self, request: SqlRequest, compiled: CompiledStatement, parameters: Sequence[Any], on_result: Callable[[], None]
+    ) -> bool:
+        """Execute a statement and write its result. Return like :meth:`execute`."""
+        session = self.session
         result = await session.execute(compiled, parameters, is_refreshed=self.is_refreshed)
         on_result()
         if compiled.key_parameters:

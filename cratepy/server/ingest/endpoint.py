@@ -74,6 +74,8 @@ class Endpoint:
     uses_sql_session: bool = False
     #: The name under which the requests are counted, or None if they bring no data.
     protocol: str | None = None
+    #: Whether a request only reads, so that it is of no use once its client is gone.
+    is_query: bool = False
 
     def check_body_size(self, request: Request, size_bytes: int) -> None:
         """Raise BodyTooLarge if a body that is sent as this many bytes cannot be within the limit."""

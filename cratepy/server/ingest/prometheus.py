@@ -97,7 +97,7 @@ async def _read(call: Call) -> Reply:
 
 
 WRITE: Final = Endpoint(handle=_write, protocol="remote_write")
-READ: Final = Endpoint(handle=_read, body_bytes_max=limits.REMOTE_READ_REQUEST_BYTES_MAX)
+READ: Final = Endpoint(handle=_read, is_query=True, body_bytes_max=limits.REMOTE_READ_REQUEST_BYTES_MAX)
 
 
 def _choose_schema(call: Call) -> str:

@@ -78,6 +78,7 @@ def _describe_error(_request: Request, status: int, error: CrateError) -> Reply:
 
 
 _API: Final = Endpoint(
+    is_query=True,
     handle=_handle,
     describe_error=_describe_error,
     methods=("GET", "POST"),

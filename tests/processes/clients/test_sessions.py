@@ -8,6 +8,7 @@ import time
 from typing import Any
 
 import psycopg
+import pytest
 
 from harness.processes import Cluster, Node
 
@@ -96,6 +97,27 @@ def test_a_statement_cancelled_by_a_disconnect_is_logged_with_that_reason(cluste
     with socket.create_connection(("127.0.0.1", node.http_port), timeout=10) as client:
         client.sendall(f"POST /_sql HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
         _rows(node, "SELECT 1 FROM sys.jobs WHERE stmt = ?", text)
+    assert _rows(node, "SELECT error FROM sys.jobs_log WHERE stmt = ?", text) == [["Job killed. client disconnected"]]
+
+
+def _send_and_close_half(node: Node, text: str) -> socket.socket:
+    """Send a statement in one packet with the end of the stream, so that the node knows of that before it reads."""
+    body = json.dumps({"stmt": text})
+    client = socket.create_connection(("127.0.0.1", node.http_port), timeout=60)
+    client.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
+    client.sendall(b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n")
+    assert b"live" in client.recv(4096)
+    client.sendall(f"POST /_sql HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
+    client.shutdown(socket.SHUT_WR)
+    return client
+
+
+@pytest.mark.linux
+def test_a_query_ends_if_its_client_left_before_it_was_read_but_not_if_it_listens(cluster: Cluster) -> None:
+    node, text = cluster.nodes[0], "SELECT pg_sleep(200)"
+    _send_and_close_half(node, text).close()
+    with _send_and_close_half(node, "SELECT 47, pg_sleep(1.2)") as client, client.makefile("rb") as reply:
+        assert b'"rows":[[47,' in reply.read()
     assert _rows(node, "SELECT error FROM sys.jobs_log WHERE stmt = ?", text) == [["Job killed. client disconnected"]]
 
 

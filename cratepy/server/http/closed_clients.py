@@ -1,0 +1,45 @@
+"""Stops the query of a client that had closed its connection before the node read the request.
+
+Such a client may have closed only its sending half, as netcat does, and still wait for the reply. Only sending tells
+the two apart, because a client that is gone answers with a reset. So a slow query sends an interim response, which
+every client of HTTP/1.1 has to accept (RFC 9110, section 15.2).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+import trio
+
+from cratepy import limits
+from cratepy.server.net.sockets import ClientSocket
+from cratepy.tasks import run_concurrently
+
+CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+_T = TypeVar("_T")
+
+
+async def run_while_client_listens(
+    client: ClientSocket, query: Callable[[], Awaitable[_T]], has_begun_reply: Callable[[], bool] = lambda: False
+) -> _T:
+    """Return the result of ``query``, or cancel it and raise ClientGone once the client turns out to be gone."""
+    results: list[_T] = []
+    probing = trio.CancelScope()
+
+    async def answer() -> None:
+        results.append(await query())
+        probing.cancel()
+
+    async def probe() -> None:
+        with probing:
+            data = CONTINUE
+            while True:
+                await trio.sleep(limits.CLOSED_CLIENT_PROBE_S)
+                if not client.has_unsent_data:
+                    client.write(b"" if client.pending_bytes or has_begun_reply() else data)
+                    client.send_nowait()  # Even an empty send fails after a reset.
+                data = b""
+
+    await run_concurrently([answer, probe], lambda task: task())
+    return results.pop()
