@@ -13,7 +13,7 @@ docs/architecture/logs.md#repeated-requests.
 from __future__ import annotations
 
 import base64
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import numpy as np
@@ -29,8 +29,19 @@ _TIME_SHIFTS: Final = np.array([18, 12, 6, 0])
 _ID_CHARS: Final = 20
 _DIGITS: Final = np.frombuffer(b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_", np.uint8)
 #: The two base64url characters of each number of 12 bits.
-_PAIRS: Final = np.stack([_DIGITS.repeat(64), np.tile(_DIGITS, 64)], axis=1).view(np.uint16).ravel()
-_PAIR_TEXTS: Final[list[str]] = _PAIRS.view("S2").astype(str).tolist()
+DIGIT_PAIRS: Final = np.stack([_DIGITS.repeat(64), np.tile(_DIGITS, 64)], axis=1).view(np.uint16).ravel()
+_PAIR_TEXTS: Final[list[str]] = DIGIT_PAIRS.view("S2").astype(str).tolist()
+
+
+def join_ids(prefixes: Sequence[str], codes: np.ndarray | None, counters: np.ndarray) -> pa.StringArray:
+    """Return generated ids, given the index of each one's prefix, if there are several, and its counter (int64)."""
+    count = len(counters)
+    templates = np.frombuffer("".join(prefixes).encode(), "S12").astype("S20")
+    ids = templates.repeat(count) if codes is None else templates.take(codes)
+    for pairs, shift in zip(ids.view(np.uint16).reshape(count, 10).T[6:], (36, 24, 12, 0), strict=True):
+        pairs[:] = DIGIT_PAIRS.take(counters >> shift & 4095)
+    offsets = np.arange(0, ids.nbytes + 1, 20, dtype=np.int32)
+    return pa.StringArray.from_buffers(count, pa.py_buffer(offsets), pa.py_buffer(ids.view(np.uint8)), null_count=0)
 
 
 def make_digest_ids(digests: bytes, times_s: np.ndarray, numbers: np.ndarray | None = None) -> pa.StringArray:
@@ -67,7 +78,7 @@ def hash_digest_ids(digest: bytes, time_s: int, count: int) -> np.ndarray:
     (first,) = list_digest_ids(digest, time_s, [0])
     # Only the last four characters differ, and each half of them stands for 12 bits.
     counters: np.ndarray = int.from_bytes(base64.urlsafe_b64decode(first[-4:])) + np.arange(count)
-    tails = np.stack([_PAIRS.take(counters >> 12), _PAIRS.take(counters & 4095)], axis=1)
+    tails = np.stack([DIGIT_PAIRS.take(counters >> 12), DIGIT_PAIRS.take(counters & 4095)], axis=1)
     return hash_routing_tails(first[:-4], tails.view(np.uint8))
 
 

@@ -26,7 +26,8 @@ import pyarrow as pa
 from cratepy.clock import Clock
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
-from cratepy.model.cluster.bulk_routing import hash_routing_values
+from cratepy.model.cluster.bulk_routing import hash_routing_tails, hash_routing_values
+from cratepy.model.cluster.digest_ids import join_ids
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import JSON_KINDS, TEXT_KINDS, from_arrow
 from cratepy.types.data_types import DataType, TypeKind
@@ -236,11 +237,13 @@ class IdGenerator:
 
     def take_array(self, count: int) -> pa.StringArray:
         """Return ``count`` new ids as an array, without a Python string for each."""
-        characters: np.ndarray = np.empty((count, 20), dtype=np.uint8)
-        characters[:, :12] = np.frombuffer(self._prefix.encode(), np.uint8)
-        characters[:, 12:] = np.frombuffer(_encode_counters(self._reserve(count), count), np.uint8).reshape(count, 8)
-        offsets: np.ndarray = np.arange(0, characters.size + 1, 20, dtype=np.int32)
-        return pa.StringArray.from_buffers(count, pa.py_buffer(offsets), pa.py_buffer(characters))
+        return join_ids([self._prefix], None, self._reserve(count) + np.arange(count, dtype=np.int64))
+
+    def take_routed(self, count: int) -> tuple[pa.StringArray, np.ndarray]:
+        """Return ``count`` new ids as an array, and the routing hash of each."""
+        ids = self.take_array(count)
+        characters = np.frombuffer(ids.buffers()[2], np.uint8).reshape(count, -1)
+        return ids, hash_routing_tails(self._prefix, characters[:, len(self._prefix) :])
 
     def _reserve(self, count: int) -> int:
         """Return the first of ``count`` unused counter values."""
@@ -301,7 +304,9 @@ def shards_of_hashes(
     hashes: np.ndarray[Any, np.dtype[np.int64]], definition: TableDefinition
 ) -> np.ndarray[Any, np.dtype[np.int64]]:
     """Return the shard number for each routing hash."""
-    return hashes % definition.routing_shards // (definition.routing_shards // definition.shards)
+    # NumPy divides by a constant several times as fast as it takes a remainder.
+    slots = hashes - hashes // definition.routing_shards * definition.routing_shards
+    return slots // (definition.routing_shards // definition.shards)
 
 
 def routing_column(definition: TableDefinition) -> KeyColumn | None:

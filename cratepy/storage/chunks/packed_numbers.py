@@ -92,14 +92,15 @@ def pack_integers(values: np.ndarray, zstd: pa.Codec) -> Planes:
     """Pack integers of any width as they are or as differences, whichever a trial finds to be smaller."""
     values = values.view(f"i{values.itemsize}")
     if len(values) <= _TRIAL_VALUES:
-        return min(_pack_values(values, zstd), _pack_differences(values, zstd), key=packed_size)
+        return min(_pack_values(values, zstd), pack_differences(values, zstd), key=packed_size)
     trial = values[(len(values) - _TRIAL_VALUES) // 2 :][:_TRIAL_VALUES]
     # Differences take longer to read, so they have to save a little.
-    is_smooth = packed_size(_pack_differences(trial, _ZSTD)) * 1.05 < packed_size(_pack_values(trial, _ZSTD))
-    return _pack_differences(values, zstd) if is_smooth else _pack_values(values, zstd)
+    is_smooth = packed_size(pack_differences(trial, _ZSTD)) * 1.05 < packed_size(_pack_values(trial, _ZSTD))
+    return pack_differences(values, zstd) if is_smooth else _pack_values(values, zstd)
 
 
-def _pack_differences(values: np.ndarray, zstd: pa.Codec) -> Planes:
+def pack_differences(values: np.ndarray, zstd: pa.Codec) -> Planes:
+    """Pack signed integers as the difference of each from the one before."""
     if not len(values):
         return _pack_values(values, zstd)
     differences = _pack_values(values[1:] - values[:-1], zstd)
@@ -193,7 +194,7 @@ def pack_floats(values: np.ndarray, starts: np.ndarray, zstd: pa.Codec) -> Decim
     return Decimals(
         pack_runs(integers, starts, zstd),
         pack_integers(exponents, zstd),
-        _pack_differences(positions, zstd),
+        pack_differences(positions, zstd),
         _pack_values(corrections[positions].astype(np.int64), zstd),
     )
 

@@ -90,21 +90,23 @@ def _text_words(values: pa.Array) -> np.ndarray:
     if not lengths.any():
         return words
     characters = characters if characters.size >= _WORD else characters.to_pybytes() + bytes(_WORD)
-    at = np.ndarray(len(characters) - _WORD + 1, "<u8", characters, strides=(1,))
-    # Shift out the bytes of adjacent strings: a short string's word overlaps the next one or, at the end of the buffer,
-    # the previous one.
+    # NumPy gathers raw bytes faster than integers that are not aligned.
+    at = np.ndarray(len(characters) - _WORD + 1, "V8", characters, strides=(1,))
     inside = np.minimum(starts, len(at) - 1)
-    first = (
-        at[inside]
-        >> (8 * (starts - inside)).astype(np.uint64)
-        << (8 * (_WORD - np.minimum(lengths, _WORD))).astype(np.uint64)
-    )
-    words = words * _ODD ^ first
-    longer = np.flatnonzero(lengths > _WORD)
+    first = at[inside].view("<u8")
+    longer: slice | np.ndarray = slice(None)
+    if lengths.min() <= _WORD:
+        # Shift out the bytes of adjacent strings: a short string's word overlaps the next one or, at the end of the
+        # buffer, the previous one.
+        first >>= (8 * (starts - inside)).view(np.uint64)
+        first <<= (8 * (_WORD - np.minimum(lengths, _WORD))).view(np.uint64)
+        longer = np.flatnonzero(lengths > _WORD)
+    words *= _ODD
+    words ^= first
     starts, rest, mixed = starts[longer], lengths[longer] - _WORD, words[longer]
     for places in (starts + rest // 3, starts + 2 * rest // 3, starts + rest):
         mixed *= _ODD
         mixed ^= mixed >> 32
-        mixed += at[places]
+        mixed += at[places].view("<u8")
     words[longer] = mixed
     return words

@@ -268,11 +268,9 @@ def _folded_product(a: np.ndarray, b: np.ndarray) -> np.ndarray:
     half = np.uint64(32)
     a_low, a_high = a & _LOW_HALF, a >> half
     b_low, b_high = b & _LOW_HALF, b >> half
-    low = a_low * b_low
-    middle = a_high * b_low
-    cross = (low >> half) + (middle & _LOW_HALF) + a_low * b_high
-    upper = (middle >> half) + (cross >> half) + a_high * b_high
-    return upper ^ ((cross << half) | (low & _LOW_HALF))
+    middle = a_high * b_low + (a_low * b_low >> half)
+    cross = a_low * b_high + (middle & _LOW_HALF)
+    return (a_high * b_high + (middle >> half) + (cross >> half)) ^ a * b
 
 
 def _avalanche(numbers: np.ndarray) -> np.ndarray:
@@ -285,6 +283,8 @@ def _avalanche(numbers: np.ndarray) -> np.ndarray:
 
 def splitmix64(words: np.ndarray) -> np.ndarray:
     """Hash 64-bit words with the splitmix64 finalizer, in which each input bit affects half of the output bits."""
-    words = (words ^ (words >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
-    words = (words ^ (words >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)
+    words = words ^ (words >> np.uint64(30))
+    words *= np.uint64(0xBF58476D1CE4E5B9)
+    words ^= words >> np.uint64(27)
+    words *= np.uint64(0x94D049BB133111EB)
     return words ^ (words >> np.uint64(31))

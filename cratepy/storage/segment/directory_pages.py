@@ -22,7 +22,14 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.decoders import make_msgpack_decoder
 from cratepy.storage.chunks.column_cache import ColumnCache
-from cratepy.storage.chunks.packed_numbers import Planes, compress, decompress, pack_integers, unpack_numbers
+from cratepy.storage.chunks.packed_numbers import (
+    Planes,
+    compress,
+    decompress,
+    pack_differences,
+    pack_integers,
+    unpack_numbers,
+)
 from cratepy.storage.chunks.packing import BALANCED
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.segment.json_members import string_buffers
@@ -95,8 +102,13 @@ class PageWriter:
         """Append a list whose items have an integer in each column."""
         size = limits.DIRECTORY_PAGE_NUMBERS
         wide: list[np.ndarray] = [column.astype(np.int64, copy=False) for column in columns]
+        # A long ascending column needs no trial, which would pack each page twice.
+        packers = [
+            (pack_differences if len(column) > size and (column[1:] >= column[:-1]).all() else pack_integers, column)
+            for column in wide
+        ]
         pages = [
-            self.add([pack_integers(column[first : first + size], BALANCED.zstd) for column in wide])
+            self.add([pack(column[first : first + size], BALANCED.zstd) for pack, column in packers])
             for first in range(0, len(wide[0]), size)
         ]
         return PagedList(len(wide[0]), size, pages, wide[0][::size].tolist())

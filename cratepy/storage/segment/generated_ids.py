@@ -18,7 +18,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.decoders import make_json_decoder
-from cratepy.model.cluster.digest_ids import DIGEST_COUNTER_MIN, read_digest_times
+from cratepy.model.cluster.digest_ids import DIGEST_COUNTER_MIN, DIGIT_PAIRS, join_ids, read_digest_times
 from cratepy.records import dataclass
 from cratepy.storage.chunks.derivation import Derivation, DerivedChunk, SourceBlock
 from cratepy.storage.chunks.encoding import (
@@ -46,6 +46,9 @@ _PREFIX_MEMORY_BYTES: Final = 72
 _ROW_COST_BYTES: Final = 32
 _TO_STANDARD: Final = bytes.maketrans(b"-_", b"+/")
 _TO_URL_SAFE: Final = bytes.maketrans(b"+/", b"-_")
+#: The 12 bits that each pair of characters stands for, or -1 if it is not base64url.
+_PAIR_VALUES: Final[np.ndarray] = np.full(1 << 16, -1, np.int16)
+_PAIR_VALUES[DIGIT_PAIRS] = np.arange(len(DIGIT_PAIRS))
 
 #: The lowest and the highest prefix of some ids of a block, and their lowest and highest counter.
 IdRange: TypeAlias = tuple[str, str, int, int]
@@ -89,19 +92,29 @@ def split_ids(ids: pa.StringArray) -> Counters | None:
     offsets = np.frombuffer(ids.buffers()[1], np.int32, count + 1, 4 * ids.offset)
     if not (np.diff(offsets) == KEY_CHARS).all():
         return None
-    data = ids.buffers()[2].slice(offsets[0], KEY_CHARS * count).to_pybytes()
-    if data.translate(None, ALPHABET):
+    data = ids.buffers()[2].slice(offsets[0], KEY_CHARS * count)
+    counters: np.ndarray = np.zeros(count, np.int64)
+    for pairs in np.frombuffer(data, "<u2").reshape(count, -1).T[_PREFIX_CHARS // 2 :]:
+        counters <<= 12
+        counters |= _PAIR_VALUES.take(pairs)
+    if counters.min() < 0:
         return None
-    characters = np.frombuffer(data, np.uint8).reshape(count, KEY_CHARS)
-    tails = a2b_base64(characters[:, _PREFIX_CHARS:].tobytes().translate(_TO_STANDARD))
-    words: np.ndarray = np.zeros((count, 8), np.uint8)
-    words[:, -_COUNTER_BYTES:] = np.frombuffer(tails, np.uint8).reshape(count, _COUNTER_BYTES)
-    heads = pa.py_buffer(characters[:, :_PREFIX_CHARS].tobytes())
-    encoded = pa.Array.from_buffers(pa.binary(_PREFIX_CHARS), count, [None, heads]).dictionary_encode()
+    # Neighbours mostly have the same prefix, so only the first of each run is hashed.
+    heads = np.frombuffer(data, "<u4").reshape(count, -1)[:, : _PREFIX_CHARS // 4]
+    is_first: np.ndarray = np.zeros(count, bool)
+    is_first[0] = True
+    for words in heads.T:
+        is_first[1:] |= words[1:] != words[:-1]
+    firsts = np.flatnonzero(is_first)
+    listed = np.ndarray(count, f"V{_PREFIX_CHARS}", data, strides=(KEY_CHARS,))[firsts].tobytes()
+    if listed.translate(None, ALPHABET):
+        return None
+    encoded = pa.Array.from_buffers(pa.binary(_PREFIX_CHARS), len(firsts), [None, pa.py_buffer(listed)])
+    encoded = encoded.dictionary_encode()
     return Counters(
         prefixes=encoded.dictionary.cast(pa.binary()).cast(pa.string()).to_pylist(),
-        codes=view_numbers(encoded.indices),
-        counters=words.view(">i8").ravel().astype(np.int64),
+        codes=view_numbers(encoded.indices).repeat(np.diff(firsts, append=count)),
+        counters=counters,
     )
 
 
@@ -268,16 +281,7 @@ def _read_ids(block: SourceBlock, _source: str, positions: np.ndarray | None) ->
     # A merge reads each block once, and must not fill the cache.
     split = _decode_counters(block) if positions is None else read_counters(block)
     chosen = slice(None) if positions is None else positions
-    codes, counters = split.codes[chosen], split.counters[chosen]
-    count = len(codes)
-    tails = counters.astype(">i8").view(np.uint8).reshape(count, 8)[:, -_COUNTER_BYTES:].tobytes()
-    tails = b2a_base64(tails, newline=False).translate(_TO_URL_SAFE)
-    heads = np.frombuffer("".join(split.prefixes).encode(), np.uint8).reshape(-1, _PREFIX_CHARS)
-    characters: np.ndarray = np.empty((count, KEY_CHARS), np.uint8)
-    characters[:, :_PREFIX_CHARS] = heads[0] if len(heads) == 1 else heads[codes]
-    characters[:, _PREFIX_CHARS:] = np.frombuffer(tails, np.uint8).reshape(count, TAIL_CHARS)
-    offsets = np.arange(count + 1, dtype=np.int32) * np.int32(KEY_CHARS)
-    return pa.Array.from_buffers(pa.string(), count, [None, pa.py_buffer(offsets), pa.py_buffer(characters.ravel())], 0)
+    return join_ids(split.prefixes, split.codes[chosen], split.counters[chosen])
 
 
 def _id_reader(block: SourceBlock, _source: str, _data_type: DataType) -> CellReader:

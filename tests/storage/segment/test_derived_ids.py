@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import base64
 import random
 from pathlib import Path
 from typing import Any
 
 import msgspec
+import pyarrow as pa
 import pytest
 
 from cratepy import limits
 from cratepy.errors import ShardFailed
+from cratepy.model.cluster.digest_ids import join_ids
 from cratepy.model.cluster.routing import IdGenerator, composite_id, routing_hash
 from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.segment import derived_ids
+from cratepy.storage.segment.generated_ids import split_id, split_ids
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMP, DataType, Field, TypeKind, object_of
 from tests import effort
 from tests.fake_clock import FakeClock
@@ -147,3 +151,15 @@ def test_damaged_counters_fail_the_shard(first: str, encoding: Encoding, tmp_pat
         file.write(b"\xff")
     with pytest.raises(ShardFailed, match="the checksum of column _id"):
         open_shard(tmp_path, definition=definition, create=False).get(ids[:1], ["c1"])
+
+
+def test_an_array_of_ids_is_split_like_each_id_and_joined_again() -> None:
+    chance = random.Random(1)
+    heads = [bytes(9), *((1 << bit).to_bytes(9) for bit in (0, 30, 70))]
+    ids = [base64.urlsafe_b64encode(chance.choice(heads) + chance.randbytes(6)).decode() for _ in range(200)]
+    split = split_ids(pa.array(["odd", *ids])[1:])
+    assert list(zip(split.prefix_array.to_pylist(), split.counters.tolist(), strict=True)) == list(map(split_id, ids))
+    assert join_ids(split.prefixes, split.codes, split.counters).to_pylist() == ids
+    assert not len(join_ids(split.prefixes, split.codes[:0], split.counters[:0]))
+    for position in range(20):
+        assert split_ids(pa.array([ids[0], f"{ids[0][:position]}+{ids[0][position + 1 :]}"])) is None

@@ -21,7 +21,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.routing import IdGenerator, routing_hashes, shards_of_hashes
+from cratepy.model.cluster.routing import IdGenerator, shards_of_hashes
 from cratepy.storage.rows.ids import IdArray
 
 #: Unused ids, and the routing hash of each.
@@ -39,17 +39,17 @@ class _TablePool:
     def take(self, count: int, definition: TableDefinition, generator: IdGenerator) -> RoutedIds:
         """Take ids of the shard that has the most left, which is the one that has received the fewest rows."""
         while not self.by_shard or max(len(hashes) for _, hashes in self.by_shard.values()) < count:
-            self._refill(definition, generator)
+            self._refill(max(count * definition.shards, limits.ID_POOL_REFILL_IDS), definition, generator)
         shard = max(self.by_shard, key=lambda shard: len(self.by_shard[shard][1]))
         ids, hashes = self.by_shard[shard]
         self.by_shard[shard] = ids[count:], hashes[count:]
         return ids[:count], hashes[:count]
 
-    def _refill(self, definition: TableDefinition, generator: IdGenerator) -> None:
+    def _refill(self, count: int, definition: TableDefinition, generator: IdGenerator) -> None:
         """Generate a batch of new ids and add each to the pool of the shard that it routes to."""
-        ids = IdArray(generator.take_array(limits.ID_POOL_REFILL_IDS))
+        array, hashes = generator.take_routed(count)
+        ids = IdArray(array)
         assert len(ids.hashes) == len(ids)  # They are computed once here, and each part carries its share.
-        hashes = routing_hashes(ids.array)
         shards = shards_of_hashes(hashes, definition)
         for shard in range(definition.shards):
             rows = np.flatnonzero(shards == shard)
