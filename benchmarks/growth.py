@@ -20,6 +20,7 @@ from harness.processes import Node, peak_memory_mib
 
 ROWS = (1_000_000, int(os.environ.get("BENCH_ROWS", "30000000")))
 LIMIT_MIB = 2048
+TABLE = "CREATE TABLE events (ts timestamp, site int, visitor bigint, value double, url text)"
 QUERIES = {
     "sums": "SELECT sum(value), max(ts) FROM events",
     "few groups": "SELECT site, avg(value) FROM events GROUP BY 1",
@@ -60,12 +61,12 @@ def run() -> list[Claim]:
 
 def measure_growth(node: Node, names: Collection[str], sizes: Sequence[int]) -> list[dict[str, float]]:
     """Grow a table to each number of rows, and return the milliseconds of the named queries at each."""
-    node.sql("CREATE TABLE events (ts timestamp, site int, visitor bigint, value double, url text)")
+    node.sql(TABLE)
     return [_load_and_time(node, names, first, end) for first, end in itertools.pairwise((0, *sizes))]
 
 
-def _load_and_time(node: Node, names: Collection[str], first: int, end: int) -> dict[str, float]:
-    ours, times = engines.cratepy(node), {}
+def load(node: Node, first: int, end: int) -> None:
+    """Grow the table from ``first`` rows to ``end``, and merge its segments."""
     node.sql(
         f"""INSERT INTO events SELECT 1700000000000 + n * 100, n % 100, n * 7919 % 9999991, random() * 1000,
         'https://example.org/articles/' || (n * 104729 % 3000017) FROM generate_series({first + 1}::bigint,
@@ -73,7 +74,12 @@ def _load_and_time(node: Node, names: Collection[str], first: int, end: int) -> 
         timeout_s=3600,
     )
     node.sql("OPTIMIZE TABLE events", timeout_s=3600)
-    assert ours("SELECT count(*) FROM events") == [(end,)]
+    assert node.sql("SELECT count(*) FROM events")["rows"] == [[end]]
+
+
+def _load_and_time(node: Node, names: Collection[str], first: int, end: int) -> dict[str, float]:
+    ours, times = engines.cratepy(node), {}
+    load(node, first, end)
     for name in names:
         sql = QUERIES[name]
         first_ms = engines.milliseconds(ours, sql, WARMING.get(name, 1))

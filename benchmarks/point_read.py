@@ -6,7 +6,7 @@ import random
 from functools import partial
 
 from benchmarks.common import Claim
-from benchmarks.side_by_side import both_servers, check_same, compare, median_turn, pgbench_turn
+from benchmarks.side_by_side import Server, both_servers, check_same, compare, median_turn, pgbench_turn
 
 ROWS = 1_000_000
 KEYS = 100
@@ -16,13 +16,17 @@ FILL = (
 )
 
 
+def fill(server: Server) -> None:
+    server.create_table("bench_keys", "id INTEGER PRIMARY KEY, name TEXT, value DOUBLE PRECISION")
+    with server.connect() as connection:
+        connection.execute(FILL.encode())
+    server.settle("bench_keys")
+
+
 def run() -> list[Claim]:
     with both_servers() as servers:
         for server in servers:
-            server.create_table("bench_keys", "id INTEGER PRIMARY KEY, name TEXT, value DOUBLE PRECISION")
-            with server.connect() as connection:
-                connection.execute(FILL.encode())
-            server.settle("bench_keys")
+            fill(server)
         check_same(servers, "SELECT count(*) FROM bench_keys")
         compared = partial(compare, servers=servers)
         claims = [
