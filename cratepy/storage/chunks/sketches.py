@@ -29,6 +29,8 @@ _RARE_BITS: Final = 5
 _NONE: Final = 1 << _RANK_BITS
 _ODD: Final = np.uint64(0x9E3779B97F4A7C15)
 _WORD: Final = 8
+#: The values that are hashed at a time, so that the intermediate arrays stay in the CPU cache.
+_SLICE_ROWS: Final = 16_384
 
 
 def build_sketch(array: pa.Array, chunk: ColumnChunk, data: bytes) -> bytes:
@@ -42,7 +44,10 @@ def build_sketch(array: pa.Array, chunk: ColumnChunk, data: bytes) -> bytes:
     if len(array) - array.null_count < _ROWS_MIN or is_narrow or not (is_fixed_width(kind) or kind == pa.string()):
         return b""
     values = array.dictionary if is_dictionary(array) else _values_to_hash(array, chunk, pa.py_buffer(data))
-    hashes = splitmix64(_ODD + (_text_words(values) if values.type == pa.string() else _number_words(values)))
+    read_words = _text_words if values.type == pa.string() else _number_words
+    hashes: np.ndarray = np.empty(len(values), np.uint64)
+    for first in range(0, len(values), _SLICE_ROWS):
+        hashes[first : first + _SLICE_ROWS] = splitmix64(_ODD + read_words(values.slice(first, _SLICE_ROWS)))
     # One hash in 32 starts with five zeros. With many values these fill every register, so the other hashes cannot
     # matter.
     least = _register_minimums(hashes[hashes < 1 << (64 - _RARE_BITS)])
@@ -90,10 +95,9 @@ def _text_words(values: pa.Array) -> np.ndarray:
     if not lengths.any():
         return words
     characters = characters if characters.size >= _WORD else characters.to_pybytes() + bytes(_WORD)
-    # NumPy gathers raw bytes faster than integers that are not aligned.
-    at = np.ndarray(len(characters) - _WORD + 1, "V8", characters, strides=(1,))
+    at = np.ndarray(len(characters) - _WORD + 1, "<u8", characters, strides=(1,))
     inside = np.minimum(starts, len(at) - 1)
-    first = at[inside].view("<u8")
+    first = at[inside]
     longer: slice | np.ndarray = slice(None)
     if lengths.min() <= _WORD:
         # Shift out the bytes of adjacent strings: a short string's word overlaps the next one or, at the end of the
@@ -107,6 +111,6 @@ def _text_words(values: pa.Array) -> np.ndarray:
     for places in (starts + rest // 3, starts + 2 * rest // 3, starts + rest):
         mixed *= _ODD
         mixed ^= mixed >> 32
-        mixed += at[places].view("<u8")
+        mixed += at[places]
     words[longer] = mixed
     return words

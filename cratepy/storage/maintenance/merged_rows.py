@@ -306,6 +306,10 @@ class _Merge:
                     waiting, count, size = [], 0, 0
                 yield stored.as_encoded()
                 continue
+            if 2 * min(count, block.row_count) > limits.SEGMENT_BLOCK_ROWS:
+                # Joining them would copy all rows only to make two blocks again.
+                yield from _join_into_blocks(waiting, size)
+                waiting, count, size = [], 0, 0
             waiting.append(self._read(block, self._schema))
             count += waiting[-1].num_rows
             size += _expanded_size(waiting[-1])
