@@ -114,7 +114,7 @@ def _send_and_close_half(node: Node, text: str) -> socket.socket:
 
 @pytest.mark.linux
 def test_a_query_ends_if_its_client_left_before_it_was_read_but_not_if_it_listens(cluster: Cluster) -> None:
-    node, text = cluster.nodes[0], "SELECT pg_sleep(200)"
+    node, text = cluster.nodes[0], "SELECT count(*) FROM generate_series(0, 100000) a, generate_series(0, 1000000) b"
     _send_and_close_half(node, text).close()
     with _send_and_close_half(node, "SELECT 47, pg_sleep(1.2)") as client, client.makefile("rb") as reply:
         assert b'"rows":[[47,' in reply.read()
