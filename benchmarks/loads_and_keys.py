@@ -54,6 +54,9 @@ def compare_reads() -> list[Claim]:
         servers = current, earlier
         for server in servers:
             point_read.fill(server)
+            # The segments that a load leaves depend on its timing, and so would the cost of a read.
+            with server.connect() as connection:
+                connection.execute("OPTIMIZE TABLE bench_keys")
         return [
             *_read_in_turns(servers, "row by its key", keys=1, statements=100),
             *_read_in_turns(servers, f"{point_read.KEYS} rows by their keys", keys=point_read.KEYS, statements=5),
