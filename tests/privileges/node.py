@@ -26,6 +26,7 @@ from cratepy.model.plan.plans import CopyStreamPlan, ReadPublicationPlan
 from cratepy.server.session.session import Session
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
+from tests.privileges.repositories import create_troubled_repositories
 from tests.privileges.statements import SETUP
 
 
@@ -34,9 +35,9 @@ class LocalNode:
 
     def __init__(self, directory: Path, closed_port: int) -> None:
         clock = SystemClock()
-        self._files = directory / "files"
-        self._files.mkdir(parents=True)
-        (self._files / "rows.json").write_text('{"id": 77}\n')
+        self.files = directory / "files"
+        self.files.mkdir(parents=True)
+        (self.files / "rows.json").write_text('{"id": 77}\n')
         self._closed_port = closed_port
         options = ClusterOptions(data_path=directory, node_name="n1", is_single_node=True, transport_ports=(0,))
         self.cluster = ClusterService(options, clock=clock)
@@ -46,14 +47,14 @@ class LocalNode:
             spill_path=directory,
             clock=clock,
             memory_bytes=1024 * limits.MIB,
-            places=RepositoryLocations((self._files,)),
+            places=RepositoryLocations((self.files,)),
         )
 
     def open_session(self, user: str) -> Session:
         return Session(self.services.for_sessions, user=user, aborts_transactions=False)
 
     def split(self, script: str) -> list[str]:
-        return script.replace("$DIR", str(self._files)).replace("$PORT", str(self._closed_port)).split("; ")
+        return script.replace("$DIR", str(self.files)).replace("$PORT", str(self._closed_port)).split("; ")
 
     async def run(self, script: str, user: str = SUPERUSER) -> list[tuple[Any, ...]]:
         """Run statements in a new session, and return the rows of the last one. Raise CrateError if one fails."""
@@ -78,7 +79,7 @@ class LocalNode:
 
     def copy_repository(self, other: LocalNode, location: str) -> None:
         """Copy the files of another node's repository to the same location of this node."""
-        shutil.copytree(other._files / location, self._files / location, dirs_exist_ok=True)
+        shutil.copytree(other.files / location, self.files / location, dirs_exist_ok=True)
 
     def read_state(self) -> ClusterState:
         """Return the cluster state without the fields that change even when a command has no effect."""
@@ -90,7 +91,7 @@ class LocalNode:
         names = [
             quoted_name(one.name.schema, one.name.name) for one in tables if one.is_permanent and not one.is_closed
         ]
-        data = {"files": sorted(map(str, self._files.rglob("*")))}
+        data = {"files": sorted(map(str, self.files.rglob("*")))}
         for name in names:
             data[name] = sorted(map(str, await self.run(f"REFRESH TABLE {name}; SELECT * FROM {name}")))
         return data
@@ -123,6 +124,8 @@ async def start_node(setup: Sequence[str] = SETUP) -> AsyncIterator[LocalNode]:
                 await nursery.start(node.services.execution.run)
                 await nursery.start(node.cluster.run)
                 await node.cluster.wait_for(lambda state: state.version > 0, timeout_s=60)
+                if setup is SETUP:
+                    await create_troubled_repositories(node, node.files)
                 await node.run("; ".join(setup))
                 yield node
                 nursery.cancel_scope.cancel()
