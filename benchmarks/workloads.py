@@ -23,7 +23,6 @@ from benchmarks import (
     fair_shares,
     files,
     join_order,
-    logs,
     point_read,
     rollups,
     single_insert,
@@ -33,6 +32,7 @@ from benchmarks import (
     unnest_insert,
     vectors,
 )
+from benchmarks.logs import functions as logs
 from benchmarks.machine_data import ingest, workload
 from harness.processes import Node
 
