@@ -52,12 +52,18 @@ def partition_values(
     written: Mapping[str, tree.Node] = dict(clause)
     for name in written:
         if name not in table.partitioned_by:
-            raise SQLParseError(f'"{name}" is no known partition column')
+            raise SQLParseError(
+                f'"{name}" is no known partition column. '
+                f'The table "{table.name}" is partitioned by: {", ".join(table.partitioned_by)}'
+            )
     if len(clause) != len(table.partitioned_by):
         raise SQLParseError(
             f'The table "{table.name}" is partitioned by {len(table.partitioned_by)} columns but the PARTITION clause '
             f"contains {len(clause)} columns"
         )
+    for name in table.partitioned_by:
+        if name not in written:
+            raise SQLParseError(f'The PARTITION clause repeats a column and lacks "{name}"')
     return tuple(
         _evaluate_partition_value(context, written[column.name], column.type) for column in partition_columns(table)
     )
