@@ -911,6 +911,7 @@ INGEST_FULL_MEMORY_SHARE: Final = 0.6
 INGEST_RESERVE_STEP_BYTES: Final = 256 * KIB
 #: A request that holds more than its pool divided by this is large.
 INGEST_LARGE_REQUEST_FRACTION: Final = 8
+#: Stays short even if the cause will last, since OpenTelemetry's exporters drop a batch rather than wait too long.
 INGEST_RETRY_AFTER_S: Final = 1
 INGEST_DECODE_THREADS_MAX: Final = 2
 #: A request gets a trial if a table has room for fewer columns or partitions than this, and its needs are unknown.
