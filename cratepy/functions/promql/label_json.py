@@ -20,8 +20,9 @@ from cratepy.types.string_arrays import string_offsets
 _SPACE, _QUOTE, _BACKSLASH = b' "\\'
 #: With more names than this, most series lack most labels, and Python only visits those that they have.
 _DENSE_NAMES_MAX: Final = 40
-#: The series that are printed at once, which bounds the intermediate strings.
+#: The series and the bytes of their values that are printed at once, which bound the intermediate strings.
 _SLICE_SERIES: Final = 8_192
+_SLICE_BYTES: Final = 2**20
 #: The escapes that could be mistaken for the end of a string, and the characters that JSON never has unescaped.
 _PLACEHOLDERS: Final = (("\\\\", "\x01"), ('\\"', "\x02"))
 
@@ -35,8 +36,10 @@ def _print_label_sets(labels: Labels) -> pa.Array:
     if labels.count <= FEW_SERIES or not 0 < len(labels.columns) <= _DENSE_NAMES_MAX:
         return pa.array([msgspec.json.encode(label_set).decode() for label_set in to_dicts(labels)], pa.string_view())
     parts = []
-    for start in range(0, labels.count, _SLICE_SERIES):
-        columns = {name: labels.columns[name].slice(start, _SLICE_SERIES) for name in sorted(labels.columns)}
+    size_bytes = sum(int(ends[-1] - ends[0]) for ends in map(string_offsets, labels.columns.values()))
+    step = min(_SLICE_SERIES, 1 + labels.count * _SLICE_BYTES // max(size_bytes, 1))
+    for start in range(0, labels.count, step):
+        columns = {name: labels.columns[name].slice(start, step) for name in sorted(labels.columns)}
         pieces: list[pa.Array | str] = ["{"]
         for name, values in columns.items():
             pair = (f'{msgspec.json.encode(name).decode()}:"', escape_strings(values), '",')

@@ -37,6 +37,8 @@ FEW_SERIES: Final = 32
 _DENSE_NAMES_MAX: Final = 40
 #: The memory that a series takes in a column and in its copies, even if it lacks that label.
 _CELL_BYTES: Final = 8
+#: Many label sets of this size are not joined for grouping, which would take four times their memory.
+_LONG_SET_BYTES: Final = 1_024
 #: The memory of a cache entry, and of an array beyond its data.
 _ENTRY_BYTES: Final = 1_024
 _ARRAY_BYTES: Final = 512
@@ -216,13 +218,29 @@ def number_keys(keys: Iterable[Hashable]) -> Indexes:
 def _find_groups(labels: Labels) -> tuple[Indexes, Indexes]:
     if labels.count <= FEW_SERIES:
         ids = number_keys(zip(*[column.to_pylist() for column in labels.columns.values()], strict=True))
+    elif count_bytes(labels) > max(_LONG_SET_BYTES * labels.count, limits.MIB):
+        ids = _number_long_sets(labels)
     else:
         columns = [column.view(pa.binary()) for column in labels.columns.values()]
         keys = columns[0] if len(columns) == 1 else pc.binary_join_element_wise(*columns, _SEPARATOR)
-        ids = view_numbers(keys.dictionary_encode().indices).astype(np.int64)
+        ids = _number_values(keys)
     is_first: np.ndarray = np.ones(labels.count, np.bool_)
     np.greater(ids[1:], np.maximum.accumulate(ids)[:-1], out=is_first[1:])
     return _freeze(ids), _freeze(is_first.nonzero()[0])
+
+
+def _number_long_sets(labels: Labels) -> Indexes:
+    """Number label sets one label at a time, the shortest first, which often tells all of them apart already."""
+    ids: Indexes = np.zeros(labels.count, np.int64)
+    for column in sorted(labels.columns.values(), key=lambda column: column.nbytes):
+        ids = _number_values(from_numpy(ids * labels.count + _number_values(column), pa.int64()))
+        if ids[-1] == labels.count - 1:
+            break
+    return ids
+
+
+def _number_values(values: pa.Array) -> Indexes:
+    return view_numbers(values.dictionary_encode().indices).astype(np.int64)
 
 
 def sort_distinct(labels: Labels) -> tuple[Indexes, Labels]:

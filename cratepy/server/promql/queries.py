@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.execution.batches import split_batch
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.promql import String, type_of
 from cratepy.protocols.node.capabilities import Capability
@@ -88,11 +89,17 @@ async def _add_series(items: ListReply, batch: pa.RecordBatch, *, is_instant: bo
     """Print the series of a batch into the reply. Return False once it has all that the client wants."""
     is_quick = count_points(batch).sum() <= limits.PROMQL_API_INLINE_POINTS
     # The request can be cancelled between two slices.
-    for part in (batch,) if is_quick else slice_series(batch):
+    for part in (batch,) if is_quick else _slice_for_printing(batch):
         await run_step(partial(_print_into, items, part, is_instant=is_instant), is_quick=is_quick)
         if items.is_truncated:
             return False
     return True
+
+
+def _slice_for_printing(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
+    """Cut a batch by its points and by its bytes, because printing copies the labels before the reply counts them."""
+    for part in slice_series(batch):
+        yield from split_batch(part, bytes_max=limits.PROMQL_API_SLICE_BYTES)
 
 
 def _print_into(items: ListReply, batch: pa.RecordBatch, *, is_instant: bool) -> None:

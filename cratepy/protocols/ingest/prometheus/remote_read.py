@@ -123,6 +123,14 @@ class ResponseBuilder:
 
     def finish_query(self) -> None:
         """Add the result of the current query: its series sorted by their labels, each with its samples by time."""
+        self._numbers_by_columns = {}
+        series = self._encode_series()
+        self._numbers, self._parts = {}, []  # The labels are freed before the series are copied.
+        result = b"".join(series)
+        del series
+        self._results.append(encode_bytes_field(1, result))
+
+    def _encode_series(self) -> list[bytes]:
         series: list[bytes] = []
         if self._parts:
             rows = np.concatenate(self._parts, axis=1)
@@ -140,8 +148,7 @@ class ResponseBuilder:
             for labels, number in sorted(self._numbers.items()):
                 series_samples = samples[bounds[number] : bounds[number + 1]]
                 series.append(encode_bytes_field(1, b"".join([*starmap(encode_label, labels), series_samples])))
-        self._results.append(encode_bytes_field(1, b"".join(series)))
-        self._numbers, self._numbers_by_columns, self._parts = {}, {}, []
+        return series
 
     def encode(self) -> bytes:
         """Return the body of the response, compressed with Snappy."""
