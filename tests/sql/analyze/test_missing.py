@@ -43,10 +43,10 @@ def test_a_missing_object_or_feature_gives_the_expected_error(text: str, error: 
 @pytest.mark.parametrize(
     ("clause", "error"),
     [
-        ("day = 1", '"day" is no known partition column. The table "doc.p" is partitioned by: month, site'),
+        ("day = 1", '"day" is no known partition column'),
         ("month = 1, month = 2", 'The PARTITION clause repeats a column and lacks "site"'),
     ],
 )
-def test_a_wrong_partition_clause_is_told_the_right_columns(clause: str, error: str) -> None:
+def test_a_wrong_partition_clause_names_the_column(clause: str, error: str) -> None:
     state = with_tables("create table p (day int, month int, site int) partitioned by (month, site)")
     assert error_of(f"alter table p partition ({clause}) close", state) == f"SQLParseException[{error}]"

@@ -52,10 +52,7 @@ def partition_values(
     written: Mapping[str, tree.Node] = dict(clause)
     for name in written:
         if name not in table.partitioned_by:
-            raise SQLParseError(
-                f'"{name}" is no known partition column. '
-                f'The table "{table.name}" is partitioned by: {", ".join(table.partitioned_by)}'
-            )
+            raise SQLParseError(f'"{name}" is no known partition column')
     if len(clause) != len(table.partitioned_by):
         raise SQLParseError(
             f'The table "{table.name}" is partitioned by {len(table.partitioned_by)} columns but the PARTITION clause '
