@@ -878,19 +878,19 @@ INGEST_PACKED_FACTOR: Final = 4
 #: This many requests fit at once, however large they are.
 INGEST_LARGE_MAX: Final = 4
 #: The places of a decoded request are divided by this, unless its user is in a hurry.
-INGEST_DECODED_PLACES_FRACTION: Final = 4
+INGEST_DECODED_PLACES_FRACTION: Final = 2
 #: If no request has ended for this long and none is being decoded, those that run keep only one place each.
 INGEST_STALL_S: Final = 0.5
 #: The number of senders that must give up within some seconds for the node to act on their timeout.
 INGEST_DEPARTURES: Final = 8
 INGEST_PATIENCE_KEPT_S: Final = 30.0
 #: The part of that timeout for which a request may then wait, and the least such time.
-INGEST_PATIENCE_SHARE: Final = 0.5
+INGEST_PATIENCE_SHARE: Final = 0.3
 INGEST_PATIENCE_S_MIN: Final = 0.05
 #: The part of that wait which may be predicted for a new request, so that few are deferred after they have waited.
 INGEST_PREDICTED_SHARE: Final = 0.6
 #: A user is in a hurry while their requests run for more than this part of that wait. Each then takes twice the places.
-INGEST_HURRY_SHARE: Final = 0.4
+INGEST_HURRY_SHARE: Final = 1.0
 #: The last starts of a user's requests from which the wait of the next is predicted.
 INGEST_PACE_SAMPLES: Final = 64
 #: The largest ``max_rows_per_second`` and ``max_active_series``.
@@ -1113,7 +1113,7 @@ SCHEDULED_USERS_MAX: Final = 20_000
 #: The small fragments that run in the engine at once.
 ENGINE_CALLS_MAX: Final = 40
 #: The share of its time for which a thread may stand still while the event loop is working.
-GIVE_WAY_SHARE: Final = 0.6
+GIVE_WAY_SHARE: Final = 0.4
 #: The turns for which the event loop is watched after a thread has last offered that.
 GIVE_WAY_WATCHED_TURNS: Final = 200
 #: New containers that start a garbage collection. At Python's 700, the rows of each bulk request are traversed and
