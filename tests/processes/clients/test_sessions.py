@@ -107,6 +107,9 @@ def _send_and_close_half(node: Node, text: str) -> socket.socket:
     client.setsockopt(socket.IPPROTO_TCP, socket.TCP_CORK, 1)
     client.sendall(b"GET /health/live HTTP/1.1\r\nHost: x\r\n\r\n")
     assert b"live" in client.recv(4096)
+    # Right after a reply, the connection reads without asking the poll, which is what reports the end of the stream.
+    # Once the node has served another request, the connection is waiting for the poll.
+    node.sql("SELECT 1")
     client.sendall(f"POST /_sql HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
     client.shutdown(socket.SHUT_WR)
     return client
