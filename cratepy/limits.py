@@ -889,8 +889,6 @@ INGEST_PATIENCE_SHARE: Final = 0.3
 INGEST_PATIENCE_S_MIN: Final = 0.05
 #: The part of that wait which may be predicted for a new request, so that few are deferred after they have waited.
 INGEST_PREDICTED_SHARE: Final = 0.6
-#: A user is in a hurry while their requests run for more than this part of that wait. Each then takes twice the places.
-INGEST_HURRY_SHARE: Final = 1.0
 #: The last starts of a user's requests from which the wait of the next is predicted.
 INGEST_PACE_SAMPLES: Final = 64
 #: The largest ``max_rows_per_second`` and ``max_active_series``.

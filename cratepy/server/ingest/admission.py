@@ -163,8 +163,9 @@ class Admission:
             self._overloaded_until = departure.at + limits.INGEST_PATIENCE_KEPT_S
 
     def _is_hurried(self) -> bool:
+        """Return True if the user's requests run longer than their senders wait. Each then takes twice the places."""
         senders = self._find_senders(self.lane.open_account())
-        return senders.run_s > self._read_patience_s(senders) * limits.INGEST_HURRY_SHARE
+        return senders.run_s > self._read_patience_s(senders)
 
     def _find_senders(self, account: Account) -> _Senders:
         return self._senders.get(account) or self._senders.setdefault(account, _Senders())
