@@ -17,6 +17,8 @@ import ctypes
 import gc
 import threading
 import weakref
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 import pyarrow as pa
@@ -123,6 +125,19 @@ class Promise:
             with _MEASURING:
                 _check_room(name, size_bytes)
                 _PROMISES.add(self)
+
+
+@contextmanager
+def promise_memory(name: str, size_bytes: int) -> Iterator[None]:
+    """Hold a :class:`Promise` during the ``with`` block, which copies so many bytes in one step.
+
+    With :func:`reserve`, five threads that each need 40 MB would all be granted the last free 50 MB.
+    """
+    promise = Promise(name, size_bytes)
+    try:
+        yield
+    finally:
+        promise.size_bytes = 0  # The traceback of an error may keep the object alive.
 
 
 _PROMISES: Final[weakref.WeakSet[Promise]] = weakref.WeakSet()

@@ -40,7 +40,7 @@ from cratepy.storage.segment.series_directory import (
 )
 from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import from_numpy, unpack_booleans
-from cratepy.types.memory_checks import reserve
+from cratepy.types.memory_checks import promise_memory, reserve
 from cratepy.types.string_arrays import string_offsets
 from cratepy.work_budget import spend_bytes, spend_work
 
@@ -52,6 +52,10 @@ _BATCH_MEMBERS: Final = 65_536
 #: The memory of a cache entry or of a name, and that of a listed label while label sets are compared.
 _ENTRY_BYTES: Final = 512
 _LABEL_BYTES: Final = 100
+#: The copies of labels that exist at once while they are read or compared.
+_COPIES: Final = 3
+#: The values of a label from which the size of all is estimated.
+_SAMPLE_VALUES: Final = 16
 #: Rough times in nanoseconds for comparing a value, for splitting a byte of JSON, and for counting a dictionary code.
 _VALUE_NS: Final = 100
 _BYTE_NS: Final = 10
@@ -205,10 +209,13 @@ class LabelLister:
                 if codes.max() >= 0:
                     spend_work(3 * _VALUE_NS * (len(series) + self._series.count))
                     reserve("a PromQL query", 0, work_bytes=_LABEL_BYTES * (len(series) + self._series.count))
-                    columns[name] = column.take_values(codes)
-            joined = label_sets.concat([self._series, label_sets.from_columns(len(series), columns)])
-            reserve("a PromQL query", 0, work_bytes=3 * sum(values.nbytes for values in joined.columns.values()))
-            self._series = reduce_to_listed(joined, self._operator)
+                    with promise_memory("a PromQL query", _COPIES * _estimate_bytes(column, codes)):
+                        columns[name] = column.take_values(codes)
+            parts = [part for part in (self._series, label_sets.from_columns(len(series), columns)) if part.count]
+            work_bytes = _COPIES * sum(values.nbytes for part in parts for values in part.columns.values())
+            spend_work(work_bytes)
+            with promise_memory("a PromQL query", work_bytes):
+                self._series = reduce_to_listed(label_sets.concat(parts), self._operator)
         return choice.uncertain_stretches
 
     # --- blocks ------------------------------------------------------------------------------------------------------
@@ -255,6 +262,12 @@ class LabelLister:
                 return names_of_block
         names_of_rows, _ = read(rows.positions)
         return names_of_rows
+
+
+def _estimate_bytes(column: DirectoryColumn, codes: np.ndarray) -> int:
+    """Return about how large the values with these indexes are together, or 0 if they are too few to sample."""
+    step = len(codes) // _SAMPLE_VALUES
+    return step * column.take_values(codes[::step]).nbytes if step > 1 else 0
 
 
 def _has_only_selected_rows(segment: SegmentSeries) -> bool:

@@ -9,7 +9,8 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy.errors import BodyTooLarge, TooManyRequests
+from cratepy import limits, machine
+from cratepy.errors import BodyTooLarge, CircuitBreaking, TooManyRequests
 from cratepy.limits import MIB
 from cratepy.model.catalog.names import RelationName
 from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
@@ -20,6 +21,7 @@ from cratepy.protocols.ingest.otlp.decoder import decode_export_request
 from cratepy.protocols.ingest.prometheus.remote_read import ResponseBuilder
 from cratepy.protocols.ingest.prometheus.remote_write import decode_write_request
 from cratepy.protocols.ingest.slices import plan_write
+from cratepy.types.memory_checks import NODE_MEMORY, promise_memory
 from harness.prometheus import encode_fields as fields
 from harness.prometheus import encode_references, encode_series, encode_version_2
 from tests.protocols.ingest.arrow.test_streams import to_stream
@@ -140,3 +142,17 @@ def test_slices_keep_the_rows_and_their_positions_except_a_row_that_can_never_fi
 def test_shared_values_and_nested_json_count_for_each_row():
     assert len(plan(json_column([b'{"a":"%b"}' % (b"x" * 3000)], [0] * 100)).batches) == 1
     assert len(plan(json_column([b'{"a":[%b1]}' % (b"{}," * 1000)], [0] * 100)).batches) > 3
+
+
+def test_a_response_is_not_encoded_in_memory_that_is_promised_to_another_request(monkeypatch):
+    monkeypatch.setattr(NODE_MEMORY, "limit_bytes", 100 * limits.MIB)
+    monkeypatch.setattr(machine, "private_memory_bytes", lambda: 80 * limits.MIB)
+    labels = '{"note":"' + "x" * 3 * limits.MIB + '"}'
+    response = ResponseBuilder()
+    response.add_rows(pa.record_batch([["m"], [labels], [0], [0.0], [False]], names=list("abcde")))
+    for step in (response.finish_query, response.encode):
+        with pytest.raises(CircuitBreaking, match="a remote read") as raised, promise_memory("other", 6 * limits.MIB):
+            step()
+        assert raised.value.is_node_full
+        body = step()
+    assert len(decompress(body, "snappy", bytes_max=4 * limits.MIB)) > 3 * limits.MIB

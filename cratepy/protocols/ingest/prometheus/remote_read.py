@@ -28,6 +28,7 @@ from cratepy.protocols.ingest.prometheus.messages import (
 from cratepy.protocols.ingest.protobuf.encoding import encode_bytes_field
 from cratepy.protocols.ingest.protobuf.message_reader import MessageReader, check_kind
 from cratepy.records import dataclass
+from cratepy.types.memory_checks import promise_memory, reserve
 
 #: The operator for each type of matcher.
 _OPERATORS: Final = ("=", "!=", "=~", "!~")
@@ -36,6 +37,8 @@ _SAMPLES_RESPONSE: Final = 0
 
 #: The memory that a sample, a series, a label and a byte of labels take while the response is built.
 _SAMPLE_BYTES, _SERIES_BYTES, _LABEL_BYTES, _TEXT_FACTOR = 100, 400, 250, 5
+#: The copies that one step makes. The allowance does not know whether statements have filled the node meanwhile.
+_COPIES: Final = 2
 #: The samples that are encoded at once.
 _SLICE_SAMPLES: Final = 16_384
 
@@ -111,6 +114,7 @@ class ResponseBuilder:
         self._sample_count += batch.num_rows
         _check_limit(self._sample_count, limits.REMOTE_READ_SAMPLES_MAX, "samples")
         self._allowance.take(_SAMPLE_BYTES * batch.num_rows)
+        reserve("a remote read", 0, work_bytes=_COPIES * batch.nbytes)
         metrics = batch.column(0).cast(pa.large_string()).fill_null("").dictionary_encode()
         labels = batch.column(1).cast(pa.large_string()).fill_null("{}").dictionary_encode()
         times, values, stale = (column.to_numpy(zero_copy_only=False) for column in batch.columns[2:])
@@ -124,11 +128,12 @@ class ResponseBuilder:
     def finish_query(self) -> None:
         """Add the result of the current query: its series sorted by their labels, each with its samples by time."""
         self._numbers_by_columns = {}
-        series = self._encode_series()
-        self._numbers, self._parts = {}, []  # The labels are freed before the series are copied.
-        result = b"".join(series)
-        del series
-        self._results.append(encode_bytes_field(1, result))
+        with promise_memory("a remote read", _COPIES * self._label_bytes):
+            series = self._encode_series()
+            self._numbers, self._parts = {}, []  # The labels are freed before the series are copied.
+            result = b"".join(series)
+            del series
+            self._results.append(encode_bytes_field(1, result))
 
     def _encode_series(self) -> list[bytes]:
         series: list[bytes] = []
@@ -152,7 +157,8 @@ class ResponseBuilder:
 
     def encode(self) -> bytes:
         """Return the body of the response, compressed with Snappy."""
-        return pa.compress(b"".join(self._results), codec="snappy", asbytes=True)
+        with promise_memory("a remote read", _COPIES * sum(map(len, self._results))):
+            return pa.compress(b"".join(self._results), codec="snappy", asbytes=True)
 
     def _number_series(self, metric: str, text: str) -> int:
         """Return the number of the series with this metric and these labels, which may be a new one."""
