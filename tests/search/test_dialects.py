@@ -150,6 +150,40 @@ def test_the_forms_of_other_languages_work_or_are_explained(tmp_path: Path, form
     run_local_script(script, tmp_path)
 
 
+@pytest.mark.parametrize(
+    ("call", "values"),
+    [
+        ("search_record(body, 'timeout')", [True, False, False, False]),
+        ("search_record(body, 'api OR 502')", [True, True, False, False]),
+        ("search_record(body, 'level:error')", [True, False, False, None]),
+        ("search(body, 'level:error')", [True, False, False, None]),
+        ("search(body, 'service:db')", [False, True, False, None]),
+        ("search(body, 'ratio:5')", [None, False, True, None]),
+    ],
+)
+def test_a_term_is_null_only_if_all_its_places_are(tmp_path: Path, call: str, values: list[bool | None]) -> None:
+    async def script(node: LocalNode) -> None:
+        await create_logs(node)
+        await node.sql("ALTER TABLE logs ADD COLUMN resource OBJECT AS (ratio INT)")
+        await node.sql("INSERT INTO logs (span_id) VALUES ('d')")
+        await node.sql("REFRESH TABLE logs")
+        expected = list(zip("abcd", values, strict=True))
+        for closed in ("", "all"):
+            session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+
+            async def read(text: str, session: Session = session) -> list[tuple]:
+                return sorted(map(tuple, await collect_rows(await session.execute(await session.compile(text), []))))
+
+            await session.execute(await session.compile(f"SET closed_access_paths = '{closed}'"), [])
+            assert await read(f"SELECT span_id, {call} FROM logs") == expected
+            for condition, wanted in ((call, True), (f"NOT {call}", False), (f"{call} IS NULL", None)):
+                found = await read(f"SELECT span_id FROM logs WHERE {condition}")
+                assert found == [(letter,) for letter, value in expected if value is wanted], condition
+            await session.aclose()
+
+    run_local_script(script, tmp_path)
+
+
 @pytest.mark.parametrize(("form", "fields_max"), [("search", 1000), ("search_record", 10)])
 def test_a_pasted_line_finds_itself(tmp_path: Path, form: str, fields_max: int) -> None:
     async def script(node: LocalNode) -> None:

@@ -115,7 +115,7 @@ def analyze_in_list(a: ExpressionAnalyzer, node: tree.InItems) -> InList:
 
 
 def build_balanced_tree(function: str, operands: list[Expression]) -> Expression:
-    """Combine the operands with AND or OR, in a tree of logarithmic depth."""
+    """Combine booleans with AND, OR or ``greatest``, in a tree of logarithmic depth."""
     while len(operands) > 1:
         paired: list[Expression] = [
             Call(function, (operands[i], operands[i + 1]), BOOLEAN) for i in range(0, len(operands) - 1, 2)

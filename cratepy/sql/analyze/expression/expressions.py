@@ -166,6 +166,8 @@ class ExpressionAnalyzer:
         self.sets: list[Item] = []
         self.has_aggregate = False
         self.has_window = False
+        #: The whole condition of the clause, if it has one.
+        self.condition: Node | None = None
         #: The values of the rows that are being compared, by the id of their syntax node.
         self.analyzed: dict[int, Expression] = {}
         #: The value of each subquery that returns a row, by the id of its syntax node.
@@ -197,6 +199,7 @@ class ExpressionAnalyzer:
 
     def analyze_condition(self, node: Node) -> Expression:
         """Analyze a WHERE, HAVING or ON condition. Raise SQLParseError unless it is boolean or untyped."""
+        self.condition = node
         condition = self.analyze(node)
         if condition.type.kind not in (TypeKind.BOOLEAN, TypeKind.UNDEFINED):
             raise SQLParseError(f"Expected query value to be of type `Boolean`, but got: {self.format_node(node)}")

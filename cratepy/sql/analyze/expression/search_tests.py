@@ -81,8 +81,10 @@ def record_for_highlight(a: ExpressionAnalyzer, column: tree.Node, regex: str | 
 class RowTests:
     """Builds the tests for the conditions of one search, and collects the notices about them."""
 
-    def __init__(self, a: ExpressionAnalyzer, column: tree.Node, fields: Fields) -> None:
+    def __init__(self, a: ExpressionAnalyzer, column: tree.Node, fields: Fields, *, is_filter: bool) -> None:
         self._a, self._column, self._fields = a, column, fields
+        #: True if the search has the same effect whether it is NULL or false.
+        self._is_filter = is_filter
         self._is_upgraded = a.context.all_nodes_have(Capability.TERM_TESTS)
         self.notices: list[str] = []
 
@@ -106,6 +108,14 @@ class RowTests:
         spend_steps(len(arguments))
         values = [Literal(argument, TEXT) if isinstance(argument, str) else argument for argument in arguments]
         return self._a.call(name, values, self._column)
+
+    def _in_any_place(self, tests: Sequence[Expression]) -> Expression:
+        """Combine the tests of one term in several columns or keys. The result is NULL only if all of them are.
+
+        With OR, ``NOT search_record(body, 'x')`` would drop each row that has a NULL anywhere. Filters keep the OR,
+        which the indexes understand.
+        """
+        return _any_of(tests) if self._is_filter or not tests else build_balanced_tree("greatest", list(tests))
 
     # --- words ---
 
@@ -131,7 +141,7 @@ class RowTests:
                 tests += [self._has_term(a.analyze(field.node), spelling) for spelling in spellings]
             elif kind.is_integer and INTEGER.fullmatch(term.value) and field.column[-1] not in _BOOKKEEPING:
                 tests += filter(None, [self._test_typed(field, term, is_wanted=is_wanted)])
-        return _any_of(tests)
+        return self._in_any_place(tests)
 
     def _is_searched(self, field: Field) -> bool:
         if field.keys and isinstance(self._column, tree.Name):
@@ -195,7 +205,7 @@ class RowTests:
                 problem += f". For the operator, write {term.value.upper()}"
             raise InvalidSearch.at(term.position, problem)
         self._note_surprises(name, term, fields)
-        return _any_of(tests)
+        return self._in_any_place(tests)
 
     def _note_surprises(self, name: str, term: Term, fields: Sequence[Field]) -> None:
         """Add a notice if the test of a name's fields may find other records than its author expects."""

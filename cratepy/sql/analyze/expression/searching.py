@@ -70,7 +70,7 @@ def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         condition, notices = _read_stored_search(a, column, text.value, fields)
     else:
         condition, notices = read_search(text.value, fields, is_record=is_record, is_stored=is_stored)
-    tests = RowTests(a, column, fields)
+    tests = RowTests(a, column, fields, is_filter=_is_filter(a, node))
     try:
         expression = _Translator(a, column, fields, tests).translate(condition)
     except InvalidSearch as error:
@@ -81,6 +81,18 @@ def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     if not a.context.open_views:
         a.context.notices.extend(dict.fromkeys((*notices, *tests.notices)))
     return expression
+
+
+def _is_filter(a: ExpressionAnalyzer, call: tree.Function) -> bool:
+    """Return True if only AND and OR stand between a call and its WHERE or ON, where NULL has the effect of false."""
+    pending = [a.condition] if a.clause in ("WHERE", "ON") else []
+    while pending:
+        if (node := pending.pop()) is call:
+            return True
+        if isinstance(node, tree.Logic):
+            spend_steps(len(node.operands))
+            pending += node.operands
+    return False
 
 
 def _read_stored_search(
