@@ -37,10 +37,12 @@ _CORPUS_SHARES: Final = 6
 _ROLLUP_SHARES: Final = 4
 #: The tests that have parts of their own.
 _CLIENTS, _COSTS, _ROLLUP_MODEL = "tests/clients", "tests/costs", "tests/processes/views/test_rollup_model.py"
-#: The compatibility, the number of nodes and the deep number of queries of each part of the fuzzer.
+#: The compatibility, the number of nodes, the grammar and the deep number of queries of each part of the fuzzer.
 _FUZZ: Final = (
-    *[("cratedb", 1, 15_000), ("cratedb", 3, 9_000)] * 3,
-    *[("postgres", 1, 14_000)] * 2,
+    *[("cratedb", 1, "all", 15_000), ("cratedb", 3, "all", 9_000)] * 3,
+    *[("postgres", 1, "all", 14_000)] * 2,
+    # Only dashboards on several nodes take paths like top_groups, and a short part may end before their turn.
+    ("cratedb", 3, "dashboards", 6_000),
 )
 #: The deep number of histories, the options and the deep minutes of each part of the model of the whole database.
 _HISTORIES: Final = ((1_200, "", 17), (500, "--steps 40", 18), (300, "--nodes 3 --steps 20", 12))
@@ -248,10 +250,10 @@ def _fuzz(run: Run) -> Iterator[Part]:
     """Yield the random queries and expressions, and then the part that adds up what the queries have reached."""
     needs = (_needs_postgres,)
     reports = []
-    for number, (compatibility, nodes, queries) in enumerate(_FUZZ, 1):
+    for number, (compatibility, nodes, grammar, queries) in enumerate(_FUZZ, 1):
         reports.append(f"{run.directory}/fuzz-{number}.counts-at-{run.scale:g}.json")
         command = f"tests.fuzz --queries {run.count(queries)} --compatibility {compatibility} --nodes {nodes}"
-        command += f" --report {reports[-1]}"
+        command += f" --grammar {grammar} --report {reports[-1]}"
         yield run.program(f"fuzz-{number}", command, Minutes(share=1.5, ending=0.2, deep=9), needs=needs)
     for compatibility in ("cratedb", "postgres"):
         command = f"tests.fuzz --grammar scalars --queries {run.count(10_000)} --compatibility {compatibility}"
@@ -264,7 +266,7 @@ def _fuzz(run: Run) -> Iterator[Part]:
         cores=1,
         needs=(_needs_postgres, _needs_sqlsmith),
     )
-    queries_min = sum(run.count(queries) for _, _, queries in _FUZZ)
+    queries_min = sum(run.count(queries) for *_, queries in _FUZZ)
     taken_min = int(_PATH_TAKEN_MIN * run.scale)
     if not run.is_deep and run.scale < 1:  # The parts of a trial may spend all their time starting their nodes.
         queries_min = taken_min = 0

@@ -22,6 +22,9 @@ _ORDERINGS: Final = ("<", "<=", ">", ">=")
 _MIRRORED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<=", "=": "=", "<>": "<>"}
 #: The words of a message as PostgreSQL finds them.
 _WORDS: Final = "string_to_array(coalesce(message, ''), ' ')"
+#: The texts of a row of ``logs``, which are NULL if all of them are, and some words in them.
+_RECORD: Final = "concat_ws(' | ', host, level, service, message) || left(coalesce(host, level, service, message), 0)"
+_RECORD_WORDS: Final = (*tables.WORDS, *tables.LEVELS, *tables.SERVICES, "web", "queue", "absent")
 
 
 class Conditions:
@@ -194,3 +197,30 @@ class Conditions:
             )
         )
         return f"({differing(ours, reference)})"
+
+    def search_record(self) -> str:
+        """Return a search of the whole row, which PostgreSQL gets as regular expressions."""
+        (one, has_one), (other, has_other) = self._term(), self._term()
+        text, reference = self.shape.choice(
+            (
+                (one, has_one),
+                (f"{one} {other}", f"{has_one} AND {has_other}"),
+                (f"{one} OR {other}", f"{has_one} OR {has_other}"),
+                (f"{one} -{other}", f"{has_one} AND {has_other} IS NOT TRUE"),
+            )
+        )
+        return f"({differing(f'search_record(message, {value(text)})', reference)})"
+
+    def _term(self) -> tuple[str, str]:
+        """Return a word, a phrase or a pattern, and PostgreSQL's test for it."""
+        word, phrase = self.values.choice(_RECORD_WORDS), " ".join(self.values.sample(tables.WORDS, 2))
+        text, pattern = self.shape.choice(
+            (
+                (word, rf"\m{word}\M"),
+                (word.upper(), rf"\m{word}\M"),
+                (f'"{phrase}"', rf"\m{phrase}\M"),
+                (f"{word[:3]}*", rf"\m{word[:3]}"),
+                (f"*{word[-3:]}", rf"{word[-3:]}\M"),
+            )
+        )
+        return text, f"({_RECORD} ~* '{pattern}')"

@@ -41,7 +41,7 @@ class Panels:
         panels = [self._series, self._rolled_up, self._first_rows, self._last_points, self._joined] * 3
         panels += [self._top_groups, self._large_join] * 3
         panels += [self._totals, self._search, self._by_key, self._rows, self._per_host, self._nearest] * 2
-        panels += [self._variables, self._twice, self._files] * 2
+        panels += [self._variables, self._twice, self._files, self._search] * 2
         panels += [self._count, self._subtotals, self._windows, self._gaps, self._ranked, self._log_series]
         return self.shape.choice(panels + [self._of_view] * 2 * bool(self.data.views))()
 
@@ -303,7 +303,8 @@ class Panels:
 
     def _search(self) -> str:
         shape, conditions = self.shape, self.conditions
-        match, other = conditions.match(), shape.choice((conditions.match(), conditions.one(_LOGS, 0)))
+        match = shape.choice((conditions.match, conditions.search_record))()
+        other = shape.choice((conditions.match(), conditions.one(_LOGS, 0)))
         match = shape.choice((match, match, match, f"({match} OR {other})", f"{other} AND NOT {match}"))
         rows = f"logs{conditions.where(_LOGS, match) if shape.random() < 0.6 else f' WHERE {match}'}"
         return shape.choice(

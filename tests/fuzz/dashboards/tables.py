@@ -56,6 +56,11 @@ FLAT_COLUMNS: Final = {
     "up": "BOOLEAN",
 }
 NAMES: Final = ("metrics", "logs", "hosts")
+#: With columns of these names, ``logs`` gets filters of words. They have no words that its other columns lack.
+_LOG_RECORD: Final = (
+    "body TEXT GENERATED ALWAYS AS upper(message), severity_text TEXT GENERATED ALWAYS AS upper(level), "
+    "attributes OBJECT, resource OBJECT, "
+)
 #: The vectors of ``logs`` are distinct points of a square with this side.
 SQUARE: Final = 64
 #: The first day, and the session's zone. Berlin's clocks change on the second day.
@@ -109,6 +114,7 @@ class Tables:
         self.views = ["hourly", *chance.sample(list(VIEWS)[1:], 2)] if chance.random() < 0.75 else []
         self._null_share = chance.choice((0, 0.03, 0.03, 0.3))
         self._special_floats = chance.choice(((), (), (), (float("nan"), float("inf"), float("-inf"), -0.0)))
+        self._has_log_records = number % 3 != 2
         self._ids = itertools.count()
         self._points = iter(chance.sample(range(SQUARE**2), 1_000))
         slots = [(step, host) for step in range(self.steps) for host in self.hosts]
@@ -154,6 +160,7 @@ class Tables:
         # Replicas would have other segments, and so other scores.
         yield (
             f"CREATE TABLE logs ({logs}, message TEXT INDEX USING FULLTEXT, embedding FLOAT_VECTOR(2), "
+            f"{_LOG_RECORD * self._has_log_records}"
             "INDEX by_service USING FULLTEXT (service) WITH (analyzer = 'keyword')) "
             f"CLUSTERED INTO {chance.choice((1, 2, 3))} SHARDS WITH ({TABLE_SETTINGS.format(0)})"
         )
@@ -287,7 +294,8 @@ class Tables:
             fields = (skewed(self.hosts), skewed(LEVELS), skewed(SERVICES), skewed(STATUSES), " ".join(words), point)
             rows.append((self._log_count, self.time_of(step), *map(self._or_null, fields)))
             self._log_count += 1
-        return f"INSERT INTO logs VALUES {_format_rows(rows)}"
+        columns = "id, ts, host, level, service, status, message, embedding"
+        return f"INSERT INTO logs ({columns}) VALUES {_format_rows(rows)}"
 
 
 def _format_rows(rows: Sequence[Sequence[Any]]) -> str:
