@@ -27,7 +27,17 @@ from tests.corpus.configurations import (
 )
 from tests.corpus.executors import differences
 from tests.corpus.records import Record
-from tests.corpus.running import Group, Problems, Sessions, groups, prove_paths, run_group, schema_of
+from tests.corpus.running import (
+    EVERY_WAY_GROUP_MAX,
+    GROUP_MAX,
+    Group,
+    Problems,
+    Sessions,
+    groups,
+    prove_paths,
+    run_group,
+    schema_of,
+)
 
 #: The number of setups that run concurrently. While one waits for the disk, others compute.
 THREADS = 4
@@ -104,7 +114,8 @@ def outcomes(
 
     with ThreadPoolExecutor(THREADS) as threads:
         futures: dict[str, Future[Problems]] = {}
-        for group in groups(record for record in found if isinstance(record, Record)):
+        size_max = EVERY_WAY_GROUP_MAX if isinstance(ways, AllConfigurations) else GROUP_MAX
+        for group in groups((record for record in found if isinstance(record, Record)), size_max):
             future = threads.submit(run, group)
             futures.update((numbered.record.id, future) for numbered in group.records)
         yield futures

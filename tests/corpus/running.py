@@ -47,7 +47,9 @@ _PLAIN_SETUP = re.compile(r"\s*(create\s+(table|view|analyzer)|insert|update|del
 _OTHER_OBJECT = re.compile(r"\s*create\s+((?:analyzer|type|sequence)\s+\S+)", re.IGNORECASE)
 
 #: The maximum number of queries in one group. They run sequentially, while other groups run concurrently.
-_GROUP_MAX = 20
+GROUP_MAX = 20
+#: The same if each query runs in hundreds of configurations. ``--seconds`` cannot end a group that has begun.
+EVERY_WAY_GROUP_MAX = 3
 
 #: What went wrong with each record, by its id.
 Problems = dict[str, list[str]]
@@ -73,7 +75,7 @@ class Group:
     records: tuple[Numbered, ...]
 
 
-def groups(records: Iterable[Record]) -> list[Group]:
+def groups(records: Iterable[Record], size_max: int = GROUP_MAX) -> list[Group]:
     """Group the records by setup, limiting the size of each group so that groups can run concurrently."""
     found: dict[object, list[Numbered]] = {}
     same: Counter[tuple[str, ...]] = Counter()
@@ -81,7 +83,7 @@ def groups(records: Iterable[Record]) -> list[Group]:
         if changes_something(record) or any(map(_SESSION_STATEMENT.match, (*record.setup, record.sql))):
             found[record.id] = [Numbered(number, record)]
         else:
-            part = same[record.setup] // _GROUP_MAX
+            part = same[record.setup] // size_max
             same[record.setup] += 1
             found.setdefault((record.setup, part), []).append(Numbered(number, record))
     counts = {True: count(), False: count()}

@@ -214,7 +214,8 @@ def _tests(run: Run) -> Iterator[Part]:
 
 
 def _corpus(run: Run) -> Iterator[Part]:
-    minutes = Minutes(share=2, ending=0.3, deep=9)
+    """Yield the corpus in every configuration. Its single node does most of the work, so a part needs one core."""
+    minutes = Minutes(share=4, ending=0.6, deep=18)
     for number in range(1, _CORPUS_SHARES + 1):
         yield run.pytest(
             f"corpus-{number}",
@@ -222,6 +223,7 @@ def _corpus(run: Run) -> Iterator[Part]:
             minutes,
             share=Share(number, _CORPUS_SHARES),
             slices=8,
+            cores=1,
             options="--every-way --timeout 1800",
         )
 
