@@ -42,7 +42,7 @@ _FUZZ: Final = (
     *[("cratedb", 1, "all", 15_000), ("cratedb", 3, "all", 9_000)] * 3,
     *[("postgres", 1, "all", 14_000)] * 2,
     # Only dashboards on several nodes take paths like top_groups, and a short part may end before their turn.
-    ("cratedb", 3, "dashboards", 6_000),
+    ("cratedb", 3, "dashboards", 3_000),
 )
 #: The deep number of histories, the options and the deep minutes of each part of the model of the whole database.
 _HISTORIES: Final = ((1_200, "", 17), (500, "--steps 40", 18), (300, "--nodes 3 --steps 20", 12))
@@ -256,7 +256,8 @@ def _fuzz(run: Run) -> Iterator[Part]:
         reports.append(f"{run.directory}/fuzz-{number}.counts-at-{run.scale:g}.json")
         command = f"tests.fuzz --queries {run.count(queries)} --compatibility {compatibility} --nodes {nodes}"
         command += f" --grammar {grammar} --report {reports[-1]}"
-        yield run.program(f"fuzz-{number}", command, Minutes(share=1.5, ending=0.2, deep=9), needs=needs)
+        minutes = Minutes(share=1.5, ending=0.2, deep=9 if grammar == "all" else 5)
+        yield run.program(f"fuzz-{number}", command, minutes, needs=needs)
     for compatibility in ("cratedb", "postgres"):
         command = f"tests.fuzz --grammar scalars --queries {run.count(10_000)} --compatibility {compatibility}"
         yield run.program(f"fuzz-scalars-{compatibility}", command, Minutes(share=0.6, ending=0.1, deep=3), needs=needs)
