@@ -158,6 +158,7 @@ def test_the_forms_of_other_languages_work_or_are_explained(tmp_path: Path, form
         ("search_record(body, 'level:error')", [True, False, False, None]),
         ("search(body, 'level:error')", [True, False, False, None]),
         ("search(body, 'service:db')", [False, True, False, None]),
+        ("search(body, 'ratio:*')", [False, True, True, False]),
         ("search(body, 'ratio:5')", [None, False, True, None]),
     ],
 )

@@ -113,9 +113,11 @@ class RowTests:
         """Combine the tests of one term in several columns or keys. The result is NULL only if all of them are.
 
         With OR, ``NOT search_record(body, 'x')`` would drop each row that has a NULL anywhere. Filters keep the OR,
-        which the indexes understand.
+        which the indexes understand. So does the ``search`` of a view, whose results a rollup may have stored.
         """
-        return _any_of(tests) if self._is_filter or not tests else build_balanced_tree("greatest", list(tests))
+        if self._is_filter or self._fields.is_basic or not tests:
+            return _any_of(tests)
+        return build_balanced_tree("greatest", list(tests))
 
     # --- words ---
 
@@ -205,6 +207,9 @@ class RowTests:
                 problem += f". For the operator, write {term.value.upper()}"
             raise InvalidSearch.at(term.position, problem)
         self._note_surprises(name, term, fields)
+        if _is_any_value(term) and not self._is_filter and any(map(self._fields.has_any_type, fields)):
+            # The text of a missing key is NULL, but whether the key exists is always known.
+            return self._call("coalesce", _any_of(tests), Literal(False, BOOLEAN))
         return self._in_any_place(tests)
 
     def _note_surprises(self, name: str, term: Term, fields: Sequence[Field]) -> None:
