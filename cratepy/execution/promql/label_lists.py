@@ -213,7 +213,7 @@ class LabelLister:
                         columns[name] = column.take_values(codes)
             parts = [part for part in (self._series, label_sets.from_columns(len(series), columns)) if part.count]
             work_bytes = _COPIES * sum(values.nbytes for part in parts for values in part.columns.values())
-            spend_work(work_bytes)
+            reserve("a PromQL query", 0, work_bytes=work_bytes)  # This also adds up copies too small for a promise.
             with promise_memory("a PromQL query", work_bytes):
                 self._series = reduce_to_listed(label_sets.concat(parts), self._operator)
         return choice.uncertain_stretches

@@ -99,6 +99,8 @@ class ResponseBuilder:
         #: The encoded result of each finished query.
         self._results: list[bytes] = []
         self._sample_count = self._series_count = self._label_bytes = 0
+        #: The part of the labels that belongs to finished queries.
+        self._encoded_label_bytes = 0
         #: The number of each series of the current query by its labels, and by the columns that it was read from.
         self._numbers: dict[_Labels, int] = {}
         self._numbers_by_columns: dict[tuple[str, str], int] = {}
@@ -128,7 +130,9 @@ class ResponseBuilder:
     def finish_query(self) -> None:
         """Add the result of the current query: its series sorted by their labels, each with its samples by time."""
         self._numbers_by_columns = {}
-        with promise_memory("a remote read", _COPIES * self._label_bytes):
+        size_bytes = self._label_bytes - self._encoded_label_bytes + sum(part.nbytes for part in self._parts)
+        with promise_memory("a remote read", _COPIES * size_bytes):
+            self._encoded_label_bytes = self._label_bytes
             series = self._encode_series()
             self._numbers, self._parts = {}, []  # The labels are freed before the series are copied.
             result = b"".join(series)
