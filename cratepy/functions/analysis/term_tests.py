@@ -26,6 +26,7 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import JSON_KINDS
 from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.memory_checks import reserve
 
 _CASE_BIT: Final = 0x20
 _ASCII: Final = "".join(map(chr, range(128)))
@@ -40,11 +41,14 @@ _PLAIN_KINDS: Final = frozenset({TypeKind.TEXT, TypeKind.IP, TypeKind.UUID, Type
 _JSON_TEXT_KINDS: Final = frozenset({TypeKind.JSON, TypeKind.JSONB})
 #: This many values show whether the others are likely to repeat.
 _SAMPLE_ROWS: Final = 512
+#: The memory for analyzing a term in which every other character is a word, like ``a.a.a``.
+_TERM_BYTES_PER_CHARACTER: Final = 200
 
 
 @functools.lru_cache(limits.RE2_PATTERNS_CACHED_MAX)
 def get_term(text: str, has_wildcards: bool) -> SearchTerm:
     """Return the term for the last two arguments of a call."""
+    reserve("a term of a search", 0, work_bytes=_TERM_BYTES_PER_CHARACTER * len(text))
     return analyze_term(text, has_wildcards=has_wildcards)
 
 
