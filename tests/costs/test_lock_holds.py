@@ -155,7 +155,9 @@ def test_powers_and_logarithms_of_long_numerics_keep_their_digits() -> None:
         for base in (f"1.{'0' * zeros}{digits}", f"0.{'9' * zeros}{digits}", f"{digits}.5"):
             large = "3" * (zeros + 3) if base[1] == "." else "101"
             for pair in ((base, "0.5"), (base, f"-2.{digits}"), (f"-{base}", large), (f"-{base}", large[:-1] + "0")):
-                assert decimal.Decimal(call("op_^", [NUMERIC] * 2, *pair)) == powers.power(*map(decimal.Decimal, pair))
+                # Python does not always round the last digit of a power correctly, so it computes more of them.
+                expected = powers.plus(decimal.Context(prec=100).power(*map(decimal.Decimal, pair)))
+                assert decimal.Decimal(call("op_^", [NUMERIC] * 2, *pair)) == expected
             for name in ("ln", "log10"):
                 assert decimal.Decimal(call(name, [NUMERIC], base)) == getattr(logarithms, name)(decimal.Decimal(base))
 
