@@ -112,6 +112,9 @@ class Cluster:
             client = HttpClient(process, user)
         try:
             return await send(client)
+        except trio.Cancelled:
+            client.connection.close()  # The next request would otherwise get the reply to this one.
+            raise
         finally:
             if user == SUPERUSER:  # The connection of any other user would outlive DROP USER.
                 self._idle[process.name, user] = client
