@@ -6,6 +6,7 @@ primary then dies without having sent it to the replica.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any
 from unittest import mock
 
@@ -13,55 +14,12 @@ import pytest
 import trio
 
 from cratepy.errors import OutcomeUnknown
-from cratepy.execution.scan.row_reader import RowReader, ShardRead
+from cratepy.execution.scan.row_reader import ShardRead
 from cratepy.storage.shard import Shard
-from tests.simulation.nodes.node import ConnectionLost, Process
-from tests.simulation.nodes.scenarios import find_master, find_table, run_scenario, wait_all_started, wait_until
+from tests.simulation.nodes.lost_writes import DELETE, ZERO, Shards, change_a_row_after_a_lost_write
+from tests.simulation.nodes.scenarios import run_scenario
 from tests.simulation.nodes.scripts import fetch
 from tests.simulation.nodes.world import World
-
-ZERO = "UPDATE t SET n = 0 WHERE id = 1"
-DELETE = "DELETE FROM t WHERE id = 1"
-
-
-class Shards:
-    """The table ``t`` with the row (1, 10), whose primary and replica are not on the master."""
-
-    def __init__(self, world: World) -> None:
-        self.world = world
-        self.handler = find_master(world)
-        self.primary: Process
-        self.replica: Process
-
-    async def create(self) -> None:
-        await self.handler.sql(
-            "CREATE TABLE t (id INTEGER PRIMARY KEY, n INTEGER) CLUSTERED INTO 1 SHARDS "
-            f"""WITH (number_of_replicas = 1, "routing.allocation.exclude._name" = '{self.handler.name}')"""
-        )
-        await wait_all_started(self.world)
-        await self.handler.sql("INSERT INTO t VALUES (1, 10)")
-        await self.handler.sql("REFRESH TABLE t")
-        (routing,) = find_table(self.handler, "t").routing
-        nodes = {node.cluster.node_id: node for node in self.world.living if node is not self.handler}
-        self.primary = nodes.pop(routing.primary.node_id)
-        (self.replica,) = nodes.values()
-
-    @property
-    def primary_copy(self) -> Shard:
-        (copy,) = self.primary.statements.store.shards()
-        return copy
-
-    async def log_without_replicating(self, statement: str, nursery: trio.Nursery) -> None:
-        """Start a write on the primary that cannot reach the replica, and return once the primary has logged it."""
-
-        async def write() -> None:
-            with pytest.raises(ConnectionLost):
-                await self.primary.sql(statement)
-
-        seq_no = self.primary_copy.last_seq_no
-        self.world.cut({(self.primary.name, self.replica.name): None})
-        nursery.start_soon(write)
-        await wait_until(lambda: self.primary_copy.last_seq_no > seq_no)
 
 
 @pytest.mark.parametrize(
@@ -82,28 +40,15 @@ class Shards:
     ],
 )
 def test_a_lost_write_does_not_keep_a_row_from_being_changed(lost_write, earlier_reads, statement, expected_rows):
-    async def script(world: World) -> None:
-        shards = Shards(world)
-        await shards.create()
-        read, reads = RowReader.read, []
-
-        async def read_the_lost_write(*arguments: Any, for_change: bool = False, **options: Any) -> Any:
-            if for_change:
-                reads.append(arguments)
-            if not for_change or len(reads) != earlier_reads + 1:
-                return await read(*arguments, for_change=for_change, **options)
-            async with trio.open_nursery() as nursery:
-                await shards.log_without_replicating(lost_write, nursery)
-                rows = await read(*arguments, for_change=True, **options)
-                world.crash(shards.primary.name, is_power_cut=False)
-            return rows
-
-        with mock.patch.object(RowReader, "read", read_the_lost_write):
-            assert await shards.handler.sql(statement) == 1
-        assert shards.primary not in world.living
-        assert await fetch(shards.handler, "SELECT n FROM t WHERE id = 1") == expected_rows
-
-    run_scenario(script)
+    run_scenario(
+        partial(
+            change_a_row_after_a_lost_write,
+            lost_write=lost_write,
+            earlier_reads=earlier_reads,
+            statement=statement,
+            expected_rows=expected_rows,
+        )
+    )
 
 
 def test_a_primary_that_is_demoted_during_a_lookup_on_a_thread_shows_no_unreplicated_row():

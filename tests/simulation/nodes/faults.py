@@ -115,9 +115,12 @@ async def _freeze(world: World, chance: Random) -> None:
     victim = chance.choice(world.names)
     world.record_event(victim, "is frozen")
     world.freezer.freeze(victim)
-    await trio.sleep(chance.choice((0.5, 2.5, 4.5, 8)))
-    world.record_event(victim, "resumes")
-    world.freezer.resume(victim)
+    try:
+        await trio.sleep(chance.choice((0.5, 2.5, 4.5, 8)))
+    finally:
+        # A violation cancels the history, which cannot end while one of its clients is frozen with the node.
+        world.record_event(victim, "resumes")
+        world.freezer.resume(victim)
 
 
 async def _isolate(world: World, chance: Random) -> None:

@@ -14,6 +14,7 @@ from cratepy import limits
 from cratepy.errors import CrateError
 from tests.simulation.nodes.clients import Client
 from tests.simulation.nodes.ledger import Ledger, Violation
+from tests.simulation.nodes.lost_writes import ZERO, change_a_row_after_a_lost_write
 from tests.simulation.nodes.scenarios import find_master, find_table, wait_all_started, wait_until
 from tests.simulation.nodes.world import World
 
@@ -134,4 +135,11 @@ RACES: Final = {
     "a relocated primary leaves the in-sync set immediately": partial(use_a_deposed_primary, is_moved=True),
     "a late reply is taken for that of a newer request": partial(resume_a_replaced_primary),
     "a batch that shared a message is retried under a new id": partial(lose_a_node_during_inserts, rows=12),
+    "a row is left unchanged because of a write that was lost": partial(
+        change_a_row_after_a_lost_write,
+        lost_write=ZERO,
+        earlier_reads=0,
+        statement="UPDATE t SET n = 11 WHERE id = 1 AND _version = 1",
+        expected_rows=[(11,)],
+    ),
 }
