@@ -19,6 +19,7 @@ import threading as real_threading
 import traceback
 from collections import deque
 from collections.abc import Callable, Iterator
+from concurrent import futures
 from contextlib import contextmanager
 from typing import Any
 from unittest import mock
@@ -28,6 +29,7 @@ import trio
 
 #: The size of trio's default thread pool.
 _POOL = 40
+_FUTURE_POLL_S = 0.01
 
 
 class _Pause:
@@ -410,6 +412,13 @@ def _from_thread_run(function: Callable[..., Any], *args: Any) -> None:
     _threads.sleep(*args)
 
 
+def _wait_for_futures(awaited: list[futures.Future[Any]], timeout: float) -> None:
+    """Wait on simulated time. The real ``futures.wait`` would keep the thread that sets the result from running."""
+    end = _threads.now() + timeout
+    while not all(future.done() for future in awaited) and _threads.now() < end:
+        _threads.block(_Pause(_threads.now() + _FUTURE_POLL_S))
+
+
 @contextmanager
 def simulated(threads: Threads) -> Iterator[None]:
     """Replace all of the product's threading with this simulation for the duration of the context."""
@@ -421,6 +430,7 @@ def simulated(threads: Threads) -> Iterator[None]:
             for attribute, real, instead in (
                 ("threading", real_threading, _Threading),
                 ("queue", real_queue, _Queue),
+                ("wait", futures.wait, _wait_for_futures),
             ):
                 if getattr(module, attribute, None) is real:
                     replaced.append((module, attribute, real))
