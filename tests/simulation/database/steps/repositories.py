@@ -257,7 +257,8 @@ async def _take_snapshot(cluster: Cluster, name: str) -> bool:
 
 async def _wait_for_check(cluster: Cluster, *, passed: bool, otherwise: str) -> None:
     with trio.move_on_after(_CHECK_WAIT_S):
-        query = f"SELECT passed FROM sys.checks WHERE id = {_DAMAGE_CHECK}"
+        # The check is listed only while there are cold partitions, and a repair may let the last one come back.
+        query = f"SELECT count(*) = 0 FROM sys.checks WHERE id = {_DAMAGE_CHECK} AND NOT passed"
         while await cluster.sql(query) != [[passed]]:  # noqa: ASYNC110 - nodes announce nothing to the test
             await trio.sleep(1)
         return
