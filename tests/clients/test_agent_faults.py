@@ -20,6 +20,7 @@ ROUND_RECORDS = 100
 UNAVAILABLE = r"503 Service Unavailable|Status Code 503"
 #: More requests than a node serves at once.
 CROWD = 300
+USERS = ("telegraf", "otel", "prometheus")
 JANUARY = "ALTER TABLE otel.logs PARTITION (time_partition = '2026-01-01')"
 DISK_BLOCK = '"blocks.read_only_allow_delete"'
 
@@ -154,13 +155,21 @@ def test_logs_are_not_repeated_while_one_of_their_partitions_refuses_them(cluste
 
 
 def test_agents_lose_nothing_while_the_nodes_are_overloaded(cluster, fleet):
-    """A crowd of other senders fills every node with requests that wait for more copies than their table can have."""
+    """A crowd of other senders fills every node with requests that wait for more copies than their table can have.
+
+    It sends as the agents' users, because a node keeps room for every other user.
+    """
     fleet.check_delivery()
     fleet.master.sql("CREATE TABLE crowd.slow (time TIMESTAMPTZ, n BIGINT) CLUSTERED INTO 1 SHARDS")
     fleet.master.sql("""ALTER TABLE crowd.slow SET (number_of_replicas = 3, "write.wait_for_active_shards" = 'all')""")
-    request = b"POST /write?db=crowd HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 9\r\n\r\nslow n=1i"
+    requests = []
+    for user in USERS:
+        fleet.master.sql(f"GRANT ALL ON SCHEMA crowd TO {user}")
+        token = fleet.master.sql(f"CREATE TOKEN crowd_of_{user} FOR {user}")["rows"][0][0]
+        head = f"POST /write?db=crowd HTTP/1.1\r\nHost: 127.0.0.1\r\nAuthorization: Token {token}\r\n"
+        requests.append(f"{head}Content-Length: 9\r\n\r\nslow n=1i".encode())
     with contextlib.ExitStack() as stack:
-        for node in cluster.nodes * CROWD:
+        for request, node in itertools.product(requests * (CROWD // len(USERS)), cluster.nodes):
             stack.enter_context(socket.create_connection(("127.0.0.1", node.http_port))).sendall(request)
         fleet.send_until_retried(UNAVAILABLE)
         fleet.master.sql("ALTER TABLE crowd.slow SET (number_of_replicas = 0)")
@@ -171,10 +180,9 @@ def test_agents_lose_nothing_while_the_nodes_are_overloaded(cluster, fleet):
 
 def test_agents_lose_nothing_while_their_users_cannot_log_in(fleet):
     fleet.check_delivery()
-    users = ("telegraf", "otel", "prometheus")
-    for user in users:
+    for user in USERS:
         fleet.master.sql(f"ALTER USER {user} NOLOGIN")
     fleet.send_until_retried(UNAVAILABLE)
-    for user in users:
+    for user in USERS:
         fleet.master.sql(f"ALTER USER {user} LOGIN")
     fleet.check_delivery()
