@@ -105,10 +105,13 @@ class Expire(Step):
 
     async def run(self, cluster: Cluster, database: Database) -> None:
         await cluster.sql(RESUME_RETENTION)
-        held = sum(is_held_back(database, name) for name in database.tables)
+        free = {name for name in database.tables if not is_held_back(database, name)}
         for _ in range(_ROUNDS_MAX):
             await wait_for_round(cluster)
-            if sum(progress.delay is not None for progress in cluster.state.retention.values()) <= held:
+            state = cluster.state
+            delayed = {oid for oid, progress in state.retention.items() if progress.delay is not None}
+            tables = (table.definition for table in state.tables.values())
+            if not any(table.name.name in free and str(table.oid) in delayed for table in tables):
                 break
             await trio.sleep(1)
         await cluster.sql(PAUSE_RETENTION)
