@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from cratepy.errors import StoreUnavailable
 from cratepy.model.catalog.cold_tier import ColdOwner
 from cratepy.model.cluster.commands import UpdateColdOwner
 from cratepy.storage.repository.directories import DirectoryStore
@@ -38,6 +39,13 @@ async def create_troubled_repositories(node: LocalNode, directory: Path) -> None
     owner = ColdOwner(id=_OWN_ID, predecessors=(_OTHER_ID,))
     await node.cluster.submit(UpdateColdOwner(repository="dropped", expected=None, changed=owner))
     with trio.fail_after(60):  # The roster is the last file that the master's check writes.
-        while read_roster(dropped, _OWN_ID) is None:  # noqa: ASYNC110 - no event announces a file
+        while not _has_roster(dropped):  # noqa: ASYNC110 - no event announces a file
             await trio.sleep(0.01)
     await node.run("DROP REPOSITORY dropped")
+
+
+def _has_roster(store) -> bool:
+    try:
+        return read_roster(store, _OWN_ID) is not None
+    except StoreUnavailable:  # The file has appeared between the read and the listing that confirms its absence.
+        return False
