@@ -540,7 +540,7 @@ TOKENS_PER_USER_MAX: Final = 1_000
 DROPPED_TOKENS_KEPT: Final = 2_000
 #: The denials on dropped relations that the cluster state keeps for a restore.
 DROPPED_DENIALS_KEPT: Final = 2_000
-#: The warnings of one restore about users, tokens and owners.
+#: The warnings of one restore about what it has left out or changed.
 RESTORE_WARNINGS_MAX: Final = 100
 #: The length of a token's name.
 TOKEN_NAME_CHARS_MAX: Final = 128
@@ -1449,6 +1449,9 @@ REPOSITORY_ADOPTION_RETRY_S: Final = 10.0
 SUBSCRIPTION_LAG_WARNING_MS: Final = 60_000
 #: How long a failed snapshot is reported if no other follows it.
 SNAPSHOT_FAILURE_WARNING_MS: Final = 24 * 3_600_000
+#: The default of ``cluster.backups.warn_after``, and how often the master looks whether the cluster has data.
+NO_BACKUP_WARNING_MS: Final = 2 * 24 * 3_600_000
+DATA_AGE_LOOK_S: Final = 60.0
 
 # --- cluster ---------------------------------------------------------------------------------------------------------
 #: Dropped tables and partitions whose uuids the cluster state remembers, so that a node that was away knows which of

@@ -109,6 +109,7 @@ CLUSTER_FALLBACKS = {
     "cluster.max_shards_per_node": limits.SHARDS_PER_NODE_MAX,
     "cluster.materialized_views.refresh_timeout": limits.VIEW_REFRESH_TIMEOUT_MS,
     "cluster.retention.interval": limits.RETENTION_INTERVAL_MS,
+    "cluster.backups.warn_after": limits.NO_BACKUP_WARNING_MS,
     "cluster.retention.max_dump_wait": limits.RETENTION_DUMP_WAIT_MS,
     "cluster.routing.allocation.node_concurrent_recoveries": limits.RECOVERIES_MAX,
     "indices.recovery.max_bytes_per_sec": limits.RECOVERY_BYTES_PER_S,

@@ -108,6 +108,7 @@ from cratepy.model.cluster.commands import (
     PutObjects,
     PutRepository,
     RecordColdFiles,
+    RecordDataAge,
     RecordRetention,
     RecordUpkeep,
     RenameTable,
@@ -288,6 +289,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return snapshot_policies.change_policies(state, command)
         case SetDumpHolds(process_id=process_id, holds=holds):
             return replace_holds(state, process_id, holds)
+        case RecordDataAge(since_ms):
+            return state if since_ms == state.data_since_ms else replace(state, data_since_ms=since_ms)
         case RecordRetention(progress):
             return state if progress == state.retention else replace(state, retention=progress)
         case BeginRestore():

@@ -49,6 +49,7 @@ class StateDiff(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     coordination: Coordination
     master_id: str | None = None
     next_oid: int
+    data_since_ms: int | None = None
     nodes: dict[str, NodeInfo] = {}
     removed_nodes: tuple[str, ...] = ()
     new_tables: dict[str, TableState] = {}
@@ -123,6 +124,7 @@ def diff(old: ClusterState, new: ClusterState) -> StateDiff:
         coordination=new.coordination,
         master_id=new.master_id,
         next_oid=new.next_oid,
+        data_since_ms=new.data_since_ms,
         nodes=_changed_entries(old.nodes, new.nodes),
         removed_nodes=_removed_keys(old.nodes, new.nodes),
         new_tables=new_tables,
@@ -221,6 +223,7 @@ def patch(old: ClusterState, change: StateDiff) -> ClusterState:
         sequences=_patch_dict(old.sequences, change.sequences, change.removed_sequences),
         counters=_patch_dict(old.counters, change.counters, change.removed_counters),
         next_oid=change.next_oid,
+        data_since_ms=change.data_since_ms,
     )
 
 

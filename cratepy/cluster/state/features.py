@@ -156,6 +156,15 @@ FEATURES: Final = (
             table.definition.is_staging and table.definition.subscription for table in state.tables.values()
         ),
     ),
+    StateFeature(
+        Capability.COMPLETE_RESTORES,
+        "restored counters of sequences, or restores that hold rules and settings back",
+        lambda state: (
+            any(counter.is_restored for counter in state.counters.values())
+            or any(restore.deferred for restore in state.restores.values())
+        ),
+        marks_log=False,
+    ),
     StateFeature(Capability.SNAPSHOT_POLICIES, "snapshot policies", lambda state: bool(state.snapshot_policies)),
     StateFeature(Capability.SEGMENT_FORMAT_3, "segments of format 3", lambda state: has_format(state, 3)),
     StateFeature(Capability.SEGMENT_FORMAT_4, "segments of format 4", lambda state: has_format(state, 4)),

@@ -107,6 +107,7 @@ from cratepy.model.cluster.commands import (
     PutObjects,
     PutRepository,
     RecordColdFiles,
+    RecordDataAge,
     RecordRetention,
     RecordUpkeep,
     RenameTable,
@@ -401,6 +402,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | BeginPolicyRun()
             | RecordUpkeep()
             | CorrectLastGood()
+            | RecordDataAge()
             | RecordRetention()
             | SetDumpHolds()
             | BeginRestore()

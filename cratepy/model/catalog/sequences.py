@@ -57,6 +57,23 @@ class Counter(msgspec.Struct, frozen=True, gc=False):
     last: int
     is_taken: bool = True
     epoch: int = 0
+    #: True until the first reservation after a restore, which also skips the values that the column has.
+    is_restored: bool = False
+
+
+class SavedSequence(msgspec.Struct, frozen=True, gc=False):
+    """A sequence of CREATE SEQUENCE in a snapshot. It has no counter if it was never used."""
+
+    name: RelationName
+    options: SequenceOptions
+    counter: Counter | None
+
+
+def choose_farther(first: Counter, second: Counter, increment: int) -> Counter:
+    """Return the counter whose next value comes later in a sequence with this increment, or else the first."""
+    first_next = first.last + increment * first.is_taken
+    second_next = second.last + increment * second.is_taken
+    return second if (second_next - first_next) * increment > 0 else first
 
 
 def own_sequence(table: TableDefinition, column: ColumnDefinition) -> SequenceDefinition:

@@ -30,7 +30,7 @@ from cratepy.model.catalog.schema import (
     Verification,
     ViewDefinition,
 )
-from cratepy.model.catalog.sequences import Counter
+from cratepy.model.catalog.sequences import Counter, SavedSequence
 from cratepy.model.cluster.publications import Publication, PublishedTables, Subscription
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.retention_progress import DumpHold, RetentionProgress
@@ -551,6 +551,12 @@ class RecordUpkeep(msgspec.Struct, frozen=True, tag_field="$", tag="record_upkee
     upkeep: Upkeep
 
 
+class RecordDataAge(msgspec.Struct, frozen=True, tag_field="$", tag="record_data_age"):
+    """Records since when the cluster has had data, or with None that it has none."""
+
+    since_ms: int | None
+
+
 class CorrectLastGood(msgspec.Struct, frozen=True, tag_field="$", tag="correct_last_good", kw_only=True):
     """Replaces the recorded last good snapshot of a repository, or of a policy, with the one that was found there."""
 
@@ -588,10 +594,12 @@ class RestoredTable(msgspec.Struct, frozen=True, kw_only=True):
     saved_uuid: str = ""
     #: The name that it had then. An older node leaves it out.
     saved_name: RelationName | None = None
+    #: The counters of its serial and identity columns, by the oid of the column.
+    counters: dict[int, Counter] = {}
 
 
 class BeginRestore(msgspec.Struct, frozen=True, tag_field="$", tag="begin_restore", kw_only=True):
-    """Starts a restore by atomically creating all of its objects.
+    """Starts a restore by atomically creating its objects. Its rules and settings follow when it has succeeded.
 
     The tables must not exist. Other objects replace those of the same name.
     """
@@ -604,6 +612,8 @@ class BeginRestore(msgspec.Struct, frozen=True, tag_field="$", tag="begin_restor
     analyzers: tuple[AnalyzerDefinition, ...] = ()
     objects: tuple[CatalogObject, ...] = ()
     settings: dict[str, SettingValue] = {}
+    schemas: tuple[str, ...] = ()
+    sequences: tuple[SavedSequence, ...] = ()
     #: True if this cluster made the snapshot, so that the ids of its roles mean something here.
     is_of_this_cluster: bool = False
 
@@ -872,6 +882,7 @@ Command = (
     | BeginPolicyRun
     | RecordUpkeep
     | CorrectLastGood
+    | RecordDataAge
     | RecordRetention
     | SetDumpHolds
     | BeginRestore

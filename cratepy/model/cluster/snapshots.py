@@ -11,7 +11,9 @@ from typing import Final, Literal
 
 import msgspec
 
+from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.schema import SettingValue
 
 #: ``ABORTED`` means that DROP SNAPSHOT has stopped the snapshot and its files are being removed.
 SnapshotState = Literal["IN_PROGRESS", "ABORTED", "SUCCESS", "PARTIAL", "FAILED"]
@@ -46,6 +48,15 @@ class RunningSnapshot(msgspec.Struct, frozen=True, gc=False, kw_only=True):
         return self.state in ("IN_PROGRESS", "ABORTED")
 
 
+class DeferredMetadata(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """The parts of a snapshot that act by themselves, and therefore take effect only if their restore succeeds."""
+
+    rule_groups: tuple[RuleGroup, ...]
+    settings: dict[str, SettingValue]
+    #: The persistent values of these settings when the restore began. One that is changed meanwhile is not restored.
+    settings_before: dict[str, SettingValue]
+
+
 class RunningRestore(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """A restore that is in progress or has recently ended."""
 
@@ -63,6 +74,7 @@ class RunningRestore(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     state: RestoreState = "STARTED"
     #: Why it failed, or why it waits while it is running.
     reason: str = ""
+    deferred: DeferredMetadata | None = None
 
     @property
     def is_running(self) -> bool:

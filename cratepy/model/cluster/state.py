@@ -181,6 +181,8 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     snapshot_policies: dict[str, SnapshotPolicy] = {}
     #: The outcomes of this cluster's snapshots, by the name of the repository.
     backups: dict[str, BackupOutcomes] = {}
+    #: Since when the cluster has had data on several machines (:mod:`cratepy.model.cluster.data_age`).
+    data_since_ms: int | None = None
     #: The progress of retention, by the oid of the table.
     retention: dict[str, RetentionProgress] = {}
     #: The cold files that partitions have stopped using, by the holder that each partition was.
@@ -288,6 +290,10 @@ class ClusterState(msgspec.Struct, frozen=True, kw_only=True):
     def is_being_saved(self, table_uuid: str) -> bool:
         """Return True if a running snapshot includes the table or one of its partitions."""
         return any(snapshot.is_running and table_uuid in snapshot.relations for snapshot in self.snapshots.values())
+
+    def is_being_restored(self, table_uuid: str) -> bool:
+        """Return True if a running restore has created the table."""
+        return any(restore.is_running and table_uuid in restore.relations for restore in self.restores.values())
 
     def find_policy(self, policy_id: str) -> SnapshotPolicy | None:
         """Return the snapshot policy with this id, or None if it has been dropped."""

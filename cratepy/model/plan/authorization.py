@@ -261,6 +261,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.BeginPolicyRun()
             | commands.RecordUpkeep()
             | commands.CorrectLastGood()
+            | commands.RecordDataAge()
             | commands.RecordRetention()
             | commands.SetDumpHolds()
             | commands.EndRestore()

@@ -35,6 +35,7 @@ SCHEMA_ORDER: Final = "promql.schema_order"
 REPLICA_LABEL: Final = "promql.replica_label"
 GROUPED_TARGETS: Final = "ingest.grouped_targets"
 PROMOTED_ATTRIBUTES: Final = "promql.promote_resource_attributes"
+BACKUP_WARN_AFTER: Final = "cluster.backups.warn_after"
 AUDIT_ENABLED: Final = "audit.enabled"
 AUDIT_SLOW_THRESHOLD: Final = "audit.slow_statement_threshold"
 #: Only the superuser may change these, and they are always persistent.
@@ -57,6 +58,11 @@ _DECLARATIONS: Final = (
     _declare(
         "cluster.auto_shrink_voting_configuration", "boolean", "true",
         "Whether nodes that leave lose their vote, as long as three voters remain.",
+    ),
+    _declare(
+        BACKUP_WARN_AFTER, "time", "2d",
+        "How long a cluster of several machines may have data and no snapshot before sys.checks reports it. 0 says "
+        "that the cluster needs no snapshots.", minimum=0,
     ),
     _declare(
         "cluster.graceful_stop.force", "boolean", "false",

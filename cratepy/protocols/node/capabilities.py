@@ -90,6 +90,8 @@ class Capability(IntEnum):
     SERIES_REFERENCES = 18  # Takes rows of series without their labels, as a primary and as a replica.
     TERM_TESTS = 18  # Has ``_has_term``, ``_compare_field``, ``field_text`` and ``search_record``.
     RULES = 18  # Knows groups of rules and receivers, evaluates its share of them, and keeps their state.
+    COMPLETE_RESTORES = 19  # Restores sequences and schemas, and holds rules and settings back until a restore ends.
+    DATA_AGE = 19  # Knows ``RecordDataAge``, and keeps its time in the cluster state.
 
 
 #: The protocol level of this node.

@@ -1,0 +1,31 @@
+"""Decides when a cluster has had data for so long that it should have a backup.
+
+Tables do not record when they were created, so the master notes the time at which it first sees one. A single machine
+is left alone, because it is often a developer's.
+"""
+
+from __future__ import annotations
+
+from cratepy import limits
+from cratepy.model.cluster.machines import count_machines
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.settings.cluster_settings import BACKUP_WARN_AFTER
+
+
+def find_data_since_ms(state: ClusterState, now_ms: int) -> int | None:
+    """Return the time that the state should have as its ``data_since_ms``. The loss of a node does not reset it."""
+    if not any(table.definition.is_permanent for table in state.tables.values()):
+        return None
+    if state.data_since_ms is None and count_machines(state.nodes.values()) > 1:
+        return now_ms
+    return state.data_since_ms
+
+
+def find_time_without_backup_ms(state: ClusterState, now_ms: int) -> int | None:
+    """Return how long the cluster has had data, or None unless that is too long for having no good snapshot."""
+    if state.data_since_ms is None or any(outcomes.last_good for outcomes in state.backups.values()):
+        return None
+    setting = state.setting(BACKUP_WARN_AFTER)
+    allowed_ms = limits.NO_BACKUP_WARNING_MS if setting is None else float(setting)
+    age_ms = now_ms - state.data_since_ms
+    return age_ms if allowed_ms and age_ms >= allowed_ms else None
