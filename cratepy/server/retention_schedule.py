@@ -63,7 +63,7 @@ from cratepy.model.plan.plans import DeletePlan
 from cratepy.plan_analysis.partition_periods import group_by_period, partitions_before
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
-from cratepy.server.partition_sizes import ShardSizes, TableSize, add_up_partitions, measure_shards
+from cratepy.server.partition_sizes import ShardSizes, TableSize, add_up_partitions, measure_shards, merge_partitions
 from cratepy.server.quiet_partitions import QuietPartitions
 from cratepy.server.session.session import Session, SessionServices
 from cratepy.server.views.downsampling import WRITE_BLOCK, Downsampler
@@ -81,6 +81,7 @@ _EXEMPTIONS: Final[dict[RetentionCause, str]] = {
     "restoring": "is being restored",
 }
 _NOT_UPGRADED: Final = "Rollups can keep these rows only once all nodes are upgraded"
+_UNMERGED: Final = "Some segments do not count towards the size yet, because they still have to be merged"
 
 #: The cause and the description of what retention waits for.
 _Wait = tuple[RetentionCause, str]
@@ -93,6 +94,8 @@ class _Excess:
     size: TableSize
     to_drop: Sequence[TableDefinition]
     to_move: Sequence[TableDefinition]
+    #: True if further partitions would have to go, should the unmerged segments keep their size.
+    depends_on_merges: bool
 
 
 class RetentionSchedule:
@@ -300,6 +303,28 @@ class RetentionSchedule:
             return None, None
         if lowest_protocol_level(self._cluster) < Capability.RETENTION_BY_SIZE:
             return None, ("error", upgrade_needed("Limits on the size of tables").message)
+        # What is certain to go is dropped first, because that may free the disk space for the merges.
+        excess, wait = await self._measure_and_drop(table, policy)
+        if excess is None or not excess.depends_on_merges:
+            return excess, wait
+        tables = self._cluster.state.tables
+        unmerged = [uuid for uuid in excess.size.unmerged_bytes if uuid in tables]
+        try:
+            await merge_partitions(self._services, table.name, unmerged)
+        except CrateError as error:
+            return excess, wait or ("size", f"{_UNMERGED}: {describe_error(error)}"[: limits.RECORDED_ERROR_CHARS_MAX])
+        if _read_interval_s(self._cluster.state) <= 0:  # It may have been paused during the merges.
+            return None, wait
+        self._shard_sizes = None
+        excess, wait = await self._measure_and_drop(table, policy)
+        if wait is None and excess is not None and excess.depends_on_merges:
+            wait = "size", _UNMERGED
+        return excess, wait
+
+    async def _measure_and_drop(
+        self, table: TableDefinition, policy: RetentionPolicy
+    ) -> tuple[_Excess | None, _Wait | None]:
+        """Do the work of :meth:`_limit_size` as far as the fully merged segments decide it."""
         try:
             excess = None if self._shard_sizes is None else self._find_excess(table, policy, self._shard_sizes)
             if excess is None or any(_find_exemption(part) is None for part in (*excess.to_drop, *excess.to_move)):
@@ -334,7 +359,13 @@ class RetentionSchedule:
             return [state.tables[uuid].definition for uuid in uuids]
 
         to_move = [partition for partition in find(size.local_bytes, policy.max_local_bytes) if _may_move(partition)]
-        return _Excess(size=size, to_drop=find(size.stored_bytes, policy.max_bytes), to_move=to_move)
+        to_drop = find(size.stored_bytes, policy.max_bytes)
+        depends_on_merges = False
+        for sizes, bytes_max in ((size.stored_bytes, policy.max_bytes), (size.local_bytes, policy.max_local_bytes)):
+            present_sizes = {uuid: sizes[uuid] + size.unmerged_bytes.get(uuid, 0) for uuid in sizes}
+            if len(find(present_sizes, bytes_max)) > len(find(sizes, bytes_max)):
+                depends_on_merges = True
+        return _Excess(size=size, to_drop=to_drop, to_move=to_move, depends_on_merges=depends_on_merges)
 
     async def _drop_excess(self, table: TableDefinition, policy: RetentionPolicy, excess: _Excess) -> _Wait | None:
         """Drop the partitions above ``retention.max_size`` as if they had expired. Return what that waits for."""

@@ -939,6 +939,10 @@ class Shard:
         """Return True if :meth:`merge` may find work. Cheap while the segments and the definition are unchanged."""
         return self._merger.is_wanted
 
+    def is_fully_merged(self, segment_number: int) -> bool:
+        """Return True if a segment is known to have its lasting size, because no pending merge will shrink it."""
+        return self._core.cold is not None or segment_number in self._core.fully_merged
+
     @property
     def newest_ms(self) -> int | None:
         """Return the time of the last rows as of the last call of :meth:`merge`, if the table has series."""
@@ -997,17 +1001,24 @@ class Shard:
         return self._merger.merge(bytes_min=bytes_min, bytes_max=bytes_max, pause=pause, is_quiet=is_quiet)
 
     def optimize(
-        self, max_num_segments: int | None = None, only_expunge_deletes: bool = False, flush: bool = True
+        self,
+        max_num_segments: int | None = None,
+        only_expunge_deletes: bool = False,
+        flush: bool = True,
+        *,
+        is_quiet: bool = False,
     ) -> None:
         """Run OPTIMIZE TABLE: merge down to ``max_num_segments``, expunge deletes, or run the policy's merges.
 
         Builds a segment first, and flushes afterwards if ``flush`` is True. Raises DiskFull. Call on a worker thread;
-        it can take as long as rewriting the shard.
+        it can take as long as rewriting the shard. ``is_quiet`` is as in :meth:`merge`.
         """
         if self._core.cold is not None:
             return
         self._maintainer.build_segment()
-        self._merger.optimize(segments_max=max_num_segments, only_expunge_deletes=only_expunge_deletes)
+        self._merger.optimize(
+            segments_max=max_num_segments, only_expunge_deletes=only_expunge_deletes, is_quiet=is_quiet
+        )
         if flush:
             self._maintainer.flush()
 

@@ -301,6 +301,7 @@ def _segments(view: SystemView) -> Iterator[Row]:
                 "generation": segment.generation,
                 "num_docs": segment.rows - segment.deleted,
                 "deleted_docs": segment.deleted,
+                "fully_merged_docs": segment.rows - segment.deleted if shard.is_fully_merged(segment.generation) else 0,
                 "size": segment.size_bytes,
                 "memory": segment.memory_bytes,
                 "committed": segment.is_committed,

@@ -271,6 +271,7 @@ class WriteService:
                 max_num_segments=max_num_segments if isinstance(max_num_segments, int) else None,
                 only_expunge_deletes=options.get("only_expunge_deletes") is True,
                 flush=options.get("flush") is not False,
+                is_quiet=options.get("is_quiet") is True,  # Only retention sets this option.
             )
             if node_id == self._cluster.node_id:
                 return (await self._on_optimize(node_id, request)).missing
@@ -406,6 +407,7 @@ class WriteService:
                 max_num_segments=request.max_num_segments,
                 only_expunge_deletes=request.only_expunge_deletes,
                 flush=request.flush,
+                is_quiet=request.is_quiet,
             )
 
         # A killed OPTIMIZE returns immediately, and the current shard finishes in the background.

@@ -137,6 +137,7 @@ class OptimizeShards(msgspec.Struct, frozen=True, kw_only=True):
     max_num_segments: int | None = None
     only_expunge_deletes: bool = False
     flush: bool = True
+    is_quiet: bool = False
 
 
 class LargeIntegers(msgspec.Struct, frozen=True, kw_only=True):

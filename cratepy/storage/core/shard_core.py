@@ -84,6 +84,7 @@ class ShardCore:
         "deduplicator",
         "directory",
         "files",
+        "fully_merged",
         "has_had_head",
         "health",
         "held",
@@ -160,6 +161,8 @@ class ShardCore:
         self.visibility = SearchVisibility(clock)
         self.publisher = BufferPublisher(cache)
         self.merges = RunningMerges(self.maintenance_lock)
+        #: The numbers of the segments that no pending merge will shrink, as of the merger's last look at them.
+        self.fully_merged: frozenset[int] = frozenset()
         self.counters = ShardCounters()
         self.deduplicator = RequestDeduplicator(clock)
         self.text = ShardText(files, directory)

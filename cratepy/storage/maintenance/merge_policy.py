@@ -8,6 +8,7 @@ rows make a segment smaller and its next merge cheaper. :mod:`cratepy.storage.ma
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from typing import Final
 
 from cratepy import limits
@@ -140,6 +141,27 @@ def choose_conversions(segments: Sequence[SegmentSize], *, bytes_max: int) -> li
     return [
         (first, end) for first, end in leftovers if not all(segment.is_converted for segment in segments[first:end])
     ]
+
+
+def find_shrinking(segments: Sequence[SegmentSize], *, bytes_max: int) -> set[int]:
+    """Return the indexes of the segments whose bytes may vanish in the merges that are due once writing stops.
+
+    A segment that is not converted may be fifty times its later size. Converted ones shrink when they are merged with
+    each other, because they repeat the labels of their series. The result is about as large as the largest of them, or
+    larger, so that one is left out.
+    """
+    shrinking = {index for index, segment in enumerate(segments) if not segment.is_converted}
+    # The policy passes over busy segments, so that flag serves to hide those that have been dealt with.
+    remaining = [replace(segment, is_busy=not segment.is_converted) for segment in segments]
+    ranges = choose_leftovers(remaining, bytes_max=bytes_max)
+    while (choice := choose_merge(remaining, bytes_max=bytes_max)) is not None:
+        ranges.append(choice)
+        for index in range(*choice):
+            remaining[index] = replace(remaining[index], is_busy=True)
+    for first, end in ranges:
+        by_rows = sorted(range(first, end), key=lambda index: segments[index].live_rows)
+        shrinking.update(by_rows[:-1])
+    return shrinking
 
 
 def choose_compaction(segments: Sequence[SegmentSize], *, bytes_max: int) -> tuple[int, int] | None:

@@ -35,6 +35,7 @@ from cratepy.storage.maintenance.merge_policy import (
     choose_leftovers,
     choose_merge,
     choose_optimize,
+    find_shrinking,
 )
 from cratepy.storage.maintenance.merged_rows import MergePlan, map_rows_to_merged, plan_merge
 from cratepy.storage.maintenance.old_runs import RunSize, describe_runs, find_newest_ms, list_joins
@@ -116,6 +117,7 @@ class ShardMerger:
             return True
         segments, layout = core.state.segments, core.layout
         sizes = self._sizes(segments)
+        self._note_fully_merged(sizes)
         if (
             core.merges
             or self._find_unindexed(segments, sizes)
@@ -127,6 +129,19 @@ class ShardMerger:
         self._checked_segments, self._checked_layout = _identify(segments), layout
         core.merge_builds.record_success()
         return True
+
+    def _note_fully_merged(self, sizes: Sequence[SegmentSize]) -> None:
+        """Record the segments that have their lasting size. Call under the maintenance lock."""
+        core = self._core
+        segments = core.state.segments
+        shrinking = find_shrinking(sizes, bytes_max=self._bytes_max)
+        newest_ms = find_newest_ms(segments, core.layout)
+        if newest_ms is not None:
+            for (first, end), _ in self._list_joins(sizes, newest_ms=max(newest_ms, self.table_newest_ms or newest_ms)):
+                shrinking.update(range(first, end))
+        core.fully_merged = frozenset(
+            live.segment.number for index, live in enumerate(segments) if index not in shrinking
+        )
 
     @property
     def merges_max(self) -> int:
@@ -169,6 +184,7 @@ class ShardMerger:
                 self.check_settled()
                 return False
             if self._missing_bytes([choice], segments):
+                self._note_fully_merged(sizes)
                 return False
             task = replace(self._reserve(segments[slice(*choice)]), joined=joined)
         self._run(task, pause, indexes_vectors=may_take_long)
@@ -251,11 +267,12 @@ class ShardMerger:
                 if not self.merge(bytes_min=0, bytes_max=limits.MERGE_SMALL_BYTES_MAX, pause=no_pause):
                     return
 
-    def optimize(self, *, segments_max: int | None, only_expunge_deletes: bool) -> None:
+    def optimize(self, *, segments_max: int | None, only_expunge_deletes: bool, is_quiet: bool) -> None:
         """Merge down to ``segments_max`` segments if that is given, or else expunge deletes if that is asked for.
 
         Both raise DiskFull if the disk lacks space. With neither option, convert the segments and run every merge that
-        the policy wants, as far as there is space. Each form first waits for the running merges.
+        the policy wants, as far as there is space. ``is_quiet`` adds those that it wants once writing has stopped.
+        Each form first waits for the running merges.
         """
         if segments_max is not None:
             self._merge_ranges(partial(choose_optimize, segments_max=segments_max))
@@ -263,7 +280,7 @@ class ShardMerger:
             self._merge_ranges(choose_expunge)
         else:
             # Converting comes first, because it sorts the rows once for good, and the policy then only copies them.
-            self._merge_ranges(self._choose_conversions)
+            self._merge_ranges(partial(self._choose_conversions, is_quiet=is_quiet))
             self._optimized_seq_no = self._core.history.max_seq_no
             while self.merge(bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX, pause=no_pause):
                 pass
@@ -292,10 +309,11 @@ class ShardMerger:
             finally:
                 self.table_newest_ms = None
 
-    def _choose_conversions(self, sizes: Sequence[SegmentSize]) -> list[tuple[int, int]]:
+    def _choose_conversions(self, sizes: Sequence[SegmentSize], *, is_quiet: bool) -> list[tuple[int, int]]:
         """Return the ranges that convert the segments, without those for which the disk has no space."""
         ranges: list[tuple[int, int]] = []
-        for choice in choose_conversions(sizes, bytes_max=self._bytes_max):
+        choose = choose_leftovers if is_quiet else choose_conversions
+        for choice in choose(sizes, bytes_max=self._bytes_max):
             if not self._missing_bytes([*ranges, choice], self._core.state.segments):
                 ranges.append(choice)
         return ranges
