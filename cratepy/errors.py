@@ -54,7 +54,7 @@ class CrateError(Exception):
     """
 
     code: ClassVar[int] = 5000
-    sqlstate: ClassVar[str] = "XX000"
+    sqlstate: str = "XX000"
     #: The class name CrateDB prints in ``Name[message]``.
     label: ClassVar[str] = "InternalError"
     #: The column whose value has failed a row, if that is known. It is not sent to other nodes.
@@ -83,6 +83,9 @@ class CrateError(Exception):
         self.obstacle = obstacle
         self.fault = fault
         self.subject = subject
+        if fault is Fault.WRONG_LENGTH:
+            # This has no class of its own, because older nodes know a row's errors only by the classes that they have.
+            self.sqlstate = "22001"
 
     @classmethod
     def at_line(cls, line: int, column: int, problem: str, *, position: int | None = None) -> Self:
@@ -937,6 +940,7 @@ _WIRE_WORDING: Final[tuple[tuple[type[CrateError], re.Pattern[str], Fault | None
     (CheckViolation, re.compile(r"Failed CONSTRAINT (?P<subject>.{1,1000}?) CHECK \("), None),
     (ValueConversionError, re.compile("^Cannot cast value `"), Fault.INVALID_VALUE),
     (ValueConversionError, re.compile(r"' is too long for the \w+ type of length: \d+$"), Fault.WRONG_LENGTH),
+    (SQLParseError, re.compile(r"^bit string length \d+ does not match type"), Fault.WRONG_LENGTH),
 )
 
 

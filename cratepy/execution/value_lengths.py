@@ -17,6 +17,7 @@ from cratepy.errors import (
     BadRequest,
     ConversionError,
     CrateError,
+    Fault,
     SQLParseError,
     UnsupportedFeature,
     ValueConversionError,
@@ -93,7 +94,8 @@ def enforce_length(array: pa.Array, column: ColumnDefinition, errors: dict[int, 
         case TypeKind.BIT if length is not None:
             for row in _true_indexes(pc.not_equal(pc.utf8_length(array), length)):
                 found = len(array[row].as_py())
-                errors.setdefault(row, SQLParseError(f"bit string length {found} does not match type bit({length})"))
+                message = f"bit string length {found} does not match type bit({length})"
+                errors.setdefault(row, SQLParseError(message, fault=Fault.WRONG_LENGTH))
         case TypeKind.FLOAT_VECTOR:
             for row in [] if length is None else _true_indexes(pc.not_equal(pc.list_value_length(array), length)):
                 errors.setdefault(row, SQLParseError("The number of vector dimensions does not match the field type"))

@@ -26,7 +26,7 @@ from cratepy.model.plan.plans import (
     InsertPlan,
     Plan,
 )
-from cratepy.model.plan.relations import Item, OutputColumn, Relation
+from cratepy.model.plan.relations import ColumnOrigin, Item, OutputColumn, Relation
 from cratepy.model.plan.row_conversions import RowUpdate
 from cratepy.model.settings.access_paths import PathNotes
 from cratepy.types.data_types import BIGINT, BOOLEAN, DataType
@@ -65,6 +65,8 @@ class AnalyzedQuery(msgspec.Struct, frozen=True, kw_only=True):
     tables: tuple[str, ...] = ()
     #: The display scales of each column, or nothing if no column has any.
     scales: tuple[Scales, ...] = ()
+    #: The origin of each column, or nothing if the rows do not go to a client.
+    origins: tuple[ColumnOrigin, ...] = ()
 
 
 class AnalyzedInsert(msgspec.Struct, frozen=True, kw_only=True):

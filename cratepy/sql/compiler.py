@@ -24,6 +24,7 @@ from cratepy.errors import (
     UserFunctionUnknown,
 )
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.system_tables import PSQLODBC_KEY_QUERIES
 from cratepy.model.cluster.rollup_sources import list_history_tables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.audit_events import changes_audit_log
@@ -90,7 +91,7 @@ def compile_text(
         state,
         session.search_path,
         session.user,
-        has_postgres_types=session.settings.get(CATALOG_TYPES) == "postgres",
+        has_postgres_types=session.settings.get(CATALOG_TYPES) == "postgres" or text.startswith(PSQLODBC_KEY_QUERIES),
         is_ingest=session.is_ingest,
     )
     catalog.sees_blob_content = session.sees_blob_parts

@@ -57,6 +57,7 @@ def _procedure_names() -> dict[int, str]:
     The latter are those that ``functions`` declares.
     """
     names = {row[field] for row in pg_type_facts() for field in _PROCEDURES if row[field] is not None}
+    names.update(("heap_tableam_handler", "bthandler"))  # pg_am names these.
     names.update(resources.files("cratepy.types").joinpath("procedures.txt").read_text(encoding="ascii").split())
     return {procedure_oid(name): name for name in names}
 

@@ -1,6 +1,10 @@
+import glob
+import uuid
+
 import psycopg
 import pytest
 
+from harness.postgres import postgres_server
 from harness.processes import Cluster
 from tests import effort
 
@@ -29,3 +33,21 @@ def connect(cluster):
     yield open_session
     for connection in opened:
         connection.close()
+
+
+@pytest.fixture(scope="package")
+def shared_postgres():
+    if not glob.glob("/usr/lib/postgresql/*/bin/initdb"):
+        pytest.skip("needs PostgreSQL: apt-get install postgresql")
+    with postgres_server() as server:
+        yield server
+
+
+@pytest.fixture
+def postgres_database(shared_postgres):
+    """Yield a session in a new database of a real PostgreSQL."""
+    name = f"test_{uuid.uuid4().hex}"
+    with psycopg.connect(shared_postgres.dsn, autocommit=True) as connection:
+        connection.execute(f"CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'")
+    with psycopg.connect(shared_postgres.dsn, dbname=name, autocommit=True) as connection:
+        yield connection

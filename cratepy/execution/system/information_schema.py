@@ -21,10 +21,10 @@ from cratepy.functions.analysis.analyzers import (
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, RelationName
-from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition, primary_key_name
+from cratepy.model.catalog.schema import CheckConstraint, ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.catalog.sequences import shown_default
 from cratepy.model.catalog.sort_keys import SORT_KEY, show_sort_key
-from cratepy.model.catalog.stored_sql import print_stored_sql
+from cratepy.model.catalog.stored_sql import list_quoted_names, print_stored_sql
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.partitions import partition_ident, typed_values
@@ -400,6 +400,30 @@ def _key_column_usage(view: SystemView) -> Iterator[Row]:
             }
 
 
+def list_checked_columns(definition: TableDefinition, check: CheckConstraint) -> list[str]:
+    """Return the names of the top-level columns that a check reads."""
+    names = list_quoted_names(check.sql)
+    return [column.name for column in definition.columns if column.name in names]
+
+
+def _constraint_column_usage(view: SystemView) -> Iterator[Row]:
+    """Yield a row for each column of each primary key and check of the user tables."""
+    for definition in user_tables(view.state):
+        used = [(primary_key_name(definition), column) for column in definition.primary_key]
+        for check in definition.checks:
+            used += [(check.name, column) for column in list_checked_columns(definition, check)]
+        for constraint, column in used:
+            yield {
+                "constraint_catalog": CATALOG_NAME,
+                "constraint_schema": definition.name.schema,
+                "constraint_name": constraint,
+                "table_catalog": CATALOG_NAME,
+                "table_schema": definition.name.schema,
+                "table_name": definition.name.name,
+                "column_name": column,
+            }
+
+
 def _character_sets(view: SystemView) -> Iterable[Row]:
     return (
         {
@@ -454,6 +478,7 @@ PROVIDERS: Final[Mapping[str, Provider]] = {
     "views": _views,
     "table_constraints": _table_constraints,
     "key_column_usage": _key_column_usage,
+    "constraint_column_usage": _constraint_column_usage,
     "character_sets": _character_sets,
     "collations": _collations,
     "routines": _routines,

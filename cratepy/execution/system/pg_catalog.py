@@ -11,7 +11,7 @@ from functools import cache, partial
 from typing import Any, Final
 
 from cratepy.execution.system.information_schema import schema_names, user_tables, visible_columns
-from cratepy.execution.system.pg_types import composite_relation_oid
+from cratepy.execution.system.pg_types import OPERATOR_CLASS_OID, composite_relation_oid, list_io_functions
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.functions.catalog.function_descriptions import pseudo_type_oid
 from cratepy.functions.catalog.pg_functions import index_definition
@@ -42,6 +42,10 @@ from cratepy.types.system_relations import PG_CATALOG_OIDS
 
 _IDENTITIES: Final = {"serial": "", "by default": "d", "always": "a"}
 _INTERNAL_LANGUAGE: Final = 12
+_INTERNAL_TYPE: Final = 2281
+_ANY_ELEMENT_TYPE: Final = 2283
+#: The oid, name, kind and handler function of each access method.
+_ACCESS_METHODS: Final = ((2, "heap", "t", "heap_tableam_handler"), (403, "btree", "i", "bthandler"))
 
 
 def _pg_namespace(view: SystemView) -> Iterator[Row]:
@@ -281,7 +285,7 @@ def _pg_index(view: SystemView) -> Iterator[Row]:
             "indisreplident": False,
             "indkey": keys,
             "indcollation": [0] * len(keys),
-            "indclass": [0] * len(keys),
+            "indclass": [OPERATOR_CLASS_OID] * len(keys),
             "indoption": [0] * len(keys),
         }
 
@@ -376,7 +380,33 @@ def _pg_views(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_am(view: SystemView) -> Iterable[Row]:
-    return ({"oid": 2, "amname": "heap", "amtype": "t"}, {"oid": 403, "amname": "btree", "amtype": "i"})
+    for oid, name, kind, handler in _ACCESS_METHODS:
+        yield {"oid": oid, "amname": name, "amtype": kind, "amhandler": procedure_oid(handler)}
+
+
+def _pg_opclass(view: SystemView) -> Iterator[Row]:
+    """Yield the one operator class, which stands for the usual order of any type."""
+    yield {
+        "oid": OPERATOR_CLASS_OID,
+        "opcmethod": 403,
+        "opcname": "default_ops",
+        "opcnamespace": schema_oid("pg_catalog"),
+        "opcowner": SUPERUSER_OID,
+        "opcfamily": OPERATOR_CLASS_OID,
+        "opcintype": _ANY_ELEMENT_TYPE,
+        "opcdefault": True,
+        "opckeytype": 0,
+    }
+
+
+def _pg_opfamily(view: SystemView) -> Iterator[Row]:
+    yield {
+        "oid": OPERATOR_CLASS_OID,
+        "opfmethod": 403,
+        "opfname": "default_ops",
+        "opfnamespace": schema_oid("pg_catalog"),
+        "opfowner": SUPERUSER_OID,
+    }
 
 
 def _pg_tablespace(view: SystemView) -> Iterable[Row]:
@@ -387,10 +417,17 @@ def _pg_tablespace(view: SystemView) -> Iterable[Row]:
 def pg_procs() -> tuple[Row, ...]:
     """Return a pg_proc row for each built-in function name, with its first signature.
 
-    Overloads have no oids of their own.
+    Overloads have no oids of their own. The functions that pg_type and pg_am refer to cannot be called, but clients
+    join them: Npgsql recognizes an array type by its receive function.
     """
+    functions = [
+        (name, kind, list(map(pseudo_type_oid, signature.parameters)), pseudo_type_oid(signature.result))
+        for name, kind, signature in procedures()
+    ]
+    functions += [(name, "f", [parameter], result) for name, (parameter, result) in list_io_functions().items()]
+    functions += [(handler, "f", [_INTERNAL_TYPE], _INTERNAL_TYPE) for *_, handler in _ACCESS_METHODS]
     rows: list[Row] = []
-    for name, kind, signature in procedures():
+    for name, kind, parameters, result in functions:
         rows.append(
             {
                 "oid": procedure_oid(name),
@@ -405,10 +442,10 @@ def pg_procs() -> tuple[Row, ...]:
                 "proisstrict": True,
                 "provolatile": "i",
                 "proparallel": "s",
-                "pronargs": len(signature.parameters),
+                "pronargs": len(parameters),
                 "pronargdefaults": 0,
-                "proargtypes": [pseudo_type_oid(parameter) for parameter in signature.parameters],
-                "prorettype": pseudo_type_oid(signature.result),
+                "proargtypes": parameters,
+                "prorettype": result,
                 "prosrc": name,
                 "provariadic": 0,
                 "procost": 1.0,
@@ -469,6 +506,8 @@ PROVIDERS: Final[Mapping[str, Provider]] = {
     "pg_indexes": _pg_indexes,
     "pg_language": _pg_language,
     "pg_namespace": _pg_namespace,
+    "pg_opclass": _pg_opclass,
+    "pg_opfamily": _pg_opfamily,
     "pg_proc": _pg_proc,
     "pg_tables": _pg_tables,
     "pg_tablespace": _pg_tablespace,

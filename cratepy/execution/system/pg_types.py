@@ -16,6 +16,10 @@ from cratepy.types.registry import type_oid
 #: Types that have a collation, and the preferred types of their categories.
 _COLLATED: Final = frozenset({"text", "varchar", "bpchar", "name"})
 _PREFERRED: Final = frozenset({"bool", "text", "oid", "float8", "timestamptz", "interval", "varbit", "inet"})
+#: The oid of the only operator class, and of its family.
+OPERATOR_CLASS_OID: Final = 10_000
+#: The pseudo-type of the I/O functions that several types share, by their input function.
+_SHARED_INPUTS: Final = {"array_in": "anyarray", "range_in": "anyrange"}
 
 
 @cache
@@ -41,6 +45,20 @@ def pg_types() -> tuple[Row, ...]:
             row[name] = 0
         rows.append(row)
     return tuple(rows)
+
+
+def list_io_functions() -> dict[str, tuple[int, int]]:
+    """Return the type oids of the parameter and the result of each function that pg_type names."""
+    oids = {facts["typname"]: facts["oid"] for facts in pg_type_facts()}
+    functions = {}
+    for facts in pg_type_facts():
+        oid = oids[_SHARED_INPUTS.get(facts["typinput"], facts["typname"])]
+        functions[facts["typinput"]] = (oids["cstring"], oid)
+        functions[facts["typoutput"]] = (oid, oids["cstring"])
+        if facts["typreceive"] is not None:
+            functions[facts["typreceive"]] = (oids["internal"], oid)
+            functions[facts["typsend"]] = (oid, oids["bytea"])
+    return functions
 
 
 def composite_relation_oid(composite: DataType) -> int:
@@ -75,9 +93,14 @@ def _pg_enum(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_range(view: SystemView) -> Iterator[Row]:
-    absent = dict.fromkeys(("rngcanonical", "rngcollation", "rngmultitypid", "rngsubdiff", "rngsubopc"), 0)
+    absent = dict.fromkeys(("rngcanonical", "rngcollation", "rngmultitypid", "rngsubdiff"), 0)
     for kind in RANGES.values():
-        yield {**absent, "rngtypid": type_oid(kind), "rngsubtype": type_oid(kind.attributes[0].type)}
+        yield {
+            **absent,
+            "rngsubopc": OPERATOR_CLASS_OID,
+            "rngtypid": type_oid(kind),
+            "rngsubtype": type_oid(kind.attributes[0].type),
+        }
 
 
 PROVIDERS: Final[Mapping[str, Provider]] = {"pg_type": _pg_type, "pg_enum": _pg_enum, "pg_range": _pg_range}

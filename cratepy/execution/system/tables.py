@@ -51,6 +51,7 @@ from cratepy.execution.system.view import (
 )
 from cratepy.functions.catalog.pg_functions import is_dumping
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.system_tables import XMIN
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ScanColumn
@@ -139,5 +140,7 @@ class SystemTables:
         fields = [pa.field(f"c{column.id}", arrow_type(column.type)) for column in columns]
         if not columns:
             return pa.RecordBatch.from_struct_array(pa.array([{}] * len(rows), type=pa.struct([])))
+        if any(column.source == XMIN for column in columns):
+            rows = [{XMIN: local.state.version, **row} for row in rows]
         arrays = [to_arrow([row.get(column.source) for row in rows], column.type) for column in columns]
         return pa.RecordBatch.from_arrays(arrays, schema=pa.schema(fields))

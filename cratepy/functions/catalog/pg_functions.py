@@ -360,6 +360,10 @@ def _format_type(context: StatementContext, oid: int | None, modifier: int | Non
     return format_type(oid, modifier)
 
 
+def _format_types(context: StatementContext, oids: list[int]) -> str:
+    return ", ".join(str(_format_type(context, oid or 0)) for oid in oids)
+
+
 def _is_type_visible(context: StatementContext, oid: int) -> bool:
     """Return False only for a user-defined type that its unqualified name does not resolve to."""
     types = (kind for kind in (context.catalog or _EMPTY_CATALOG).types if oid in (kind.oid, kind.oid + 1))
@@ -412,6 +416,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     catalog_function("_regtype", "text -> regtype", _regtype),
     catalog_function("_regtype_text", "regtype -> text", _format_type),
     catalog_function("format_type", "integer,integer -> text", _format_type, takes_null=True),
+    catalog_function("oidvectortypes", "oidvector -> text", _format_types),
     catalog_function("pg_type_is_visible", "integer -> boolean", _is_type_visible),
     catalog_function("to_regclass", "text -> regclass", _to_regclass),
     catalog_function("pg_table_is_visible", "integer -> boolean", _is_visible),

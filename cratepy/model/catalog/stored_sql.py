@@ -87,6 +87,20 @@ def print_stored_sql(sql: str) -> str:
     return "".join(node.space + node.text for node in _walk(nodes)).lstrip()
 
 
+def list_quoted_names(sql: str) -> set[str]:
+    """Return the quoted names in a stored expression of a table, which quotes each of its columns.
+
+    The names of functions and of their schemas are left out.
+    """
+    nodes = list(_walk(_parse(sql)))
+    following = [node.text for node in nodes[1:]] + [""]
+    return {
+        node.name.replace('""', '"')
+        for node, after in zip(nodes, following, strict=True)
+        if node.kind == "quoted" and after not in ("(", ".")
+    }
+
+
 def _parse(sql: str) -> list[_Node]:
     """Return the top-level nodes of the text."""
     root = _Node("sign", "", "")

@@ -41,6 +41,15 @@ PER_NODE_TABLES: Final = frozenset(
     )
 )
 
+#: The hidden column of pg_catalog's tables by which tools notice changes. It has the version of the cluster state.
+XMIN: Final = "xmin"
+#: How psqlODBC's queries for SQLStatistics and SQLPrimaryKeys begin. They work only with PostgreSQL's type of
+#: ``indkey``, and the driver does not say who it is.
+PSQLODBC_KEY_QUERIES: Final = (
+    "select c.relname, i.indkey, i.indisunique, i.indisclustered, a.amname, c.relhasrules,",
+    "select ta.attname, ia.attnum, ic.relname, n.nspname,",
+)
+
 SystemColumns = tuple[tuple[str, DataType], ...]
 
 _ENTRY = re.compile(r"^([a-z_]+)\.(\w+): ")

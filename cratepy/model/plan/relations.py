@@ -27,13 +27,19 @@ from cratepy.model.plan.external import FileTable, ForeignQuery
 from cratepy.model.plan.promql import Node
 from cratepy.types.data_types import BOOLEAN, DataType
 
+#: The oid of a table or view, and the number of one of its columns in pg_attribute.
+ColumnOrigin = tuple[int, int]
+NO_ORIGIN: Final = (0, 0)
 
-class OutputColumn(msgspec.Struct, frozen=True):
+
+class OutputColumn(msgspec.Struct, frozen=True, omit_defaults=True):
     """An output column of an operator: its id, its display name and its type."""
 
     id: int
     name: str
     type: DataType
+    #: Only the columns of a client's result have an origin.
+    origin: ColumnOrigin = NO_ORIGIN
 
 
 class ScanColumn(msgspec.Struct, frozen=True):

@@ -104,9 +104,8 @@ def row_description(
         name = escape_for_dump(column.name.encode()) + b"\0" if is_escaped else _string(column.name)
         parts.append(name if styles is None or styles.encoding is None else styles.encoding.from_utf8(name))
         length = _type_length(column.type)
-        parts.append(
-            struct.pack(">ihIhih", 0, 0, described_oid(column.type, styles), length, type_modifier(column.type), code)
-        )
+        oid = described_oid(column.type, styles)
+        parts.append(struct.pack(">IHIhih", *column.origin, oid, length, type_modifier(column.type), code))
     return _message(b"T", b"".join(parts))
 
 

@@ -36,6 +36,7 @@ from cratepy.sql.analyze.expression.operand_types import widen_shared_parameters
 from cratepy.sql.analyze.expression.scales import find_column_scales
 from cratepy.sql.analyze.expression.session_calls import extract_session_calls
 from cratepy.sql.analyze.query import shows
+from cratepy.sql.analyze.query.origins import find_origins
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyzed_statements import (
     Analysis,
@@ -273,7 +274,13 @@ def analyze_top_level_query(context: Context, node: tree.Query) -> AnalyzedQuery
     """Analyze a top-level query."""
     result = analyze_query(context, node, parent=None, with_names={})
     scales = find_column_scales(context, result.relation, result.columns)
-    return AnalyzedQuery(relation=result.relation, columns=result.columns, tables=tuple(context.tables), scales=scales)
+    return AnalyzedQuery(
+        relation=result.relation,
+        columns=result.columns,
+        tables=tuple(context.tables),
+        scales=scales,
+        origins=find_origins(context, result.relation, result.columns),
+    )
 
 
 def _analyze_explain(

@@ -14,7 +14,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql, is_revised_sql
 from cratepy.model.plan.expressions import Expression, Parameter
-from cratepy.model.plan.relations import Relation
+from cratepy.model.plan.relations import ColumnOrigin, Relation
 from cratepy.model.settings.access_paths import PlanningScope
 from cratepy.model.settings.session_settings import DUMP_MODE, RESTORE, UNENFORCED
 from cratepy.protocols.node.capabilities import Capability
@@ -135,6 +135,8 @@ class Context:
         #: The display scales of columns by their ids, and of converted constants by the identity of the expression,
         #: which is kept with them (``expression.scales``).
         self.column_scales: dict[int, Scales] = {}
+        #: The columns of the tables and views that the statement itself names, by id.
+        self.column_origins: dict[int, ColumnOrigin] = {}
         self.constant_scales: dict[int, tuple[Expression, Scales]] = {}
         #: The tables of the statement whose objects may hold values of other types than their keys, by uuid.
         self.tables_with_conflicts: dict[str, TableDefinition] = {}

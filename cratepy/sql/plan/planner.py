@@ -306,6 +306,10 @@ def _plan_phases(
             for column, scales in pairs
         )
         plan = msgspec.structs.replace(plan, columns=columns)
+    if query.origins:
+        placed = zip(columns, query.origins, strict=True)
+        columns = tuple(msgspec.structs.replace(column, origin=origin) for column, origin in placed)
+        plan = msgspec.structs.replace(plan, columns=columns)
     return PlannedQuery(attach_reads(plan, reads) if reads else plan, columns, optimized)
 
 

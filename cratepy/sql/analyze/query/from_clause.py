@@ -279,6 +279,8 @@ def _name_derived_source(
     names = [column.name for column in columns]
     if not context.open_views:
         context.named_relations.append((table, name, names))
+        if isinstance(named := context.catalog.find(table.parts), ViewDefinition | ForeignTable):
+            context.column_origins |= {column.id: (named.oid, number) for number, column in enumerate(columns, 1)}
     alias = table.alias if table.alias is not None else name.name
     source = _make_derived_source(relation, columns, alias, schema, table.columns)
     source.unbound = _find_unbound(context, table, name, names, is_table=False)

@@ -18,6 +18,7 @@ from cratepy.model.catalog.kept_conflicts import may_hold_conflicts
 from cratepy.model.catalog.names import DEFAULT_SCHEMA
 from cratepy.model.catalog.oids import system_relation_oids
 from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, SYSTEM_COLUMNS, TableDefinition, exact_indexes
+from cratepy.model.catalog.system_tables import XMIN
 from cratepy.model.plan.expressions import Column, Expression, Literal, OuterColumn, Parameter
 from cratepy.model.plan.relations import (
     MATCH_SOURCE_PREFIX,
@@ -40,7 +41,7 @@ from cratepy.sql.analyze.expression.scales import has_derived_scale
 from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import tree
-from cratepy.types.data_types import BOOLEAN, INTEGER, DataType, Field, object_of
+from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, DataType, Field, object_of
 
 #: The name of a hidden column of every FROM item, which is true, or NULL in a row that an outer join fills in.
 ROW_MARKER: Final = "\0row"
@@ -88,12 +89,16 @@ class TableSource:
     unbound: frozenset[str] = frozenset()
     marker: RowMarker = field(default_factory=RowMarker)
     _types: dict[str, tuple[DataType, int]] = field(default_factory=dict)
+    #: The numbers of the columns in pg_attribute, if a query itself names this user table.
+    _numbers: dict[str, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
         if isinstance(self.definition, TableDefinition):
             is_maintained = self.definition is self.context.catalog.maintained
             columns = self.definition.columns if is_maintained else self.definition.visible_columns
             self._types = {column.name: (column.type, column.oid) for column in columns}
+            if not self.by_oid and not self.context.open_views:
+                self._numbers = {column.name: number for number, column in enumerate(self.definition.columns, 1)}
             if may_hold_conflicts(self.definition):
                 self.context.tables_with_conflicts[self.definition.uuid] = self.definition
         else:
@@ -143,6 +148,8 @@ class TableSource:
         column_id = oid if self.by_oid else self.context.next_id()
         column = ScanColumn(column_id, name, data_type, f"c{oid}" if is_user else name)
         self.used[name] = column
+        if name in self._numbers:
+            self.context.column_origins[column_id] = (self._oid(), self._numbers[name])
         if isinstance(self.definition, TableDefinition) and not self.by_oid and has_derived_scale(data_type):
             stored = self.definition.column(name)
             self.context.column_scales[column_id] = () if stored is None else stored.display_scales
@@ -155,6 +162,9 @@ class TableSource:
         """
         if name == "tableoid":
             return [Literal(self._oid(), INTEGER)]
+        if name == XMIN and self.definition.name.schema == "pg_catalog":
+            version = self.used.setdefault(name, ScanColumn(self.context.next_id(), name, BIGINT, name))
+            return [Column(version.id, name, BIGINT)]
         if name not in SYSTEM_COLUMNS or not isinstance(self.definition, TableDefinition):
             return []
         found = self.used.get(name)
