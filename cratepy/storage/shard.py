@@ -481,7 +481,7 @@ class Shard:
         """Call ``ask`` on text indexes that have all refreshed rows. Raises SegmentBuildFailed and DiskFull.
 
         Refreshed rows of the write buffer become a segment first, and so do those of the next refreshes. While a full
-        disk or a slow replica prevents that, lines of logs are indexed in memory.
+        disk or a slow replica prevents that, they are indexed in memory.
         """
         core = self._core
         for _ in range(_STATE_ATTEMPTS):
@@ -496,14 +496,14 @@ class Shard:
         raise StaleRouting(f"the refreshed rows of {core} are not indexed yet")
 
     def _build_for_search(self) -> bool:
-        """Write the buffer as a segment. Return False if it has lines of logs, and that has to wait."""
-        are_lines = has_searchable_lines(self.definition) and not self._core.has_had_head
-        if are_lines and self.is_maintenance_deferred:
+        """Write the buffer as a segment. Return False if that has to wait, and the rows can be indexed in memory."""
+        is_indexable = not self._core.has_had_head
+        if is_indexable and self.is_maintenance_deferred:
             return False
         try:
             self.build_segment()
         except (DiskFull, CopiesBehind):
-            if not are_lines:
+            if not is_indexable:
                 raise
             return False
         return True
@@ -790,6 +790,11 @@ class Shard:
         return self._core.health.is_maintenance_deferred
 
     @property
+    def is_waiting_for_space(self) -> bool:
+        """Return True if maintenance is deferred because of a full disk. Periodic refreshes go on meanwhile."""
+        return self._core.health.is_waiting_for_space
+
+    @property
     def is_build_deferred(self) -> bool:
         """Return True if building a segment and flushing are postponed, alone or with all other maintenance."""
         return self._core.is_build_deferred
@@ -874,7 +879,7 @@ class Shard:
             self.catch_up()
         elif core.has_unrefreshed_changes and self.is_search_idle:
             spend_bytes(TOO_SLOW)
-            self._maintainer.refresh_if_possible()
+            self._maintainer.refresh_for_search()
         core.visibility.record_search()
 
     def is_older_than(self, age_s: float) -> bool:
@@ -885,11 +890,11 @@ class Shard:
     def refresh_if_older(self, age_s: float) -> None:
         """Refresh if scans may lack a row that was written this long ago. That ends an attempt on the event loop.
 
-        A full disk is no error.
+        A full disk is no error. Raises the errors of :meth:`show_rows` if acknowledged rows stay invisible.
         """
         if self.is_older_than(age_s):
             spend_bytes(TOO_SLOW)
-            self._maintainer.refresh_if_possible()
+            self._maintainer.refresh_for_search()
 
     def catch_up(self) -> None:
         """Make visible the rows that searches on another copy, or before a restart, may already have seen.
@@ -905,8 +910,10 @@ class Shard:
             core.visibility.seq_no = max(core.visibility.seq_no, must_show)  # Those operations changed nothing.
             return
         try:
-            if core.has_unrefreshed_changes:
-                self._maintainer.refresh()
+            if core.has_unrefreshed_changes and self.is_replica:
+                self._maintainer.refresh()  # A replica without space gives way to a copy that has some.
+            elif core.has_unrefreshed_changes:
+                self._maintainer.show_rows()
         except DEFERRABLE_ERRORS as error:
             if core.visibility.seq_no >= must_show:
                 return  # Only newer rows are still buffered.
@@ -970,6 +977,11 @@ class Shard:
         is_changed = self._maintainer.refresh()
         self._merger.enforce_segment_limit()
         return is_changed
+
+    def show_rows(self) -> None:
+        """Do what :meth:`refresh` does, but from memory on a full disk. Raises CopiesBehind and SegmentBuildFailed."""
+        self._maintainer.show_rows()
+        self._merger.enforce_segment_limit()
 
     def build_segment(self) -> bool:
         """Refresh, and write all buffered rows as a segment. Return False if nothing was buffered.

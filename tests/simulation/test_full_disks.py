@@ -72,6 +72,25 @@ def test_a_replica_that_cannot_refresh_is_out_of_service_until_there_is_space(
     run_scenario(script)
 
 
+@pytest.mark.parametrize("unsearched_s", [0, limits.SEARCH_IDLE_S + 5])
+@pytest.mark.parametrize("replicas", [0, 1])
+def test_queries_keep_seeing_new_rows_while_no_segment_can_be_written(replicas: int, unsearched_s: float) -> None:
+    async def script(world: World) -> None:
+        nodes = await _create_table(world, replicas=replicas)
+        await nodes[0].sql("ALTER TABLE t RESET (refresh_interval)")
+        await trio.sleep(unsearched_s)
+        _fill_disk(nodes[0])
+        for count in (4, 5, 6):
+            await nodes[0].sql(f"INSERT INTO t VALUES ({count})")
+            with pytest.raises(DiskFull):
+                await nodes[0].sql("OPTIMIZE TABLE t")
+            await trio.sleep(3)
+            for node in nodes:
+                assert await node.sql("SELECT count(*), max(id) FROM t") == [(count, count)]
+
+    run_scenario(script)
+
+
 def test_a_refresh_of_a_few_rows_needs_no_disk_space() -> None:
     async def script(world: World) -> None:
         nodes = await _create_table(world, replicas=2)
@@ -84,7 +103,7 @@ def test_a_refresh_of_a_few_rows_needs_no_disk_space() -> None:
     run_scenario(script)
 
 
-def test_a_primary_that_is_opened_on_a_full_disk_refuses_searches_and_answers_by_key() -> None:
+def test_a_primary_that_is_opened_on_a_full_disk_answers_with_all_its_rows() -> None:
     async def script(world: World) -> None:
         (node,) = await _create_table(world, replicas=0)
         await node.sql("REFRESH TABLE t")
@@ -94,8 +113,7 @@ def test_a_primary_that_is_opened_on_a_full_disk_refuses_searches_and_answers_by
         _fill_disk(node)
         await wait_members(world, 3)
         await wait_all_started(world)
-        with pytest.raises(DiskFull, match="would miss rows"):
-            await node.sql(COUNT)
+        assert await node.sql(COUNT) == [(3,)]
         assert await node.sql("SELECT id FROM t WHERE id = 1") == [(1,)]
         node.disk.watcher = None
         assert await node.sql(COUNT) == [(3,)]

@@ -222,7 +222,8 @@ class Schedule:
             is_written = shard.has_unrefreshed_changes or now - seen.written_at < _REPLICA_WRITTEN_S
             return _REPLICA_TICK_S if is_written and shard.was_searched_recently else _TICK_S_MAX
         interval_s = refresh_interval_ms(settings) / 1000
-        if interval_s <= 0 or shard.is_search_idle or shard.is_maintenance_deferred:
+        is_postponed = shard.is_maintenance_deferred and not shard.is_waiting_for_space
+        if interval_s <= 0 or shard.is_search_idle or is_postponed:
             seen.refreshed_at = now
             return _TICK_S_MAX
         if now - seen.refreshed_at >= interval_s:
@@ -337,7 +338,7 @@ class Refresher:
         """Refresh the shard on a worker thread, letting a replica catch up first."""
         if shard.needs_refresh and shard.is_replica:
             await self._workers.run_file_io(shard.catch_up)
-        await self._workers.run_file_io(shard.refresh)
+        await self._workers.run_file_io(shard.show_rows)
 
     async def _build(self, shard: Shard) -> None:
         # The translog of a head is trimmed with it, because replaying more than one head would make a restart slow.

@@ -31,6 +31,7 @@ class ShardHealth:
     __slots__ = (
         "_deferred_until",
         "_directory",
+        "_lacks_space",
         "clock",
         "failure",
         "is_closed",
@@ -58,6 +59,7 @@ class ShardHealth:
         #: True if a write found no space for the translog. A flush may free some by trimming it.
         self.wants_space = False
         self._deferred_until = float("-inf")
+        self._lacks_space = False
         #: Called on any thread after the copy has failed, become idle or woken, or is due to wake.
         self.on_change: Callable[[], None] = _do_nothing
 
@@ -89,7 +91,7 @@ class ShardHealth:
 
     def on_maintenance_disk_full(self, error: OSError) -> DiskFull:
         """Defer maintenance because it found the disk full, and return the DiskFull error to raise."""
-        self.defer_maintenance(f"{self.name}: {error.strerror or error} ({self._directory})")
+        self.defer_maintenance(f"{self.name}: {error.strerror or error} ({self._directory})", lacks_space=True)
         return self._disk_full_error()
 
     def on_write_disk_full(self, error: OSError) -> DiskFull:
@@ -111,14 +113,20 @@ class ShardHealth:
             f"blocked by: [FORBIDDEN/12/disk full, writes are refused until there is space again]; {self.last_error}"
         )
 
-    def defer_maintenance(self, reason: str) -> None:
+    def defer_maintenance(self, reason: str, *, lacks_space: bool = False) -> None:
         """Record the reason and postpone background maintenance for ``limits.MAINTENANCE_RETRY_S``."""
         self.last_error = reason
+        self._lacks_space = lacks_space
         self._deferred_until = self.clock.monotonic() + limits.MAINTENANCE_RETRY_S
 
     @property
     def is_maintenance_deferred(self) -> bool:
         return self.clock.monotonic() < self._deferred_until
+
+    @property
+    def is_waiting_for_space(self) -> bool:
+        """Return True if maintenance is deferred because of a full disk, which does not stop refreshes in memory."""
+        return self._lacks_space and self.is_maintenance_deferred
 
     @contextmanager
     def fail_on_error(self) -> Iterator[None]:

@@ -7,7 +7,7 @@ A refresh usually writes no file: it publishes the rows that the buffer has by t
 (:mod:`cratepy.storage.buffer.publishing`).
 
 To build a segment, the buffer is frozen and then written. If the disk is full, the partial files are removed and the
-frozen buffer stays: gets still find its rows, scans see what they saw, the translog keeps everything, and the next
+frozen buffer stays: gets and scans read its rows from memory, the translog keeps everything, and the next
 refresh writes it first. Automatic maintenance (from a write that finds the buffer large, or from the background loop)
 waits ``limits.MAINTENANCE_RETRY_S`` between attempts.
 
@@ -30,7 +30,7 @@ from typing import Final
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.errors import SegmentBuildFailed
+from cratepy.errors import CopiesBehind, DiskFull, SegmentBuildFailed
 from cratepy.records import dataclass
 from cratepy.storage import recovery
 from cratepy.storage.buffer.buffered_segment import LiveRange
@@ -165,14 +165,42 @@ class ShardMaintainer:
         with self._take_turn():
             return bool(self._run_refresh(lambda: self._build_locked(on_frozen=on_frozen), started))
 
-    def refresh_if_possible(self) -> None:
-        """Refresh unless maintenance is deferred, ignoring errors that only defer it.
+    def show_rows(self) -> None:
+        """Refresh, and show the rows from memory if the disk has no space for a segment that is due.
 
-        A full disk must not stop a search from running. Gets still find the rows, and scans do after the next refresh.
+        Raises CopiesBehind and SegmentBuildFailed.
         """
-        if not self._core.health.is_maintenance_deferred:
-            with suppress(*DEFERRABLE_ERRORS):
-                self.refresh()
+        core = self._core
+        started = core.clock.monotonic()
+        try:
+            if not core.health.is_waiting_for_space:
+                with suppress(DiskFull):
+                    self.refresh()
+                    return
+            with self._take_turn():
+                self._run_refresh(self._publish_buffers, started)
+        except SegmentBuildFailed:
+            # This can last for good, so searches must repeat the attempt and fail, instead of missing ever more rows.
+            core.visibility.required_seq_no = max(core.visibility.required_seq_no, core.history.max_seq_no)
+            raise
+
+    def refresh_for_search(self) -> None:
+        """Show all acknowledged rows to a search, or raise the errors of :meth:`show_rows`.
+
+        A replica that does not answer is no error if it holds back only rows that are not acknowledged yet.
+        """
+        if self._core.health.is_maintenance_deferred and self._shows_replicated_rows():
+            return
+        try:
+            self.show_rows()
+        except CopiesBehind:
+            if not self._shows_replicated_rows():
+                raise
+
+    def _shows_replicated_rows(self) -> bool:
+        """Return True for a primary with replicas whose searches see all that those have confirmed."""
+        checkpoint = self._core.role.global_checkpoint
+        return checkpoint is not None and checkpoint.seq_no <= self._core.visibility.seq_no
 
     def build_if_possible(self, *, on_frozen: Callable[[], None] = lambda: None) -> None:
         """Build a segment unless maintenance is deferred, ignoring errors that only defer it.

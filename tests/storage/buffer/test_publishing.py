@@ -15,7 +15,7 @@ import pyarrow as pa
 import pytest
 
 from cratepy import limits
-from cratepy.errors import CopiesBehind
+from cratepy.errors import CopiesBehind, SegmentBuildFailed
 from cratepy.model.catalog.full_text import IndexedSource, MatchQuery
 from cratepy.model.catalog.mirrors import HashRange
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
@@ -289,6 +289,35 @@ def test_a_refresh_that_the_replicas_do_not_confirm_shows_nothing_and_loses_noth
     checkpoint.advance(shard.last_seq_no)
     shard.refresh()
     assert scanned(shard, ["_id"]) == [("new",)]
+
+
+def test_a_search_that_needs_fresh_rows_fails_only_if_a_silent_replica_hides_acknowledged_ones(tmp_path: Path) -> None:
+    shard = open_shard(tmp_path)
+    checkpoint = GlobalCheckpoint(on_wanted=lambda: None)
+    checkpoint.start_tracking(shard.last_seq_no)
+    shard.replication.set_global_checkpoint(checkpoint)
+    shard.write(insert({"first": (1, "x"), "second": (2, "x")}))
+    shard.refresh_if_older(-1)
+    checkpoint.advance(0)
+    with pytest.raises(CopiesBehind):
+        shard.refresh_if_older(-1)
+    checkpoint.advance(1)
+    shard.refresh_if_older(-1)
+    assert scanned(shard, ["_id"]) == [("first",), ("second",)]
+
+
+def test_searches_fail_while_a_periodic_refresh_cannot_show_the_rows(tmp_path: Path) -> None:
+    def fail(*_arguments: object, **_options: object) -> None:
+        raise MemoryError
+
+    shard = open_shard(tmp_path)
+    shard.write(insert({"a": (1, "x")}))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("cratepy.storage.buffer.publishing.BufferPublisher.extend", fail)
+        for attempt in (shard.show_rows, shard.blocks):
+            with pytest.raises(SegmentBuildFailed):
+                attempt()
+    assert scanned(shard, ["_id"]) == [("a",)]
 
 
 def test_deletes_during_a_refresh_wait_for_the_next_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

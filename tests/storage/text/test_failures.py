@@ -91,6 +91,23 @@ def test_a_full_disk_during_an_index_build_raises_disk_full(tmp_path: Path) -> N
     assert found(shard, match("x")) == ["a"]
 
 
+def test_a_search_on_a_full_disk_finds_the_rows_that_have_no_segment(tmp_path: Path) -> None:
+    def full(*_arguments: object, **_options: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    shard = open_shard(tmp_path / "s", definition=fulltext())
+    shard.write(insert({"a": (1, "x"), "b": (2, "x")}))
+    shard.refresh()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("cratepy.storage.maintenance.segment_files.write_buffer", full)
+        for rows, expected in (({"a": (1, "y"), "c": (3, "x")}, "bc"), ({"c": (3, "y"), "d": (4, "x")}, "bd")):
+            shard.write(insert(rows, kind="index"))
+            shard.refresh_if_older(-1)
+            assert sorted(found(shard, match("x"))) == list(expected)
+    shard.flush()
+    assert sorted(found(shard, match("x"))) == ["b", "d"]
+
+
 def test_an_index_that_lacks_rows_is_rejected(tmp_path: Path) -> None:
     shard = open_shard(tmp_path / "s", definition=fulltext())
     shard.write(insert({"a": (1, "x")}))
