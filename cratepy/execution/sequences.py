@@ -10,10 +10,11 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
 import trio
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import NumericOverflow, SequenceExhausted, VersionConflict
-from cratepy.model.catalog.sequences import Counter, SequenceDefinition
+from cratepy.model.catalog.sequences import Counter, SequenceDefinition, choose_farther
 from cratepy.model.cluster.commands import ReserveNumbers, SetCounter
 
 if TYPE_CHECKING:
@@ -104,7 +105,7 @@ class Sequences:
         end = options.maximum if step > 0 else options.minimum
         for _ in range(limits.SEQUENCE_CONFLICTS_MAX):
             seen = self._cluster.state.counters.get(sequence.key)
-            counter = seen or await self._first_counter(sequence)
+            counter = await self._find_position(sequence, seen)
             first = counter.last + step * counter.is_taken
             left = (end - first) // step + 1
             if left < count:
@@ -127,6 +128,15 @@ class Sequences:
         """Wait for a limited time until the sequence's counter in the local cluster state differs from ``seen``."""
         with trio.move_on_after(limits.ROUTING_WAIT_S):
             await self._cluster.wait_for(lambda state: state.counters.get(key) != seen, timeout_s=float("inf"))
+
+    async def _find_position(self, sequence: SequenceDefinition, stored: Counter | None) -> Counter:
+        """Return the position from which to reserve. Restored rows may have been given values beyond their counter."""
+        if stored is not None and not stored.is_restored:
+            return stored
+        after_rows = await self._first_counter(sequence)
+        if stored is None:
+            return after_rows
+        return replace(choose_farther(stored, after_rows, sequence.options.increment), epoch=stored.epoch)
 
     async def _first_counter(self, sequence: SequenceDefinition) -> Counter:
         """Return the initial counter of a sequence that has not been used yet.

@@ -15,10 +15,13 @@ import msgspec
 from cratepy.cluster.allocation import allocation
 from cratepy.cluster.metadata import role_identities, table_commands
 from cratepy.cluster.metadata.catalog_objects import put_objects
+from cratepy.cluster.metadata.deferred_metadata import defer_metadata, install_metadata
 from cratepy.cluster.metadata.expiry import check_not_handed_over, skip_counted_rows
 from cratepy.cluster.metadata.restored_partitions import adopt_missing_values, check_partition_fits
+from cratepy.cluster.metadata.restored_sequences import restore_sequences
 from cratepy.cluster.metadata.snapshots import get_repository, trim_finished
 from cratepy.errors import OperationOnInaccessibleRelation, PartitionAlreadyExists, RelationAlreadyExists
+from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_replication
@@ -33,12 +36,13 @@ from cratepy.model.cluster.view_dependencies import (
     list_materialized_views,
     refuse_expired_partitions,
 )
+from cratepy.protocols.node.capabilities import Capability
 
 replace = msgspec.structs.replace
 
 
 def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collection[str]) -> ClusterState:
-    """Add a running restore and all its tables, views and other metadata to the state.
+    """Add a running restore and all its tables, views and other metadata to the state, except what it holds back.
 
     Raise a CrateError if any of it conflicts.
     """
@@ -55,10 +59,16 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
         oid = state.next_oid if known is None else known.oid
         next_oid = max(state.next_oid, oid + 1)
         state = replace(state, views={**state.views, str(view.name): replace(view, oid=oid)}, next_oid=next_oid)
-    state = put_objects(state, command.objects, "replace")
+    put_objects(state, command.objects, "replace")  # This checks the limit on objects for the rules too.
+    state = put_objects(state, [saved for saved in command.objects if not isinstance(saved, RuleGroup)], "replace")
+    state = restore_sequences(state, command)
     state = role_identities.restore_denials(before, state, command)
     if command.is_of_this_cluster:
         state = role_identities.return_views(state)
+    restore = replace(restore, deferred=defer_metadata(state, command))
+    # A node of an earlier version could become the master, and would lose what is held back.
+    if not restore.entries or not state.all_nodes_have(Capability.COMPLETE_RESTORES):
+        state, restore = install_metadata(state, restore)
     if not restore.entries:
         restore = replace(restore, state="SUCCESS", reason="")
     return replace(
@@ -66,9 +76,7 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
         analyzers={**state.analyzers, **{analyzer.name: analyzer for analyzer in command.analyzers}}
         if command.analyzers
         else state.analyzers,
-        settings_persistent={**state.settings_persistent, **command.settings}
-        if command.settings
-        else state.settings_persistent,
+        schemas=tuple(sorted({*state.schemas, *command.schemas})),
         restores=trim_finished({**state.restores, restore.id: restore}),
     )
 
@@ -196,7 +204,7 @@ def end_restore(state: ClusterState, restore_id: str, reason: str) -> ClusterSta
         restored_entries = set(restore.entries)
         dropped = [uuid for uuid in there if restored_entries.issuperset(partitions_of(state, uuid).by_oid.values())]
         state = table_commands.drop_tables(state, dict.fromkeys(dropped))
-        ended = replace(restore, state="FAILURE", reason=reason)
+        ended = replace(restore, state="FAILURE", reason=reason, deferred=None)
     else:
         if restore_outcome(state, restore) != "":
             return state  # No longer complete: a node was lost, and its copy is being restored again.
@@ -209,7 +217,7 @@ def end_restore(state: ClusterState, restore_id: str, reason: str) -> ClusterSta
             if table.definition.restored_from is not None
         }
         state = replace(state, tables={**state.tables, **done})
-        ended = replace(restore, state="SUCCESS")
+        state, ended = install_metadata(state, replace(restore, state="SUCCESS", reason=""))
     others = {key: known for key, known in state.restores.items() if key != restore_id}
     return replace(state, restores=trim_finished({**others, restore_id: ended}))
 

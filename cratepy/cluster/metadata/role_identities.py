@@ -71,6 +71,10 @@ def _describe_owned(state: ClusterState, user: str) -> Iterator[str]:
     for key, known in state.objects.items():
         if isinstance(known, RuleGroup | Receiver) and known.owner == user:
             yield f"The {key}"
+    for restore in state.restores.values():
+        for group in () if restore.deferred is None else restore.deferred.rule_groups:
+            if group.owner == user:
+                yield f"The {group.key}, which is being restored,"
 
 
 def _retire(state: ClusterState, role: Role) -> ClusterState:

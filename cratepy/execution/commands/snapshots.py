@@ -7,8 +7,8 @@ snapshot lacks. Snapshots and restores then run independently of the statement, 
 from __future__ import annotations
 
 import contextlib
-import itertools
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+import logging
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING
 
 from cratepy import limits
@@ -29,13 +29,12 @@ from cratepy.errors import (
 )
 from cratepy.execution.results import Result
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.roles import Role, has_agent_credentials
+from cratepy.model.catalog.roles import Access, has_agent_credentials
 from cratepy.model.catalog.schema import has_missing_values
 from cratepy.model.cluster.commands import AbortSnapshot, BeginRestore, BeginSnapshot, EndSnapshot
 from cratepy.model.cluster.rollup_sources import may_bring_counted_rows
 from cratepy.model.cluster.snapshots import RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import list_ownerless_views
 from cratepy.model.plan.plans import (
     CreateSnapshotPlan,
     DropSnapshotPlan,
@@ -45,14 +44,20 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.snapshots.creation import name_taken
+from cratepy.shards.snapshots.omissions import OF_EARLIER_VERSION, describe_omissions
 from cratepy.shards.snapshots.outages import OutageRetries
 from cratepy.shards.snapshots.restore_selection import build_restore_command
+from cratepy.shards.snapshots.restore_warnings import describe_lost_sequences, describe_lost_users
+from cratepy.shards.snapshots.restored_placement import fit_to_nodes
+from cratepy.shards.snapshots.restored_rules import pause_notifying_groups
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
 from cratepy.storage.repository.layout import SnapshotHead, SnapshotLibrary, head_key, snapshot_name_of
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+
+logger = logging.getLogger(__name__)
 
 SnapshotPlan = CreateSnapshotPlan | DropSnapshotPlan | VerifySnapshotPlan | RestoreSnapshotPlan
 
@@ -218,11 +223,24 @@ class SnapshotStatements:
             raise upgrade_needed("The defaults that ADD COLUMN has given to the snapshot's rows")
         if lowest_protocol_level(self._cluster) < FORMAT_CAPABILITIES.get(contents.segment_format, 0):
             raise upgrade_needed("The format of the snapshot's segments")
+        disk = await self._snapshots.fetcher.measure_disk() if command.settings else None
+        command, misfits = await self._repositories.run_in_thread(fit_to_nodes, command, self._cluster.state, disk)
+        command, pauses = pause_notifying_groups(command, self._cluster.state)
+        access = Access(state.roles, context.user)
+        warnings = [*pauses, *misfits]
+        if plan.has_settings and head.has_global_state:
+            if contents.omissions is not None:
+                warnings += describe_omissions(contents.omissions, state, access)
+            elif not command.is_of_this_cluster:
+                warnings.append(OF_EARLIER_VERSION)
         after = await self._cluster.submit(command)
+        warnings += describe_lost_sequences(plan, contents, command, after, access)
+        warnings += describe_lost_users(command, contents.roles if command.roles else (), after)
+        for warning in warnings[: limits.RESTORE_WARNINGS_MAX]:  # The client may be gone by the end of a long restore.
+            logger.warning("restore of [%s:%s]: %s", plan.repository, plan.name, warning)
         if plan.waits:
-            await self._wait_restored(command)
-        warnings = _describe_omissions(command, contents.roles if command.roles else (), after)
-        return Result(rowcount=1, warnings=tuple(itertools.islice(warnings, limits.RESTORE_WARNINGS_MAX)))
+            warnings = await self._wait_restored(command) + warnings
+        return Result(rowcount=1, warnings=tuple(warnings[: limits.RESTORE_WARNINGS_MAX]))
 
     @staticmethod
     def _find_newest_snapshot(library: SnapshotLibrary, plan: RestoreSnapshotPlan) -> tuple[str, SnapshotHead]:
@@ -235,8 +253,8 @@ class SnapshotStatements:
             raise RestoredSnapshotUnknown(f"[{plan.repository}:{plan.name}] snapshot does not exist")
         return max(found, key=lambda snapshot: snapshot[1].started_ms)
 
-    async def _wait_restored(self, command: BeginRestore) -> None:
-        """Wait until the restore is no longer running. Raises RestoreFailed if it failed."""
+    async def _wait_restored(self, command: BeginRestore) -> list[str]:
+        """Wait until the restore is no longer running, and return its warnings. Raises RestoreFailed if it failed."""
 
         def has_ended(state: ClusterState) -> bool:
             restore = state.restores.get(command.restore.id)
@@ -250,25 +268,11 @@ class SnapshotStatements:
                 "RESTORE can be repeated when the "
                 "reason is gone, or for the other tables by name"
             )
+        return [ended.reason] if ended is not None and ended.reason else []
 
     async def _get_library(self, name: str) -> SnapshotLibrary:
         """Return the snapshot library of the named repository, opening it on a worker thread if needed."""
         return await self._repositories.run_read(self._repositories.get_library, name)
-
-
-def _describe_omissions(command: BeginRestore, saved_roles: Sequence[Role], after: ClusterState) -> Iterator[str]:
-    """Yield a warning for the users and tokens that a restore has left out, and for each view that lacks its owner."""
-    for saved in saved_roles:
-        if (role := after.roles.get(saved.name)) is None:
-            continue
-        if command.is_of_this_cluster and role.id not in (saved.id, 0):
-            yield f"User '{saved.name}' was not restored: a later user has that name, and owns objects"
-        elif lost := [name for name, token in saved.tokens.items() if role.tokens.get(name) != token]:
-            yield f"Tokens of user '{saved.name}' were not restored, because they were dropped: {', '.join(lost)}"
-    restored = {*command.restore.names, *(view.name for view in command.views)}
-    for name, owner in list_ownerless_views(after, after.roles):
-        if name in restored:
-            yield f"The owner '{owner}' of view '{name}' does not exist, so its query cannot run; see sys.checks"
 
 
 def _find_keys_to_drop(library: SnapshotLibrary, name: str) -> list[str]:

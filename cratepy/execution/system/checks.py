@@ -23,6 +23,7 @@ from cratepy.execution.system.cold_checks import list_damaged_tables, list_waiti
 from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.invalid_settings import find_invalid_settings
 from cratepy.execution.system.large_targets import list_large_targets
+from cratepy.execution.system.placement_checks import list_blocked_shards
 from cratepy.execution.system.rules import find_receiver_errors, list_failing_rules
 from cratepy.execution.system.shown_names import ShownNames
 from cratepy.execution.system.view import Provider, Row, SystemView
@@ -30,6 +31,7 @@ from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.data_age import find_time_without_backup_ms
 from cratepy.model.cluster.machines import count_data_machines, count_machines
 from cratepy.model.cluster.retention_losses import list_retention_losses
 from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_limit, has_shard_limits
@@ -42,7 +44,7 @@ from cratepy.model.cluster.view_dependencies import (
     list_ownerless_views,
 )
 from cratepy.model.cluster.watermarks import levels_reached
-from cratepy.model.settings.cluster_settings import AUDIT_ENABLED
+from cratepy.model.settings.cluster_settings import AUDIT_ENABLED, BACKUP_WARN_AFTER
 from cratepy.records import dataclass
 
 LOW, MEDIUM, HIGH = 1, 2, 3
@@ -238,6 +240,7 @@ def background_checks(
         yield from _check_policies(state, names, now_ms)
     if state.repositories:
         yield _check_repositories(state, names, now_ms)
+    yield from _check_has_backup(state, now_ms)
     if state.subscriptions:
         yield _check_subscriptions(state, names, now_ms)
     if retained := list(list_retention(visible)):
@@ -318,6 +321,26 @@ def _check_repositories(state: ClusterState, names: ShownNames, now_ms: int) -> 
     ]
     rule = f"The latest snapshot in every repository should succeed; see sys.backups. Repositories: {ages}."
     return _report(112, MEDIUM, rule, failed)
+
+
+def _check_has_backup(state: ClusterState, now_ms: int) -> Iterator[Check]:
+    """Yield a failed check if a cluster of several machines has had data for days, and has no good snapshot."""
+    age_ms = find_time_without_backup_ms(state, now_ms)
+    if age_ms is not None:
+        text = (
+            f"A cluster of several nodes should have a backup. This one has had data for {_format_duration(age_ms)} "
+            "and has no good snapshot. Create a snapshot policy. If it needs none, acknowledge that with "
+            f"SET GLOBAL PERSISTENT {BACKUP_WARN_AFTER} = 0."
+        )
+        yield Check(127, MEDIUM, text, passed=False)
+
+
+def _check_new_shards(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check if no node could take a new table, or the next partition of one that the user may see."""
+    blocked = list_blocked_shards(view.whole_state, view.state, Access(view.whole_state.roles, view.context.user))
+    if blocked:
+        rule = "A new shard should find a node. Correct the settings of allocation, free some space, or add a node."
+        yield _report(126, HIGH, rule, blocked)
 
 
 def _check_subscriptions(state: ClusterState, names: ShownNames, now_ms: int) -> Check:
@@ -437,7 +460,7 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     redundancy = redundancy_checks(view.whole_state, view.state, view.local.missing_nodes())
     background = background_checks(view.whole_state, view.state, view.context.now_ms, view.context.user)
     by_access = (*_check_stored_settings(view), *_check_segment_builds(view), *_check_retention_losses(view))
-    others = (*_check_audit_log(view), *_check_rules(view), *_check_rollup_values(view))
+    others = (*_check_audit_log(view), *_check_rules(view), *_check_rollup_values(view), *_check_new_shards(view))
     for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *others):
         yield {
             "id": check.id,

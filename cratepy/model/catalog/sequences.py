@@ -68,6 +68,10 @@ class SavedSequence(msgspec.Struct, frozen=True, gc=False):
     options: SequenceOptions
     counter: Counter | None
 
+    def is_continued_by(self, existing: SequenceDefinition) -> bool:
+        """Return True if an existing sequence of this name counts in the same direction."""
+        return existing.options.increment * self.options.increment > 0
+
 
 def choose_farther(first: Counter, second: Counter, increment: int) -> Counter:
     """Return the counter whose next value comes later in a sequence with this increment, or else the first."""

@@ -19,13 +19,15 @@ from cratepy.background import Pause, Task
 from cratepy.cluster.service import ClusterService, until_state
 from cratepy.errors import CrateError, RelationUnknown
 from cratepy.model.catalog.roles import Access
-from cratepy.model.cluster.commands import BeginPolicyRun, BeginSnapshot
+from cratepy.model.cluster.commands import BeginPolicyRun, BeginSnapshot, RecordDataAge
+from cratepy.model.cluster.data_age import find_data_since_ms
 from cratepy.model.cluster.partitions import partitions_of, unknown_partition_error
 from cratepy.model.cluster.snapshot_policies import SnapshotPolicy
 from cratepy.model.cluster.snapshots import RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.plans import CreateSnapshotPlan
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.backups.inventory import Inventory
 from cratepy.server.backups.upkeep import PolicyUpkeep
 from cratepy.server.session.session import SessionServices
@@ -55,7 +57,18 @@ class BackupSchedule:
             if key not in scopes:
                 scopes[key] = trio.CancelScope()
                 nursery.start_soon(_run_in_scope, scopes[key], partial(self._work, *key, subject))
-        return until_state(self._cluster, lambda new: self._list_work(new).keys() != scopes.keys())
+        await self._record_data_age()
+        return until_state(
+            self._cluster, lambda new: self._list_work(new).keys() != scopes.keys(), limits.DATA_AGE_LOOK_S
+        )
+
+    async def _record_data_age(self) -> None:
+        state = self._cluster.state
+        if not self._cluster.is_master or not state.all_nodes_have(Capability.DATA_AGE):
+            return
+        since_ms = find_data_since_ms(state, self._clock.wall_ms())
+        if since_ms != state.data_since_ms:
+            await self._cluster.submit(RecordDataAge(since_ms))
 
     def _list_work(self, state: ClusterState) -> dict[tuple[Task, str], str]:
         """Return the subject of each task that should be running, by the task and its policy's id or repository."""

@@ -273,4 +273,4 @@ def is_busy(state: ClusterState, view: TableDefinition) -> bool:
     assert view.materialized is not None
     entries = (state.tables[uuid].definition for uuid in tables_with_shards(state, view.uuid))
     is_moving = any(entry.running_resize is not None or entry.restored_from is not None for entry in entries)
-    return is_moving or view.materialized.claim is not None
+    return is_moving or state.is_being_restored(view.uuid) or view.materialized.claim is not None

@@ -3,22 +3,27 @@
 Names, views, users and settings are those of the moment when the snapshot began. Columns are the newest, because the
 files may have any of them. A table or partition that was dropped meanwhile is kept if all its shards had been uploaded.
 Anything else that existed at the start and is missing at the end is a failure, and makes the snapshot PARTIAL.
+
+The counters of sequences are read at the end, because a shard that is uploaded late has rows with later numbers.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import field
 
 import msgspec
 
 from cratepy.model.catalog.catalog_objects import RuleGroup, UserFunction, UserType
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.sequences import Counter, SavedSequence, SequenceDefinition, choose_farther, own_sequences
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.partitions import ident_of
 from cratepy.model.cluster.snapshots import RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
 from cratepy.records import dataclass
+from cratepy.shards.snapshots.omissions import list_omissions
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.repository.layout import SnapshotContents
 
@@ -36,12 +41,36 @@ class SnapshotHistory:
     first: ClusterState
     #: The last definitions of the snapshot's tables and partitions that have been dropped, by uuid.
     dropped: dict[str, TableDefinition] = field(default_factory=dict)
+    #: The farthest positions of the counters that have been dropped or set, by key.
+    former_counters: dict[str, Counter] = field(default_factory=dict)
 
     def record_drops(self, snapshot: RunningSnapshot, old: ClusterState, new: ClusterState) -> None:
         """Remember the definitions of the snapshot's tables that were dropped between ``old`` and ``new``."""
         if new.tables is not old.tables:
             for uuid in (old.tables.keys() - new.tables.keys()).intersection((*snapshot.relations, *snapshot.entries)):
                 self.dropped[uuid] = old.tables[uuid].definition
+
+    def record_counters(self, old: ClusterState, new: ClusterState) -> None:
+        """Remember the counters that were dropped or set between ``old`` and ``new``. Saved rows have their numbers."""
+        if new.counters is old.counters:
+            return
+        lost = {
+            key
+            for key, counter in old.counters.items()
+            if key not in new.counters or new.counters[key].epoch != counter.epoch
+        }
+        for sequence in old.all_sequences() if lost else ():
+            counter = self.find_counter(sequence, old)
+            if sequence.key in lost and counter is not None:
+                self.former_counters[sequence.key] = counter
+
+    def find_counter(self, sequence: SequenceDefinition, state: ClusterState) -> Counter | None:
+        """Return the farthest position that a sequence has had since the snapshot began, or None if it is unused."""
+        present = state.counters.get(sequence.key)
+        former = self.former_counters.get(sequence.key)
+        if present is None or former is None:
+            return present or former
+        return choose_farther(present, former, sequence.options.increment)
 
     def find_definition(self, uuid: str, state: ClusterState) -> TableDefinition | None:
         """Return a table's newest definition, under the name that it had when the snapshot began.
@@ -69,7 +98,7 @@ def gather_contents(
     """Return the contents of a snapshot whose shards are uploaded, and a message for each lost table or column.
 
     A table is lost if it was dropped before all its shards were uploaded. A snapshot with global state also gets the
-    views, roles, analyzers, types, functions and persistent settings.
+    schemas, views, roles, analyzers, types, functions, rules and persistent settings.
     """
     sent = {(manifest.table_uuid, manifest.shard) for manifest in manifests}
     kept: dict[str, TableDefinition] = {}
@@ -100,6 +129,8 @@ def gather_contents(
         tables=tuple(kept.values()),
         shards=tuple(manifest for manifest in manifests if manifest.table_uuid in kept),
         owner_ids={name: roles[name].id for name in sorted(owners) if name in roles},
+        sequences=_gather_sequences(snapshot, history, state, kept.values()),
+        counters=_gather_counters(history, state, kept.values()),
     )
     if not snapshot.has_global_state:
         return contents, failures
@@ -113,8 +144,43 @@ def gather_contents(
         objects=(*first.objects_of_kind(UserType), *first.objects_of_kind(UserFunction)),
         rule_groups=tuple(groups),
         settings=first.settings_persistent,
+        schemas=tuple(schema for schema in first.schemas if not is_temporary(schema)),
+        omissions=tuple(list_omissions(first)),
     )
     return contents, failures
+
+
+def _gather_sequences(
+    snapshot: RunningSnapshot, history: SnapshotHistory, state: ClusterState, tables: Collection[TableDefinition]
+) -> tuple[SavedSequence, ...]:
+    """Return all sequences of CREATE SEQUENCE, or without the global state those that the tables' defaults use."""
+    defaults = {column.default_sql for table in tables for column in table.columns}
+    saved: dict[RelationName, SavedSequence] = {}
+    for sequence in {**history.first.sequences, **state.sequences}.values():
+        if is_temporary(sequence.name.schema) or not (snapshot.has_global_state or sequence.default_sql in defaults):
+            continue
+        counter = history.find_counter(sequence, state)
+        earlier = saved.get(sequence.name)  # The sequence may have been dropped and created again.
+        if earlier is not None and earlier.counter is not None and earlier.is_continued_by(sequence):
+            unused = Counter(sequence.options.start, is_taken=False)
+            counter = choose_farther(counter or unused, earlier.counter, sequence.options.increment)
+        saved[sequence.name] = SavedSequence(sequence.name, sequence.options, counter)
+    return tuple(saved.values())
+
+
+def _gather_counters(
+    history: SnapshotHistory, state: ClusterState, tables: Collection[TableDefinition]
+) -> dict[str, dict[int, Counter]]:
+    """Return the counters of the serial and identity columns that have been used, by table uuid and column oid."""
+    counters: dict[str, dict[int, Counter]] = {}
+    for table in tables:
+        for sequence in own_sequences([table]):
+            assert sequence.owner is not None
+            _, column_oid = sequence.owner
+            counter = history.find_counter(sequence, state)
+            if counter is not None:
+                counters.setdefault(table.uuid, {})[column_oid] = counter
+    return counters
 
 
 def _is_complete(definition: TableDefinition, sent: set[tuple[str, int]]) -> bool:

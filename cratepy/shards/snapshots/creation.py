@@ -96,7 +96,7 @@ class SnapshotCreator:
         cluster.add_applier(self._on_state)
 
     def _on_state(self, old: ClusterState, new: ClusterState) -> None:
-        """Keep a history for each snapshot in progress, and record in it the snapshot's tables that were dropped.
+        """Keep a history for each snapshot in progress, and record in it the tables and counters that were dropped.
 
         The histories of all other snapshots are discarded.
         """
@@ -107,6 +107,7 @@ class SnapshotCreator:
         }
         for snapshot in running:
             self._histories[snapshot.id].record_drops(snapshot, old, new)
+            self._histories[snapshot.id].record_counters(old, new)
 
     async def run(self) -> None:
         """Run a task for each running snapshot while this node is the master, until cancelled."""

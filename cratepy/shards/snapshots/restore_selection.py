@@ -19,6 +19,7 @@ from cratepy.model.catalog.expiry import TableExpiry
 from cratepy.model.catalog.names import RelationName, check_relation_name
 from cratepy.model.catalog.roles import Access, Role
 from cratepy.model.catalog.schema import Partition, RestoreSource, SettingValue, TableDefinition
+from cratepy.model.catalog.sequences import SavedSequence, SequenceDefinition
 from cratepy.model.cluster.commands import BeginRestore, RestoredTable
 from cratepy.model.cluster.partitions import PartitionValues, partition_columns, unknown_partition_error
 from cratepy.model.cluster.routing import key_text
@@ -82,6 +83,7 @@ def build_restore_command(
     terms = _index_primary_terms(contents)
     repository = state.repositories.get(plan.repository)
     is_upgraded = state.all_nodes_have(Capability.COLD_PARTITIONS)
+    takes_sequences = state.all_nodes_have(Capability.COMPLETE_RESTORES)
     # A read-only repository cannot record a further user of cold files, so they are downloaded like the others.
     cold_shards: dict[str, list[Manifest]] = {}
     for manifest in contents.shards if is_upgraded and repository is not None and not repository.is_read_only else ():
@@ -111,6 +113,7 @@ def build_restore_command(
                 may_join=selected.has_named_partitions,
                 saved_uuid=selected.table.uuid,
                 saved_name=selected.table.name,
+                counters=contents.counters.get(selected.table.uuid, {}) if takes_sequences else {},
             )
         )
         if source is not None:
@@ -145,6 +148,7 @@ def build_restore_command(
         _identify_group(replace(group, owner=find_owner(group.owner)), state, new_id)
         for group in (contents.rule_groups if plan.has_settings else ())
     ]
+    sequences = select_sequences(plan, contents, tables) if takes_sequences else []
     command = BeginRestore(
         restore=restore,
         tables=tuple(tables),
@@ -159,10 +163,44 @@ def build_restore_command(
         analyzers=contents.analyzers if "ANALYZERS" in plan.sections else (),
         objects=(*(contents.objects if "UDFS" in plan.sections else ()), *groups),
         settings=_select_settings(contents.settings, state, access) if plan.has_settings else {},
+        schemas=_select_schemas(plan, contents, access),
+        sequences=_keep_permitted(sequences, state, access),
         is_of_this_cluster=is_of_this_cluster,
     )
     authorize_command(command, state, access)
     return command
+
+
+def select_sequences(
+    plan: RestoreSnapshotPlan, contents: SnapshotContents, tables: Iterable[RestoredTable]
+) -> list[SavedSequence]:
+    """Return all sequences for ALL, METADATA and TABLES, and otherwise those that the tables' defaults use."""
+    if plan.tables is None and (plan.has_settings or "TABLES" in plan.sections):
+        return list(contents.sequences)
+    defaults = {column.default_sql for table in tables for column in table.definition.columns}
+    return [
+        saved
+        for saved in contents.sequences
+        if SequenceDefinition(name=saved.name, oid=0, options=saved.options).default_sql in defaults
+    ]
+
+
+def _keep_permitted(
+    sequences: Sequence[SavedSequence], state: ClusterState, access: Access
+) -> tuple[SavedSequence, ...]:
+    """Return the sequences that the user may create or set. The others are no reason to refuse the tables."""
+    targets = {known.name: known.privilege_target for known in state.all_sequences()} if sequences else {}
+    return tuple(
+        saved
+        for saved in sequences
+        if access.may("DDL", *targets.get(saved.name, (saved.name.schema, saved.name.name)))
+    )
+
+
+def _select_schemas(plan: RestoreSnapshotPlan, contents: SnapshotContents, access: Access) -> tuple[str, ...]:
+    """Return the schemas to create. One that the statement renames appears with its tables, under the new name."""
+    saved = contents.schemas if plan.has_settings else ()
+    return tuple(name for name in saved if _apply_renaming(plan.schemas, name) == name and access.may("DDL", name))
 
 
 def _identify_group(group: RuleGroup, state: ClusterState, new_id: Callable[[], str]) -> RuleGroup:

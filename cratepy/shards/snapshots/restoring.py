@@ -33,6 +33,7 @@ from cratepy.shards.snapshots.creation import other_than
 from cratepy.shards.snapshots.identities import RepositoryIdentities
 from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
+from cratepy.shards.snapshots.restored_placement import DiskSpace
 from cratepy.storage.manifest import Manifest, decode_payload
 from cratepy.storage.repository import cold_files
 from cratepy.storage.repository.layout import SnapshotContents, SnapshotLibrary
@@ -92,6 +93,14 @@ class ShardFetcher:
             library = await self._repositories.run_in_thread(self._repositories.get_library, restore.repository)
             manifest = await self._find_manifest(library, restore, source.table_uuid, assignment.shard)
             await self._download(library, restore, manifest, assignment)
+
+    async def measure_disk(self) -> DiskSpace | None:
+        """Return the space of the disk onto which this node restores shards, or None if it holds none."""
+        node = self._cluster.state.nodes.get(self._cluster.node_id)
+        if node is None or not node.is_data:
+            return None
+        measure = partial(self._store.cold.cache.files.space, self._store.path)
+        return DiskSpace(*await self._workers.run_file_io(measure))
 
     async def _hold_cold_files(self, restore: RunningRestore, cold: ColdTier, manifest: Manifest) -> None:
         """Restore a shard that stays cold, whose files only have to be usable and to outlive the snapshot."""

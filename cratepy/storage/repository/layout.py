@@ -40,6 +40,7 @@ from cratepy.model.catalog.schema import (
     ViewDefinition,
     has_missing_values,
 )
+from cratepy.model.catalog.sequences import Counter, SavedSequence
 from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.storage.manifest import FileEntry, Manifest
 from cratepy.storage.repository.envelope import (
@@ -109,6 +110,14 @@ class SnapshotHead(msgspec.Struct, frozen=True, kw_only=True):
     contents_bytes: int
 
 
+class Omission(msgspec.Struct, frozen=True, array_like=True):
+    """The kind and name of something that the cluster had, and that a snapshot leaves out on purpose."""
+
+    kind: str
+    name: str
+    schema: str = ""
+
+
 class SnapshotContents(msgspec.Struct, frozen=True, kw_only=True):
     """The metadata and shard manifests of a snapshot. A shard that is missing from ``shards`` failed."""
 
@@ -124,6 +133,12 @@ class SnapshotContents(msgspec.Struct, frozen=True, kw_only=True):
     rule_groups: tuple[RuleGroup, ...] = ()
     #: The ids of the roles that own the views and materialized views. It is None in a snapshot of an earlier version.
     owner_ids: dict[str, int] | None = None
+    schemas: tuple[str, ...] = ()
+    sequences: tuple[SavedSequence, ...] = ()
+    #: The counters of serial and identity columns, by the uuid of the table and the oid of the column.
+    counters: dict[str, dict[int, Counter]] = {}
+    #: It is None in a snapshot of an earlier version, and in one of single tables.
+    omissions: tuple[Omission, ...] | None = None
 
     @property
     def segment_format(self) -> int:
