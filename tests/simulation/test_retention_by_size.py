@@ -6,11 +6,13 @@ from unittest import mock
 import pytest
 import trio
 
+from cratepy import limits
 from cratepy.cluster.state.features import find_reader_level, find_unknown_feature
 from cratepy.errors import CrateError, ShardUnavailable
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server import retention_schedule
 from cratepy.storage import shard_stats
+from cratepy.storage.maintenance.merger import ShardMerger
 from tests.simulation.nodes.scenarios import find_master, wait_all_started, wait_members, wait_until
 from tests.simulation.nodes.scripts import fetch
 from tests.simulation.nodes.serving import ServingProcess
@@ -18,6 +20,8 @@ from tests.simulation.nodes.world import World
 
 DAY_MS = 86_400_000
 AGES = "SELECT DISTINCT age FROM t ORDER BY age"
+#: This form writes the segments, and merges none.
+FLUSH = "OPTIMIZE TABLE t WITH (only_expunge_deletes = true)"
 STATE = "SELECT state, reason FROM sys.retention WHERE table_name = 't'"
 
 
@@ -172,6 +176,80 @@ def test_segments_do_not_count_while_they_are_being_merged():
         with mock.patch.object(shard_stats, "describe_segment", describe_as_merging):
             await run_rounds(node)
         assert await list_ages(node) == [0, 1]
+
+    run_script(script)
+
+
+async def load_series(node, *ages):
+    """Write a partition of samples for each age, which merges shrink to a fraction."""
+    for age in ages:
+        await node.sql(
+            f"INSERT INTO t (age, ts, site, packets) SELECT {age}, "
+            f"date_trunc('day', now())::bigint - {age * DAY_MS} + n / 20 * 15000, 'web-' || n % 20, n / 20 * 1000 "
+            "FROM generate_series(0, 5999) AS numbers (n)"
+        )
+    await node.sql(FLUSH)
+
+
+async def create_series(node):
+    await node.sql(
+        "CREATE TABLE t (age INT, ts TIMESTAMPTZ, site TEXT, packets INT, day AS date_trunc('day', ts), "
+        "PRIMARY KEY (site, ts, day)) CLUSTERED INTO 1 SHARDS PARTITIONED BY (day) "
+        """WITH ("retention.column" = 'ts')"""
+    )
+
+
+@pytest.mark.parametrize("cause", ["load", "rewrite", "restore", "restart", "full disk"])
+def test_unmerged_segments_cause_no_drop_and_do_not_let_a_table_outgrow_its_limit(cause):
+    async def script(node):
+        world = node.world
+        await create_series(node)
+        await load_series(node, 4)
+        await node.sql("OPTIMIZE TABLE t")
+        bytes_max = await measure(node, 4) * 7 // 2
+        await limit(node, bytes_max)
+        await load_series(node, 2, 3)
+        if cause == "rewrite":
+            await node.sql("OPTIMIZE TABLE t")
+            with mock.patch.object(limits, "CHANGE_PAGE_BYTES", limits.MIB):  # The simulation's pages are tiny.
+                await node.sql("ALTER TABLE t ALTER COLUMN packets TYPE BIGINT USING packets + 1")
+            await node.sql(FLUSH)
+        elif cause == "restore":
+            await node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+            await node.sql("CREATE SNAPSHOT r.s TABLE t WITH (wait_for_completion = true)")
+            await node.sql("DROP TABLE t")
+            await node.sql("RESTORE SNAPSHOT r.s TABLE t WITH (wait_for_completion = true)")
+        elif cause == "restart":
+            world.crash(node.name, is_power_cut=False)
+            world.start(node.name)
+            (node,) = world.living
+            await wait_until(lambda: node.is_ready)
+            await wait_all_started(world)
+        elif cause == "full disk":
+            with mock.patch.object(ShardMerger, "_missing_bytes", return_value=1):
+                await run_rounds(node)
+            assert "have to be merged" in (await fetch(node, STATE))[0][1]
+        assert await measure(node, 2, 3, 4) > 2 * bytes_max
+        await run_rounds(node)
+        assert await list_ages(node) == [2, 3, 4]
+        assert await fetch(node, "SELECT state, size FROM sys.retention") == [("IDLE", await measure(node, 2, 3, 4))]
+        await load_series(node, 1)
+        await run_rounds(node)
+        assert await list_ages(node) == [1, 2, 3]
+
+    run_script(script)
+
+
+def test_packed_segments_that_would_shrink_together_cause_no_drop():
+    async def script(node):
+        await create(node)
+        await node.sql("ALTER TABLE t SET (codec = 'best_compression')")
+        await write(node, 2)
+        for _ in range(5):
+            await write(node, 1)  # The same texts each time.
+        await limit(node, await measure(node, 1, 2) // 2)
+        await run_rounds(node)
+        assert await list_ages(node) == [1, 2]
 
     run_script(script)
 
