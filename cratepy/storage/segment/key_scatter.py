@@ -4,11 +4,14 @@ The order in which its rows arrived predicts the keys that come next. If the new
 every key column, as random UUIDs do, then bounds will exclude nothing, and each batch would have to search every block.
 If they move on in one column, as times and serial numbers do, new keys will miss the segment. A sort key can also
 scatter the keys, over all blocks of a run. The decision only affects speed and size.
+
+A history that is loaded series by series moves on in no column either, because the ids of series are hashes. It needs
+no file, since a small index of its series does the same job (:mod:`cratepy.storage.segment.series_index`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import numpy as np
@@ -19,6 +22,7 @@ from cratepy.storage.chunks.statistics import TEXT_BOUND_CHARS
 from cratepy.storage.io.hashing import hash_array, stored_hashes
 from cratepy.storage.segment.blocks import ID, SEQ_NO
 from cratepy.storage.segment.key_recipes import KeyPart, KeyRecipe
+from cratepy.storage.segment.key_search import SEARCHED_BLOCKS_MAX
 from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types import lazy_compute as pc
@@ -32,8 +36,8 @@ _NEWEST_SHARE: Final = 8
 _OUTLIER_SHARE: Final = 10
 #: Keys come in stretches if the newest rows of the sample have each of their values this often.
 _STRETCH_ROWS_MIN: Final = 4
-#: A lookup should not have to search more blocks of a run, because each may need a hash index that takes milliseconds.
-_SEARCHED_BLOCKS_MAX: Final = 4
+#: Rows form series if at least this share of them continue the series of the row before.
+_CONTINUED_SHARE_MIN: Final = 7 / 8
 #: A segment gets the file if it has fewer rows than this for each digest without a time.
 _TIMELESS_SHARE: Final = 8
 
@@ -47,8 +51,8 @@ def needs_id_file(segment: Segment) -> bool:
         chunks = (block.chunk_metadata(ID) for block in segment.blocks)
         return _TIMELESS_SHARE * sum(chunk.base for chunk in chunks if chunk is not None) > segment.rows
     run = max(segment.runs, key=lambda run: len(run.blocks) if run.sorted_by else 0)
-    is_long = bool(run.sorted_by) and len(run.blocks) > _SEARCHED_BLOCKS_MAX
-    is_spread = is_long and search.count_searched_blocks(run) > _SEARCHED_BLOCKS_MAX
+    is_long = bool(run.sorted_by) and len(run.blocks) > SEARCHED_BLOCKS_MAX
+    is_spread = is_long and search.count_searched_blocks(run) > SEARCHED_BLOCKS_MAX
     return is_spread or _are_scattered(segment.blocks, search.recipe)
 
 
@@ -58,7 +62,7 @@ def hash_stored_ids(segment: Segment) -> np.ndarray:
 
 
 def _are_scattered(blocks: Sequence[StoredBlock], recipe: KeyRecipe) -> bool:
-    """Return True if no key column moves on as rows arrive."""
+    """Return True if no key column moves on as rows arrive, neither in the whole segment nor within each series."""
     # A fixed seed makes equal rows give equal files. Even steps could fall in with the period of the series.
     random = np.random.default_rng(0)
     count = min(len(blocks), _SAMPLE_BLOCKS)
@@ -73,7 +77,31 @@ def _are_scattered(blocks: Sequence[StoredBlock], recipe: KeyRecipe) -> bool:
             ranks = _rank(_read_sample(sample, part.source))
             if _moves_on(np.sort(ranks[older]), ranks[newest]):
                 return False
-    return True
+    return not _form_series(sample, recipe)
+
+
+def _form_series(sample: Sequence[tuple[StoredBlock, np.ndarray]], recipe: KeyRecipe) -> bool:
+    """Return True if adjacent rows mostly differ in just one number of the key, which rose or fell as they arrived."""
+    if len(recipe) < 2 or not all(part.is_ordered for part in recipe):
+        return False
+    rows = [(block, positions[positions > 0]) for block, positions in sample if positions[-1] > 0]
+    if not rows:
+        return False
+    previous_rows = [(block, positions - 1) for block, positions in rows]
+
+    def compare(function: Callable[[pa.Array, pa.Array], pa.Array], source: str) -> np.ndarray:
+        return np.asarray(function(_read_sample(rows, source), _read_sample(previous_rows, source)))
+
+    differs = {part: compare(pc.not_equal, part.source) for part in recipe}
+    differs_in_one = np.sum(list(differs.values()), axis=0) == 1
+    arrived_later = compare(pc.greater, SEQ_NO)
+    for part in recipe:
+        if part.is_number:
+            continues = differs_in_one & differs[part]
+            rose = compare(pc.greater, part.source) == arrived_later
+            if max((continues & rose).mean(), (continues & ~rose).mean()) >= _CONTINUED_SHARE_MIN:
+                return True
+    return False
 
 
 def _has_bounds(part: KeyPart, blocks: Sequence[StoredBlock]) -> bool:

@@ -32,6 +32,9 @@ from cratepy.storage.segment.wanted_keys import Key, KeyBatch, KeyValues, hash_k
 from cratepy.types.data_types import DataType
 from cratepy.work_budget import spend_bytes
 
+#: A lookup should not have to search more blocks, because each may need a hash index that takes milliseconds.
+SEARCHED_BLOCKS_MAX: Final = 4
+
 #: An entry of a block's hash index is the high bits of a key's hash, followed by this many bits of its position.
 _POSITION_BITS: Final = 24
 _POSITION: Final = (1 << _POSITION_BITS) - 1
@@ -223,14 +226,18 @@ class _BlockKeys:
 
 
 class _RunKeys:
-    """Searches a run as a whole, because its sort key begins with another column and its blocks' bounds overlap."""
+    """Searches adjacent blocks whose bounds overlap, such as a run whose sort key begins with another column."""
 
     __slots__ = ("_blocks", "_cache", "_entry", "start")
 
     def __init__(self, blocks: Sequence[_BlockKeys], cache: ColumnCache, owner: object) -> None:
         self._blocks, self._cache = blocks, cache
         self.start = blocks[0].start
-        self._entry = owner, ID, self.start, "series"
+        self._entry = owner, ID, (self.start, len(blocks)), "series"
+
+    def has_series(self) -> bool:
+        """Return True if the rows form series, so that an index chooses the blocks. This builds the index."""
+        return self._cache.get(self._entry, self._build_index) is not None
 
     def boxes(self) -> list[_Box]:
         """Return one box that contains all keys."""
@@ -337,7 +344,7 @@ class KeySearch:
     Thread-safe.
     """
 
-    __slots__ = ("_groups", "_parts", "blocks", "recipe", "shape")
+    __slots__ = ("_all_blocks", "_boxes_max", "_groups", "_parts", "blocks", "recipe", "shape")
 
     def __init__(
         self, blocks: Sequence[StoredBlock], runs: Sequence[Run], recipe: KeyRecipe, cache: ColumnCache, owner: object
@@ -363,6 +370,10 @@ class KeySearch:
             _BoxGroup(entries[first : first + _GROUP_BOXES], self._parts)
             for first in range(0, len(entries), _GROUP_BOXES)
         ]
+        # If series were loaded one after the other, a key lies in most boxes. Indexing the series of all blocks then
+        # takes about as long as indexing the rows of those boxes, and far less memory.
+        self._all_blocks = _RunKeys(self.blocks, cache.indexes, owner)
+        self._boxes_max = max(SEARCHED_BLOCKS_MAX, len(entries) // 2) if len(recipe) > 1 else len(entries)
 
     def _is_mixed(self, run: Run) -> bool:
         """Return True if the run is searched through an index of its series."""
@@ -388,6 +399,8 @@ class KeySearch:
                 mask &= after[bisect_left(highs, value)] & before[bisect_right(lows, value)]
                 if not mask:
                     break
+            if mask and mask.bit_count() > self._boxes_max and self._all_blocks.has_series():
+                return self._all_blocks.find(key, hash_key(key))
             while mask:
                 bit = mask.bit_length() - 1
                 holder = group.holders[bit]
@@ -423,6 +436,10 @@ class KeySearch:
             boxes = [(holder, box) for holder, box in boxes if type(holder) is _BlockKeys and holder.may_have_any(keys)]
         if not boxes:
             return _NOTHING, _NOTHING
+        if len(boxes) > self._boxes_max:
+            (first_key,) = zip(*keys.values_at(np.arange(1)), strict=True)
+            if sum(_contains(box, first_key) for _, box in boxes) > self._boxes_max and self._all_blocks.has_series():
+                return self._all_blocks.find_many(keys, np.arange(keys.count))
         if keys.count < _KEYS_PER_BLOCK_MIN * len(boxes):
             return _find_each(self.find, keys, np.arange(keys.count))
         return _find_in_each(((holder, self._inside(keys, box)) for holder, box in boxes), keys, first=0)

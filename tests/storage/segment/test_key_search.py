@@ -287,3 +287,30 @@ def test_keys_that_sorting_spreads_over_many_blocks_get_an_id_file(
     shard.optimize(max_num_segments=1)
     assert has_id_file(shard) is has_file
     assert shard.get([id_of(row, definition) for row in rows[::7]], ["c1", "c2", "c3", "c4"]) == rows[::7]
+
+
+@pytest.mark.parametrize("sort_key", [None, METRICS.sort_key])
+@pytest.mark.parametrize("times", [range(20), range(130), range(130, 0, -1)], ids=str)
+def test_a_history_that_is_loaded_series_by_series_needs_no_index_of_its_rows(
+    times: range, sort_key: tuple[str, ...] | None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    # As with real blocks, the writer's sample has less than one row of each series.
+    monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 1_000)
+    monkeypatch.setattr("cratepy.storage.segment.key_scatter._SAMPLE_BLOCK_ROWS", 8)
+    chance = random.Random(1)
+    definition = msgspec.structs.replace(METRICS, sort_key=sort_key)
+    names = [f"{chance.getrandbits(64):x}" for _ in range(12_000 // len(times))]
+    rows = [(series, time, 0, number % 7) for number, series in enumerate(names) for time in times]
+    shard = open_shard(tmp_path, definition=definition)
+    shard.write(batch_of(rows, definition))
+    shard.optimize()
+    assert not has_id_file(shard)
+    for count in (1, 300):
+        wanted = chance.sample(rows, count)
+        assert shard.get([id_of(row, definition) for row in wanted], ["c1", "c2", "c3", "c4"]) == wanted
+        assert len(shard.write(batch_of(wanted, definition)).failures) == count
+    if len(times) > limits.RUN_ROWS_PER_SERIES:  # Each block is a run, and its bounds contain the next series.
+        monkeypatch.delattr(key_search._BlockKeys, "find")
+        monkeypatch.delattr(key_search._BlockKeys, "find_many")
+    for series, count in (("80", 1), ("81", len(times))):
+        assert not shard.write(batch_of([(series, time, 0, 0) for time in times[:count]], definition)).failures
