@@ -48,7 +48,11 @@ class RepositoryStatements:
         is_same = old is not None and await identities.is_same(old, new, accepts_location=plan.accepts_location)
         await self._snapshots.verifier.verify(new)
         identity = old.identity if old is not None and is_same else ""
-        new = replace(new, identity=identity if new.is_read_only else await identities.mark(new, identity))
+        if not new.is_read_only:
+            identity = await identities.mark(new, identity)
+        elif not identity:
+            identity = await identities.find(new)
+        new = replace(new, identity=identity)
         if old is not None and is_same:
             old = replace(old, identity=new.identity)
         if old is not None and (new.is_read_only or not is_same):

@@ -5,6 +5,9 @@ mark (:mod:`cratepy.storage.repository.identity`) shows that the files would van
 
 A repository that version 0.3.0 or earlier has registered has no mark. It is *adopted*: it gets one as soon as its
 location shows what the cluster state expects there, such as the files of a cold partition.
+
+A read-only repository is not checked, but it remembers the mark that it finds, for the day on which it is made
+writable. If it finds snapshots without a mark, it gets an identity all the same, and the mark is written on that day.
 """
 
 from __future__ import annotations
@@ -66,13 +69,19 @@ class RepositoryIdentities:
         repository = get_repository(self._cluster.state, name)
         library = await self._repositories.run_read(self._repositories.get_library, name)
         if not repository.is_read_only and not await self._recognizes(repository, library):
-            raise _describe_stranger(name)
+            raise _describe_stranger(repository)
         return repository, library
 
     async def _adopt(self, repository: Repository, library: SnapshotLibrary) -> None:
         async with self._adopting.setdefault(repository.name, trio.Lock()):
             if self._cluster.state.repositories.get(repository.name) == repository:
-                adopted = replace(repository, identity=await self._establish(library.store))
+                if repository.is_read_only:
+                    identity = await self.find(repository)
+                else:
+                    identity = await self._establish(library.store)
+                if not identity:
+                    return
+                adopted = replace(repository, identity=identity)
                 with contextlib.suppress(VersionConflict):  # Another node was faster.
                     await self._cluster.submit(PutRepository(repository=adopted, replaced=adopted))
 
@@ -108,7 +117,7 @@ class RepositoryIdentities:
         if not is_known and not accepts_location:
             if has_moved and not has_rows:
                 return False
-            raise _describe_stranger(old.name)
+            raise _describe_stranger(old)
         if has_moved or not is_known:
             for manifest in _list_manifests(self._cluster.state, old.name):
                 try:
@@ -132,18 +141,39 @@ class RepositoryIdentities:
             await self._repositories.run_in_thread(write_identity, store, identity)
         return identity
 
+    async def find(self, repository: Repository) -> str:
+        """Return the identity for a read-only repository, or "" while its location is empty or cannot be listed."""
+        if repository.type == "url":  # It can never become writable.
+            return ""
+        try:
+            store = (await self._repositories.run_read(self._repositories.open, repository)).store
+            identity = await self._choose_mark(store)
+            if not identity and await self._repositories.run_read(_has_contents, store):
+                return self._clock.new_id()
+        except CrateError:
+            return ""  # The master tries again.
+        return identity
+
     async def _establish(self, store: ObjectStore) -> str:
-        """Return the identity of a location, which gets one if it has none. Pending deletions decide among several."""
+        """Return the identity of a location, which gets one if it has none."""
+        identity = await self._choose_mark(store)
+        if not identity:
+            identity = self._clock.new_id()
+            await self._repositories.run_in_thread(write_identity, store, identity)
+        return identity
+
+    async def _choose_mark(self, store: ObjectStore) -> str:
+        """Return the identity that a location has, or "". Pending deletions decide among several."""
         state = self._cluster.state
         known = {former.identity for former in state.former_repositories.values()}
         known.update(repository.identity for repository in state.repositories.values())
         if found := await self._repositories.run_read(list_identities, store):
             return next((identity for identity in found if identity in known), found[0])
-        identity = self._clock.new_id()
-        await self._repositories.run_in_thread(write_identity, store, identity)
-        return identity
+        return ""
 
     async def _recognizes(self, repository: Repository, library: SnapshotLibrary) -> bool:
+        if repository.is_read_only and await self._repositories.run_read(_has_unmarked_contents, library.store):
+            return True
         if repository.identity:
             return await self._repositories.run_read(has_identity, library.store, repository.identity)
         return await self._repositories.run_read(_has_expected_files, self._cluster.state, repository, library)
@@ -156,7 +186,8 @@ def _has_expected_files(state: ClusterState, repository: Repository, library: Sn
     """
     name, store = repository.name, library.store
     if repository.is_read_only:
-        return True
+        was_restored_from = any(restore.repository == name for restore in state.restores.values())
+        return not was_restored_from or _has_contents(store)
     if isinstance(store, DirectoryStore) and not store.exists():
         return False  # CREATE REPOSITORY has made the directory.
     # The oldest partitions decide, since an earlier version may have moved the latest ones to an empty mount point.
@@ -166,8 +197,17 @@ def _has_expected_files(state: ClusterState, repository: Repository, library: Sn
     has_snapshot = outcomes is not None and outcomes.last_good is not None
     has_uploaded = any(release.repository == name and release.manifests for release in state.cold_releases.values())
     if has_snapshot or has_uploaded:
-        return cold_files.exists(store, INDEX) or any(any(store.names(folder)) for folder in (HEADS, COLD))
+        return _has_contents(store)
     return True
+
+
+def _has_contents(store: ObjectStore) -> bool:
+    """Return True if snapshots or cold partitions have been stored at a location."""
+    return cold_files.exists(store, INDEX) or any(any(store.names(folder)) for folder in (HEADS, COLD))
+
+
+def _has_unmarked_contents(store: ObjectStore) -> bool:
+    return not list_identities(store) and _has_contents(store)
 
 
 def _list_tiers(state: ClusterState, name: str) -> list[ColdTier]:
@@ -183,8 +223,8 @@ def _list_manifests(state: ClusterState, name: str) -> Iterator[Manifest]:
 
 def _list_unmarked(state: ClusterState) -> list[str]:
     """Return the names of the repositories that can be adopted now."""
-    writable = (repository for repository in state.repositories.values() if not repository.is_read_only)
-    names = [repository.name for repository in writable if not repository.identity]
+    candidates = (repository for repository in state.repositories.values() if repository.type != "url")
+    names = [repository.name for repository in candidates if not repository.identity]
     return names if names and _is_upgraded(state) else []
 
 
@@ -192,9 +232,11 @@ def _is_upgraded(state: ClusterState) -> bool:
     return state.all_nodes_have(Capability.REPOSITORY_IDENTITIES)
 
 
-def _describe_stranger(name: str) -> RepositoryFailed:
+def _describe_stranger(repository: Repository) -> RepositoryFailed:
+    name = repository.name
+    resets = "(identity, readonly)" if repository.is_read_only else "identity"
     return RepositoryFailed(
         f"[{name}] is not at its location, which lacks the repository's identity. A share may not be mounted, or the "
         "address may lead to another bucket. If the location was emptied on purpose, run ALTER REPOSITORY … RESET "
-        "identity"
+        f"{resets}"
     )

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from unittest import mock
 
 import pytest
 import trio
 from msgspec.structs import replace
 
+from cratepy import limits
 from cratepy.errors import ColdUnavailable, CrateError, RepositoryFailed, SnapshotFailed
 from cratepy.model.cluster.commands import PutRepository
 from cratepy.storage.repository import cold_files
@@ -161,5 +163,45 @@ def test_a_full_repository_of_an_earlier_version_can_still_drop_a_snapshot() -> 
             await _restart_as_after_an_upgrade(archive)
             await archive.sql("DROP SNAPSHOT r.s")
             await until(lambda: archive.node.cluster.state.repositories["r"].identity)
+
+    run(script)
+
+
+@pytest.mark.parametrize("found", ["a mark", "snapshots without a mark", "an empty mount point"])
+def test_a_read_only_repository_becomes_writable_only_at_the_location_that_it_has_read(found: str) -> None:
+    make_writable = "ALTER REPOSITORY r SET (readonly = false)"
+
+    async def script(archive: Archive) -> None:
+        await archive.sql(f"CREATE SNAPSHOT r.s ALL {WAIT}")
+        archive.stop()
+        if found == "snapshots without a mark":
+            archive.disk.remove_tree(ROOT / "identity")
+        await archive.start({}, place="new machine:boot")
+        files = archive.files()
+        with archive.unmounted() if found == "an empty mount point" else nullcontext():
+            await archive.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r', readonly = true)")
+        if found == "an empty mount point":  # Like a repository that version 0.4.0 has registered, it has no identity.
+            await trio.sleep(limits.REPOSITORY_ADOPTION_RETRY_S + 1)
+        assert archive.files() == files
+        with archive.unmounted():
+            with pytest.raises(RepositoryFailed, match=STRANGER):
+                await archive.sql(make_writable)
+            assert archive.files() == []
+        await archive.sql(f"RESTORE SNAPSHOT r.s ALL {WAIT}", make_writable)
+        await archive.move(2)
+        assert (_phases(archive), await archive.total()) == (["cold"], TOTAL)
+
+    run(script)
+
+
+def test_a_read_only_repository_becomes_writable_if_it_was_always_empty_or_was_emptied_on_purpose() -> None:
+    async def script(archive: Archive) -> None:
+        await archive.sql("CREATE REPOSITORY emptied TYPE fs WITH (location = 'r', readonly = true)")
+        with archive.unmounted():
+            await archive.sql("CREATE REPOSITORY empty TYPE fs WITH (location = 'r', readonly = true)")
+            await archive.sql("ALTER REPOSITORY empty RESET readonly")
+            with pytest.raises(RepositoryFailed, match=r"RESET \(identity, readonly\)"):
+                await archive.sql("ALTER REPOSITORY emptied RESET readonly")
+            await archive.sql("ALTER REPOSITORY emptied RESET (identity, readonly)")
 
     run(script)
