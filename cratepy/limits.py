@@ -1059,6 +1059,9 @@ PROMETHEUS_IMPORT_WRITE_BYTES: Final = 512 * KIB
 #: It sends a request so often, with pauses that double from one second.
 PROMETHEUS_IMPORT_ATTEMPTS_MAX: Final = 8
 PROMETHEUS_IMPORT_TIMEOUT_S: Final = 300.0
+#: The rows that ``cratepy import-postgres`` copies and compares at a time, and how often it reports on a long batch.
+POSTGRES_IMPORT_BATCH_ROWS: Final = 250_000
+POSTGRES_IMPORT_PROGRESS_S: Final = 10.0
 
 # --- storage ---------------------------------------------------------------------------------------------------------
 #: Bytes of rows not yet in a segment, over all shards of a node; writers wait above it.
