@@ -19,9 +19,11 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.series_placement import find_series_placement
 from cratepy.storage.head.series_head import SeriesHead
 from harness import prometheus
+from tests.processes.guides import sql_blocks
 from tests.simulation import test_repeated_requests as logs
 from tests.simulation.database.cluster import REPOSITORY_PATH, Cluster
 from tests.simulation.database.layouts import DAY_MS
+from tests.simulation.database.steps.retention import RESUME_RETENTION, wait_for_round
 from tests.simulation.nodes.protocol_clients import HttpClient, Refused
 from tests.simulation.nodes.scenarios import wait_all_started
 from tests.simulation.nodes.world import FIRST_WALL_MS
@@ -216,6 +218,51 @@ def test_a_grouped_table_answers_like_one_shard_however_its_rows_came(nodes: int
             assert await cluster.sql(f"SELECT series_id FROM copied.samples WHERE labels['instance'] = '{n}'") == [[n]]
 
     run(script, nodes=nodes)
+
+
+def test_the_manual_groups_a_table_under_writes_and_keeps_its_history_which_a_drop_warns_of() -> None:
+    (recipe,) = (block for block in sql_blocks("reference/agent-tables.md") if "regrouped" in block[0])
+    rollup = "SELECT date_trunc('day', time) AS day, labels['n'] AS n, count(*) AS samples FROM prometheus.samples"
+
+    async def count(cluster: Cluster) -> list[int]:
+        await wait_for_round(cluster)
+        await cluster.sql("REFRESH TABLE prometheus.samples")
+        [[stored]] = await cluster.sql("SELECT count(*) FROM prometheus.samples", user="reader")
+        [[rolled_up]] = await cluster.sql("SELECT sum(samples) FROM daily")
+        return [stored, int(rolled_up)]
+
+    async def script(cluster: Cluster) -> None:
+        for age in (40, 20):
+            await write(cluster, encode_scrape(["a:9100"], 4, _MIDNIGHT_MS - age * DAY_MS))
+        await cluster.sql("CREATE USER reader")
+        await cluster.sql("GRANT DQL ON TABLE prometheus.samples TO reader")
+        await cluster.sql(f"CREATE MATERIALIZED VIEW daily AS {rollup} GROUP BY 1, 2")
+        await cluster.sql(recipe[-1])
+        await cluster.sql(RESUME_RETENTION)
+        await cluster.wait_until(
+            lambda: any(done.partitions_dropped for done in cluster.state.retention.values()), "nothing expires"
+        )
+        assert await count(cluster) == [4, 8]
+        for step, statement in enumerate(recipe):
+            await cluster.sql(statement)
+            await write(cluster, encode_scrape(["a:9100"], 4, _MIDNIGHT_MS + step))
+        await cluster.sql("DROP TABLE prometheus.old_samples")
+        assert find_series_placement(cluster.state.table(RelationName("prometheus", "samples")).definition)
+        written = 4 * len(recipe)
+        assert await count(cluster) == [4 + written, 8 + written]
+        cluster.world.first_wall_ms += 15 * DAY_MS
+        await cluster.wait_until(
+            lambda: any(done.partitions_dropped for done in cluster.state.retention.values()), "nothing expires"
+        )
+        assert await count(cluster) == [written, 8 + written]
+
+        await cluster.sql(f"CREATE MATERIALIZED VIEW fresh AS {rollup} GROUP BY 1, 2")
+        assert not (await cluster.ask("DROP MATERIALIZED VIEW fresh")).get("warnings")
+        assert not (await cluster.ask("ALTER MATERIALIZED VIEW daily RENAME TO days")).get("warnings")
+        warnings = (await cluster.ask("DROP MATERIALIZED VIEW days"))["warnings"]
+        assert "'doc.days' was dropped with its history" in str(warnings)
+
+    run(script)
 
 
 def test_a_panel_whose_only_partition_is_on_its_handler_keeps_its_answer() -> None:

@@ -1,6 +1,7 @@
-"""Finds the materialized views that will lose rows to retention, because they are not incremental.
+"""Finds the materialized views that lose the rows which retention has removed from their sources.
 
-A refresh of such a view runs its query again, and the query no longer sees what has expired.
+A view that is not incremental runs its query again at each refresh, and the query no longer sees what has expired. A
+rollup keeps those rows until it is dropped.
 """
 
 from __future__ import annotations
@@ -69,7 +70,20 @@ def warn_of_new_losses(before: ClusterState, after: ClusterState, access: Access
         for loss in list_retention_losses(after)
         if loss not in known and any(access.sees(name.schema, name.name) for name in (loss.view, loss.source))
     )
-    return tuple(dict.fromkeys(warnings))
+    return (*dict.fromkeys(warnings), *_warn_of_dropped_history(before, after, access.user))
+
+
+def _warn_of_dropped_history(before: ClusterState, after: ClusterState, user: str) -> Iterator[str]:
+    """Yield a warning for each dropped rollup that had expired or imported rows, if the user could see it."""
+    remaining = {table.oid for table, _ in list_materialized_views(after)}
+    for table, view in list_materialized_views(before):
+        if table.oid in remaining or view.rollup is None or not view.rollup.has_expired_rows:
+            continue
+        if Access(before.roles, user).sees(table.name.schema, table.name.name):
+            yield (
+                f"Materialized view '{table.name}' was dropped with its history of expired rows, which cannot be "
+                "computed again. Only a snapshot or a dump of the view can bring that history back"
+            )
 
 
 def _find_expiring_sources(state: ClusterState, view: MaterializedView) -> Iterator[tuple[RelationName, str]]:
