@@ -378,6 +378,51 @@ RULE_GAP_MS: Final = 60_000
 RULE_HOLD_MS: Final = 60_000
 #: The failures in a row after which a rule shows in sys.checks.
 RULE_FAILURES_REPORTED: Final = 2
+#: The failures in a row after which its receivers get an alert.
+RULE_FAILURES_ALERTED: Final = 3
+#: How long a rule over metrics runs behind the clock. A scrape can take ten seconds, and wait five more in a queue.
+RULE_DELAY_MS: Final = 15_000
+#: The time that agents get to retry after an outage of the cluster, before rules read their tables again.
+RULE_RESUME_MS: Final = 20_000
+#: Missed evaluations are made up for if they are at most this much older than the longest wait for a sender.
+RULE_CATCH_UP_MS: Final = 5 * 60_000
+#: How late a rule may still be evaluated for a time if its result depends on when it runs.
+RULE_TARDY_MS: Final = 5_000
+#: The series of a removed rule end after this time, unless the rule has appeared in another group.
+RULE_MOVE_MS: Final = 5_000
+#: The recorded metrics that are traced back from one rule, to find out which labels they have.
+RULE_CHAIN_METRICS_MAX: Final = 32
+#: How often a node checks that it evaluates rules. It says so after this long without a master, or in one evaluation.
+RULE_WATCHDOG_S: Final = 5.0
+RULES_STOPPED_S: Final = 30.0
+RULES_STUCK_S: Final = 300.0
+#: The receipts for agents' requests that wait on a node, the series that each names, and the length of its address.
+RECEIPTS_MAX: Final = 8_192
+RECEIPT_SERIES: Final = 16
+SENDER_ADDRESS_CHARS_MAX: Final = 64
+#: How often nodes exchange their receipts, and save what they know about senders.
+SENDER_EXCHANGE_S: Final = 1.0
+SENDERS_SAVED_MS: Final = 10_000
+#: The senders of one user, the series and connections by which one is recognized, and the requests that set its pace.
+USER_SENDERS_MAX: Final = 4_096
+SENDER_LINKS_MAX: Final = 384
+SENDER_HISTORY: Final = 16
+#: An agent becomes a sender with a sample that is at most this old, and is waited for after so many more requests.
+SENDER_CURRENT_MS: Final = 60_000
+SENDER_REPEATS_MIN: Final = 3
+#: Each of Prometheus' queues holds a sample for up to five seconds, and pauses for up to five more before a retry.
+SENDER_BATCH_MS: Final = 5_000
+SENDER_SETTLE_MS: Final = 10_000
+#: A sender that is this much later than usual raises an alert.
+SENDER_SILENT_MS: Final = 60_000
+#: The default of ``alerts.max_sender_wait``. A sender is missed for at most so many times as long as it has sent.
+SENDER_WAIT_MS: Final = 10 * 60_000
+SENDER_PATIENCE_FACTOR: Final = 10
+#: How long a silent sender is remembered.
+SENDER_KEPT_MS_MIN: Final = 15 * 60_000
+SENDER_KEPT_MS_MAX: Final = 86_400_000
+#: Rules do not wait for the slowest one in so many senders of a table.
+FLEET_SENDERS: Final = 20
 #: The waits for another node's state of a group, and for all nodes and the disk to have a new one.
 RULE_STATE_TIMEOUT_S: Final = 5.0
 RULE_COMMIT_WAIT_S: Final = 1.0
