@@ -22,6 +22,7 @@ from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import PartitionEntry, parse_key_string, partitions_of
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import PartitionColumn, Scan
@@ -134,12 +135,7 @@ class _Pruner:
 
     def __init__(self, scan: Scan, context: StatementContext | None) -> None:
         self._context = context
-        # The scan keeps its columns for later executions, as it keeps its restrictions.
-        attributes = vars(scan)
-        if "pruning_columns" not in attributes:
-            attributes["pruning_columns"] = _find_pruning_columns(scan)
-        columns: _PruningColumns = attributes["pruning_columns"]
-        self._indexes, self._generated, self._bounded_ids = columns
+        self._indexes, self._generated, self._bounded_ids = derive(scan, _find_pruning_columns)
 
     def keep(self, restriction: Restriction, entries: _Entries) -> _Entries:
         """Return the partitions that may have a row which satisfies the restriction, in their order."""

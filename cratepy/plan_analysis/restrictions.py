@@ -28,6 +28,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.functions.evaluate import PreparedExpression, prepare_expression
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import (
     FALSE,
     MIRRORED_COMPARISONS,
@@ -130,11 +131,11 @@ IsConstant = Callable[[Expression], bool]
 
 def restrictions_of(scan: Scan | ExternalScan) -> AllOf:
     """Return the analysis of a scan's filter, with one part for each of its conjuncts. The scan keeps the result."""
-    attributes = vars(scan)
-    if "restrictions" not in attributes:
-        attributes["restrictions"] = analyze_conjuncts(scan.filter)
-    restrictions: AllOf = attributes["restrictions"]
-    return restrictions
+    return derive(scan, _analyze_filter)
+
+
+def _analyze_filter(scan: Scan | ExternalScan) -> AllOf:
+    return analyze_conjuncts(scan.filter)
 
 
 def analyze_conjuncts(predicate: Expression | None) -> AllOf:

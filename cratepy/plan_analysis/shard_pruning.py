@@ -17,18 +17,18 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Container, Iterable, Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.routing import key_text, shard_of
 from cratepy.model.cluster.series_placement import find_series_placement, place_target
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import HashPartition, Phase, ShardSource, StatementContext
 from cratepy.model.plan.relations import (
     ExchangeInput,
@@ -63,8 +63,6 @@ class _Variant(NamedTuple):
 class _Analysis(msgspec.Struct, frozen=True, kw_only=True):
     """The facts about a phase's operators that are the same in every execution."""
 
-    #: This keeps the object alive whose identity is the key of the cache.
-    relation: Relation
     scans: list[Scan]
     #: True if a scan has a filter, and its table has a routing column or partitions.
     may_prune: bool
@@ -80,9 +78,6 @@ class _Analysis(msgspec.Struct, frozen=True, kw_only=True):
     variants: dict[int, _Variant]
 
 
-_ANALYSES: Final = Cache[int, _Analysis](CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
-
-
 def prune_phases(
     phases: tuple[Phase, ...],
     state: ClusterState,
@@ -95,9 +90,7 @@ def prune_phases(
     Without a context, only literals count. With one, the phases must have been pruned by their literals already.
     The outcome is noted in the context, or else in ``paths``.
     """
-    # A plan that is being compiled is pruned once, and may not be kept.
-    analyze = _analyze if context is None else _find_analysis
-    analyses = [analyze(phase.relation) for phase in phases]
+    analyses = [derive(phase.relation, _analyze) for phase in phases]
     pruned = tuple(
         [
             _prune_shards(phase, analysis, state, context, context or paths)
@@ -117,7 +110,7 @@ def keep_partitions(phases: tuple[Phase, ...], uuids: Container[str]) -> tuple[P
     kept = [
         replace(phase, shards=tuple([shard for shard in phase.shards if shard.table_uuid in uuids])) for phase in phases
     ]
-    analyses = [_find_analysis(phase.relation) for phase in phases]
+    analyses = [derive(phase.relation, _analyze) for phase in phases]
     return _merge_local_phases(_drop_idle_nodes(kept, analyses), analyses)
 
 
@@ -133,7 +126,6 @@ def _analyze(relation: Relation) -> _Analysis:
     senders = [step.phase for step in steps if isinstance(step, ExchangeInput)]
     is_first_stage = isinstance(relation, SeriesEvaluation) and relation.is_partial
     return _Analysis(
-        relation=relation,
         scans=scans,
         may_prune=bool(filters),
         has_only_literals=all(map(is_foldable, filters)),
@@ -143,11 +135,6 @@ def _analyze(relation: Relation) -> _Analysis:
         and ((is_first_stage and not senders) or all(len(children(step)) <= 1 for step in steps)),
         variants={},
     )
-
-
-def _find_analysis(relation: Relation) -> _Analysis:
-    """Return the cached analysis of a relation that belongs to a finished plan."""
-    return _ANALYSES.get(id(relation)) or _ANALYSES.put(id(relation), _analyze(relation))
 
 
 def _prune_shards(
@@ -285,11 +272,11 @@ def _merge_local_phases(phases: Sequence[Phase], analyses: Sequence[_Analysis]) 
         if len(phase.nodes) == 1 and phase.nodes == sender.nodes:
             # The phase takes over the sender's operators and shards, and its place.
             merged.pop()
-            relation = _find_variant(analysis, sender.relation)
+            relation = _find_variant(phase.relation, analysis, sender.relation)
             shards = sender.shards
         else:
             # The exchange stays, but the sender has a lower id if earlier phases were merged.
-            relation = _find_variant(analysis, sender.id)
+            relation = _find_variant(phase.relation, analysis, sender.id)
             shards = ()
         phase_id = len(merged)
         output = phase.output and replace(phase.output, phase=phase_id + 1)
@@ -297,14 +284,14 @@ def _merge_local_phases(phases: Sequence[Phase], analyses: Sequence[_Analysis]) 
     return tuple(merged)
 
 
-def _find_variant(analysis: _Analysis, source: _Input) -> Relation:
+def _find_variant(relation: Relation, analysis: _Analysis, source: _Input) -> Relation:
     """Return what :func:`_replace_input` makes of a phase's relation. Equal cases give the same object."""
     if isinstance(source, int) and analysis.senders == [source]:
-        return analysis.relation
+        return relation
     key = source if isinstance(source, int) else id(source)
     variant = analysis.variants.get(key)
     if variant is None:
-        variant = _Variant(_replace_input(analysis.relation, source), source)
+        variant = _Variant(_replace_input(relation, source), source)
         if len(analysis.variants) < limits.PROGRAM_VARIANTS_MAX:
             analysis.variants[key] = variant
     return variant.relation

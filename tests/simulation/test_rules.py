@@ -14,7 +14,6 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.cluster.state.features import find_unknown_feature
 from cratepy.execution.scan import programs
 from cratepy.protocols.node.capabilities import Capability
@@ -518,7 +517,7 @@ def test_a_node_that_was_cut_off_continues_from_the_newest_state(seed: int) -> N
 
 
 def test_more_rules_than_the_cache_of_programs_holds_are_bound_only_once(monkeypatch) -> None:
-    monkeypatch.setattr(programs, "_PROGRAMS", Cache(CacheName.PLAN_DETAILS, 2))
+    monkeypatch.setattr(limits, "PLAN_CACHE_ENTRIES_MAX", 2)
     rules = ", ".join(f"ALERT a{number} AS PROMQL 'a + b + c > {number}'" for number in range(6))
 
     async def script(scene: _Scene) -> None:
@@ -529,7 +528,7 @@ def test_more_rules_than_the_cache_of_programs_holds_are_bound_only_once(monkeyp
         await trio.sleep(20)
         assert await scene.sql("SELECT DISTINCT health FROM sys.rules") == [("ok",)]
         await trio.sleep(2)
-        with mock.patch.object(programs, "FragmentProgram", wraps=programs.FragmentProgram) as bind:
+        with mock.patch.object(programs, "ScanProgram", wraps=programs.ScanProgram) as bind:
             await trio.sleep(3)
         assert not bind.called
 

@@ -1,6 +1,6 @@
 """Encodes and decodes the operators of a query's phases only once for all executions of its plan.
 
-A bound program is found by the identity of its relation. Equal bytes therefore have to decode to the same object, which
+A bound program is kept on the object of its relation. Equal bytes therefore have to decode to the same object, which
 also lets all handler nodes share one program. The bytes say everything about the operators, so no entry is ever stale.
 """
 
@@ -13,25 +13,23 @@ import msgspec
 from cratepy import limits
 from cratepy.caches import Cache, CacheName
 from cratepy.decoders import make_msgpack_decoder
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.relations import Relation
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = make_msgpack_decoder(Relation).decode
 
 
+def encode_fragment(relation: Relation) -> bytes:
+    """Return the bytes in which a phase's operators are sent. The relation keeps them."""
+    return derive(relation, _encode)
+
+
 class KeptFragments:
-    """The operators that this node has recently sent or received."""
+    """The operators that this node has recently received."""
 
     def __init__(self) -> None:
-        #: An entry keeps its relation alive, so no other object can have that identity.
-        self._sent = Cache[int, tuple[Relation, bytes]](CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
         self._received = Cache[bytes, Relation](CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
-
-    def encode(self, relation: Relation) -> bytes:
-        if (known := self._sent.get(id(relation))) is None:
-            data = _encode(relation)
-            known = self._sent.put(id(relation), (relation, data), size=_count_entries(data))
-        return known[1]
 
     def decode(self, data: bytes) -> Relation:
         """Return the relation, which is the same object as long as these bytes arrive often enough."""

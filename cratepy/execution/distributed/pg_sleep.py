@@ -12,9 +12,8 @@ from typing import Any, Final
 
 import msgspec
 
-from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.execution.engine.constants import compute_constants
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.plans import QueryPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
@@ -26,28 +25,21 @@ _SLEEP: Final = "pg_sleep"
 _WITHOUT_CALLS: Final = frozenset({str, int, bool, NoneType, DataType, OutputColumn, Column, Literal})
 
 
-class Sleeps:
-    """Finds the ``pg_sleep`` calls of a plan.
+def count_sleep_seconds(plan: QueryPlan, context: StatementContext) -> float:
+    """Return the total seconds that the plan's ``pg_sleep`` calls with constant arguments ask for, or 0.
 
-    Plans are cached, so the result is cached and each plan is walked once.
+    Each call counts once, whatever the number of rows. NULL and negative arguments count as 0.
     """
+    arguments = derive(plan, _find_sleeps)
+    if not arguments:
+        return 0.0
+    return sum(max(value, 0.0) for value in compute_constants(arguments, context) if value is not None)
 
-    def __init__(self) -> None:
-        self._known: Cache[int, tuple[Expression, ...]] = Cache(CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
 
-    def seconds(self, plan: QueryPlan, context: StatementContext) -> float:
-        """Return the total seconds that the plan's ``pg_sleep`` calls with constant arguments ask for, or 0.
-
-        Each call counts once, whatever the number of rows. NULL and negative arguments count as 0.
-        """
-        known = self._known.get(id(plan), plan)
-        if known is None:
-            # Encoding a plan takes a twentieth of the time of walking it.
-            may_sleep = _SLEEP.encode() in msgspec.msgpack.encode(plan.phases)
-            known = self._known.put(id(plan), tuple(_sleep_arguments(plan.phases)) if may_sleep else (), plan)
-        if not known:
-            return 0.0
-        return sum(max(value, 0.0) for value in compute_constants(known, context) if value is not None)
+def _find_sleeps(plan: QueryPlan) -> list[Expression]:
+    # Encoding a plan takes a twentieth of the time of walking it.
+    may_sleep = _SLEEP.encode() in msgspec.msgpack.encode(plan.phases)
+    return _sleep_arguments(plan.phases) if may_sleep else []
 
 
 def _sleep_arguments(node: Any) -> list[Expression]:

@@ -30,7 +30,7 @@ from cratepy.execution.distributed.inline_phases import InlinePhases
 from cratepy.execution.distributed.kept_fragments import KeptFragments
 from cratepy.execution.distributed.messages import RunPlan
 from cratepy.execution.distributed.partition_rounds import PartitionRounds, is_cut_worthwhile, plan_rounds
-from cratepy.execution.distributed.pg_sleep import Sleeps
+from cratepy.execution.distributed.pg_sleep import count_sleep_seconds
 from cratepy.execution.distributed.phases import NodeServices, run_phases, to_client_error
 from cratepy.execution.distributed.query_context import QueryContext, QueryRegistry
 from cratepy.execution.distributed.query_stream import OnEnd, QueryStream
@@ -93,11 +93,8 @@ class QueryRunner:
         self._remote_execution = RemoteExecution(
             cluster=cluster, copies=self._copies, services=services, registry=registry, kept=kept
         )
-        self._sleeps = Sleeps()
         self.inline = InlinePhases(cluster=cluster, copies=self._copies, services=services)
-        self._short_queries = ShortQueries(
-            cluster=cluster, services=services, registry=registry, inline=self.inline, kept=kept
-        )
+        self._short_queries = ShortQueries(cluster=cluster, services=services, registry=registry, inline=self.inline)
         self._fragment_host = FragmentHost(
             cluster=cluster, copies=self._copies, services=services, registry=registry, inline=self.inline, kept=kept
         )
@@ -142,7 +139,7 @@ class QueryRunner:
                 materialized = {} if materialized is None else materialized
                 if plan.subplans:
                     plan, context = await self._run_subplans(job, plan, context, state_version, materialized)
-                sleep_s = self._sleeps.seconds(plan, context)
+                sleep_s = count_sleep_seconds(plan, context)
                 if sleep_s > 0:
                     await trio.sleep(sleep_s)
                 result = OperatorResult(rows=await self._read_directly(plan, context))

@@ -17,12 +17,11 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import PeerUnavailable, RequestTimeout, StaleRouting
 from cratepy.execution.distributed import messages
 from cratepy.execution.distributed.fragment_host import list_batches
 from cratepy.execution.distributed.inline_phases import InlinePhases
-from cratepy.execution.distributed.kept_fragments import KeptFragments
+from cratepy.execution.distributed.kept_fragments import encode_fragment
 from cratepy.execution.distributed.messages import CancelRun, Collected, RunFragment
 from cratepy.execution.distributed.phases import NodeServices, open_phase
 from cratepy.execution.distributed.query_context import QueryContext, QueryRegistry
@@ -33,6 +32,7 @@ from cratepy.execution.jobs import Job
 from cratepy.execution.local_operators import TOO_MANY_ROWS, OperatorResult
 from cratepy.execution.scan.programs import leaves
 from cratepy.future import Future
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import Gather, Phase
 from cratepy.model.plan.relations import ExternalScan, Relation, Scan, Values, output_columns
 from cratepy.model.settings.access_paths import AccessPath, Declined, add_notes, run_path_async
@@ -46,35 +46,26 @@ _RECENTLY_LARGE: Final = Declined("recent executions had too many rows")
 _NO_OPERATORS: Final = Values(rows=(), columns=())
 
 
-class _Failures(msgspec.Struct):
-    #: This keeps the object alive whose identity is the key of the cache.
-    relation: Relation
-    count: int = 0
-    skips_left: int = 0
-
-
 class _Backoff:
-    """Remembers the first phases whose rows did not come in replies, so that their work is seldom done twice."""
+    """Counts how often the rows of a first phase did not come in replies, so that its work is seldom done twice."""
 
-    def __init__(self) -> None:
-        self._failures = Cache[int, _Failures](CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
+    def __init__(self, _relation: Relation) -> None:
+        self._failures = 0
+        self._skips_left = 0
 
-    def should_skip(self, relation: Relation) -> bool:
+    def should_skip(self) -> bool:
         """Count an execution, and return True if it should use streams from the start."""
-        known = self._failures.peek(id(relation))
-        if known is None or not known.skips_left:
+        if not self._skips_left:
             return False
-        known.skips_left -= 1
+        self._skips_left -= 1
         return True
 
-    def record_failure(self, relation: Relation) -> None:
-        known = self._failures.get(id(relation)) or self._failures.put(id(relation), _Failures(relation))
-        known.skips_left = 2**known.count - 1
-        known.count = min(known.count + 1, limits.SHORT_QUERY_BACKOFF_DOUBLINGS_MAX)
+    def record_failure(self) -> None:
+        self._skips_left = 2**self._failures - 1
+        self._failures = min(self._failures + 1, limits.SHORT_QUERY_BACKOFF_DOUBLINGS_MAX)
 
-    def record_success(self, relation: Relation) -> None:
-        if (known := self._failures.peek(id(relation))) is not None:
-            known.count = 0
+    def record_success(self) -> None:
+        self._failures = 0
 
 
 class ShortQueries:
@@ -87,16 +78,11 @@ class ShortQueries:
         services: NodeServices,
         registry: QueryRegistry,
         inline: InlinePhases,
-        kept: KeptFragments,
     ) -> None:
-        self._cluster, self._services, self._registry, self._inline, self._kept = (
-            cluster,
-            services,
-            registry,
-            inline,
-            kept,
-        )
-        self._backoff = _Backoff()
+        self._cluster = cluster
+        self._services = services
+        self._registry = registry
+        self._inline = inline
 
     async def try_run(self, job: Job, query: QueryContext, state_version: int) -> OperatorResult | None:
         """Return the complete result of a query, or None if it must run with streams.
@@ -112,7 +98,7 @@ class ShortQueries:
                 if any(isinstance(leaf, ExternalScan) for leaf in leaves(only.relation)):
                     return Declined("the query reads files or a foreign table")
             case (Phase(output=Gather(is_small=True)) as first, last) if self._may_gather(first, last, query):
-                if self._backoff.should_skip(first.relation):
+                if derive(first.relation, _Backoff).should_skip():
                     return _RECENTLY_LARGE
                 # The other nodes remember that an execution has ended, so the streams would need another id.
                 query = replace(query, id=job.next_execution_id(), scope=trio.CancelScope())
@@ -162,9 +148,9 @@ class ShortQueries:
                 replies[node_id] = reply
             batches = list_batches(await self._run_phase(first, query), first) if own_id in first.nodes else []
             if batches is None or not await _all_have_rows(replies.values()).wait():
-                self._backoff.record_failure(first.relation)
+                derive(first.relation, _Backoff).record_failure()
                 return None
-            self._backoff.record_success(first.relation)
+            derive(first.relation, _Backoff).record_success()
             for reply in replies.values():
                 collected = await reply.wait()
                 add_notes(query.plan.context.path_notes, collected.path_notes)
@@ -189,7 +175,7 @@ class ShortQueries:
             shards = tuple([source for source in first.shards if source.node_id == node_id])
             phase = msgspec.structs.replace(first, relation=_NO_OPERATORS, shards=shards)
             plan = msgspec.structs.replace(query.plan, phases=(phase,), context=context)
-            relation = self._kept.encode(first.relation)
+            relation = encode_fragment(first.relation)
             request = RunFragment(run_id=query.id, state_version=state_version, plan=plan, relation=relation)
             yield node_id, messages.FRAGMENT, request
 

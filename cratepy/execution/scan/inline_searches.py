@@ -11,10 +11,10 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.top_k import TopKPlan, as_top_k_plan
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.plans import NO_STATEMENT, Plan, QueryPlan, StatementContext
 from cratepy.records import dataclass
@@ -40,14 +40,11 @@ class _Search:
 
 
 class InlineSearches:
-    """Runs cheap top-k searches inline. Plans are cached, so the analysis of each plan is cached too."""
+    """Runs cheap top-k searches inline. Each plan is analyzed once."""
 
     def __init__(self, copies: SearchableCopies, *, node_id: str) -> None:
         self._copies = copies
         self._node_id = node_id
-        self._known: Cache[int, tuple[QueryPlan, _Search | None]] = Cache(
-            CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX
-        )
 
     def is_search(self, plan: Plan) -> bool:
         """Return True if the plan is a local top-k full-text search that :meth:`try_search` may be able to run."""
@@ -91,8 +88,7 @@ class InlineSearches:
 
     def _search_of(self, plan: QueryPlan) -> _Search | None:
         """Return the cached analysis of the plan, or None if it is not a local top-k search."""
-        known = self._known.get(id(plan)) or self._known.put(id(plan), (plan, _prepare_search(plan, self._node_id)))
-        return known[1]
+        return derive(plan, _prepare_search, self._node_id)
 
 
 def _prepare_search(plan: QueryPlan, node_id: str) -> _Search | None:

@@ -13,7 +13,6 @@ from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, RelationUnknown, StaleRouting, UnsupportedFeature
 from cratepy.execution.column_values import all_exact, evaluate_constants
@@ -26,6 +25,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.partitions import all_shard_keys, has_cold_partitions, resolve_shard_key, shard_key_of_id
 from cratepy.model.cluster.routing import document_id, key_text, shard_router, shards_of
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.parameter_columns import columns_of_rows, values_of_column
 from cratepy.model.plan.plans import QueryPlan, StatementContext, key_read
@@ -42,12 +42,8 @@ _ID_TYPES: Final = frozenset({int, str, type(None)})
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class _PreparedLookup:
-    """A key lookup plan prepared for one version of its table.
+    """A key lookup plan prepared for one version of its table."""
 
-    It references ``plan`` so that ``id(plan)`` is not reused.
-    """
-
-    plan: QueryPlan
     leaf: KeyRead
     #: The leaf with the operators above it, or None if there are no such operators and no filter.
     relation: Relation | None
@@ -82,14 +78,13 @@ class _Keys:
 
 
 class KeyReads:
-    """Executes key lookups, and caches the preparation of each plan."""
+    """Executes key lookups. Each plan is prepared once for a version of its table."""
 
     def __init__(self, *, cluster: ClusterService, reader: RowReader, engine: Engine, workers: Workers) -> None:
         self._cluster = cluster
         self._engine = engine
         self._workers = workers
         self._reader = reader
-        self._prepared: Cache[int, _PreparedLookup] = Cache(CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
 
     def register(self) -> None:
         """Register the transport handler for other nodes' key lookups."""
@@ -277,11 +272,6 @@ class KeyReads:
 
     def _prepare(self, plan: QueryPlan) -> _PreparedLookup:
         """Return the cached preparation of the plan, rebuilding it if the table's definition has changed."""
-        known = self._prepared.get(id(plan))
-        if known is not None:
-            table = self._cluster.state.tables.get(known.leaf.table_uuid)
-            if table is not None and known.definition is table.definition:
-                return known
         leaf = key_read(plan)
         assert leaf is not None, "not a read by key"
         table = self._cluster.state.current(leaf.table_uuid)
@@ -289,7 +279,7 @@ class KeyReads:
             if self._cluster.state.find_rewritten(leaf.table_uuid) is not None:
                 raise StaleRouting(f"Relation '{leaf.table}' has been rewritten")
             raise RelationUnknown(f"Relation '{leaf.table}' unknown")
-        return self._prepared.put(id(plan), _prepare_lookup(plan, leaf, table.definition))
+        return derive(plan, _prepare_lookup, leaf, table.definition)
 
     def _evaluate_keys(self, prepared: _PreparedLookup, context: StatementContext) -> _Keys:
         """Evaluate the plan's keys into row ids and their shards, skipping duplicates and keys that contain NULL.
@@ -367,7 +357,6 @@ def _prepare_lookup(plan: QueryPlan, leaf: KeyRead, definition: TableDefinition)
     finders = tuple(map(make_equal_finder, itertools.cycle(stored), compared))
     relation = plan.phases[0].relation
     return _PreparedLookup(
-        plan=plan,
         leaf=leaf,
         relation=None if relation is leaf and leaf.filter is None else relation,
         definition=definition,

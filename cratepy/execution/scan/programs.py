@@ -1,7 +1,7 @@
 """Binds a fragment once into a program, which holds all that does not depend on the values of an execution.
 
 Cached plans, prepared statements and plan templates give every execution the same relation object, and the program is
-found by its identity. It is made from the relation alone, and knows no shard, cluster state, user or parameter. It is
+kept on that object. It is made from the relation alone, and knows no shard, cluster state, user or parameter. It is
 therefore valid for as long as the plan is, and a new plan gets a new program. For the reasons, see
 docs/architecture/small-queries.md#bound-programs.
 """
@@ -18,13 +18,13 @@ import msgspec
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
 from cratepy.execution.engine.wide_results import is_pipelined
 from cratepy.execution.rows.array_executor import ArrayProgram, compile_arrays
 from cratepy.functions.registry import SCALARS
 from cratepy.functions.signatures import Volatility
 from cratepy.functions.user_functions import USER_FUNCTION
+from cratepy.model.plan.derived import derive, find_derived
 from cratepy.model.plan.expressions import Aggregate, Call, Expression, Literal, conjuncts
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -154,6 +154,11 @@ class FragmentProgram:
         self._arrays: dict[int, tuple[ArrayProgram | None, Relation]] = {}
         self._remaining: dict[tuple[int, ...], tuple[Relation, list[Scan | None]]] = {}
 
+    def get_scan(self, leaf: Scan) -> ScanProgram:
+        """Return the program of one of the fragment's scans."""
+        # The program has a copy of the topmost operator, which may be the scan itself.
+        return self.scans[id(self.relation if type(self.relation) is Scan else leaf)]
+
     @cached_property
     def lone_scans(self) -> dict[int, ScanProgram]:
         """The programs of the scans without the operators above them, as the selectors of PromQL read them."""
@@ -210,18 +215,14 @@ class FragmentProgram:
         return [part for expression in tops for part in subexpressions(expression)]
 
 
-#: A program keeps its relation alive, so no other object can have that identity.
-_PROGRAMS: Final = Cache[int, FragmentProgram](CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX)
-
-
 def bind_fragment(relation: Relation) -> FragmentProgram:
     """Return the program of a phase's relation, binding it if this object has none yet."""
-    return _PROGRAMS.get(id(relation)) or _PROGRAMS.put(id(relation), FragmentProgram(relation))
+    return derive(relation, FragmentProgram)
 
 
 def find_program(relation: Relation) -> FragmentProgram | None:
     """Return the program of a phase's relation if it has been bound."""
-    return _PROGRAMS.get(id(relation))
+    return find_derived(relation, FragmentProgram)
 
 
 def leaves(relation: Relation) -> list[Leaf]:

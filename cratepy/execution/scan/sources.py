@@ -134,7 +134,7 @@ def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, 
         view = replace(sources.view(), is_only_node_queried=len(phase.nodes) == 1)
         batch = sources.system_tables.read_table(leaf.table, leaf.columns, context, view)
         return FragmentInput(output_columns(leaf), [[batch]])
-    program = bind_fragment(phase.relation).scans[id(leaf)]
+    program = bind_fragment(phase.relation).get_scan(leaf)
     shards = local_shards(leaf, phase, sources)
     has_peers = _has_peers(phase, context)
     if program.may_use_text_index:

@@ -25,13 +25,14 @@ from cratepy.execution.writes.routing.pending import PendingWrite, resolve_outco
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.identity import TakeIds, set_ids, share_partition
 from cratepy.execution.writes.rows.layout import LayoutCache
-from cratepy.execution.writes.rows.program import RowInsert, RowProgramCache, compile_row_insert, insert_program
+from cratepy.execution.writes.rows.program import RowInsert, compile_row_insert, insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.single_changes import NEEDS_COLUMNS
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import resolve_shard_key
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.settings.access_paths import Declined
 from cratepy.records import dataclass
@@ -82,11 +83,11 @@ class FewRowsWriter:
         self._primary = primary
         self._blocks = blocks
         self._layouts = layouts
-        self._programs = RowProgramCache(compile_row_insert)
 
     def find_program(self, plan: InsertPlan) -> RowInsert | None:
         """Return the plan's program for the current version of its table, or None if it needs the columnar path."""
-        return self._programs.of(plan, self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table)))
+        layout = self._layouts.of(definition_of(self._cluster, plan.table_uuid, plan.table))
+        return derive(plan, compile_row_insert, layout)
 
     def start(
         self,

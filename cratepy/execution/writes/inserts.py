@@ -44,19 +44,18 @@ from cratepy.execution.writes.rows.inferred_types import raw_targets, target_val
 from cratepy.execution.writes.rows.known_objects import KnownObjects
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.object_cache import ObjectCache
-from cratepy.execution.writes.rows.program import RowProgramCache, insert_program
+from cratepy.execution.writes.rows.program import insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS, SingleRowChanges, count_unless_refused
 from cratepy.future import Future
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Cast, Expression, Literal
 from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, run_path_async
 from cratepy.shards.primary.writer import PrimaryWriter
-
-#: Runs a query on behalf of a statement, and returns a Result from which to receive batches.
 
 
 class InsertExecutor:
@@ -88,7 +87,6 @@ class InsertExecutor:
         self._primary = primary
         self._changes = changes
         self._objects = objects
-        self._combinable = RowProgramCache(can_combine)
         self._combiner = InsertCombiner()
 
     async def insert(self, plan: InsertPlan, context: StatementContext) -> Result:
@@ -305,7 +303,7 @@ class InsertExecutor:
             return items
         build = partial(self._build_bulk, plan, context, stops_at_error)
         if isinstance(parameter_rows, ParameterColumns) and not stops_at_error:
-            if may_join(parameter_rows, context, is_combinable=bool(self._combinable.of(plan, layout))):
+            if may_join(parameter_rows, context, is_combinable=derive(plan, can_combine, layout)):
                 return await self._combiner.insert(plan, context, parameter_rows, build)
         finish = await build(parameter_rows)
         return await finish()

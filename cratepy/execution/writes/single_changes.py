@@ -21,12 +21,12 @@ from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import (
     RowChange,
-    RowProgramCache,
     compile_row_change,
     update_changes,
 )
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.model.cluster.partitions import resolve_shard_key, shard_key_of_id
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import DeletePlan, StatementContext, UpdatePlan, key_read
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
 from cratepy.shards.primary.writer import PrimaryWriter
@@ -53,7 +53,6 @@ class SingleRowChanges:
         self._primary = primary
         self._key_reads = key_reads
         self._layouts = layouts
-        self._updates = RowProgramCache(_compile_row_update)
 
     def begin(self, plan: UpdatePlan | DeletePlan, context: StatementContext) -> PendingWrite | None:
         """Start a single-row UPDATE on a local primary, or a DELETE on any node, without waiting.
@@ -72,7 +71,7 @@ class SingleRowChanges:
     def _update(
         self, plan: UpdatePlan, layout: TableLayout, context: StatementContext
     ) -> PendingWrite | Declined | None:
-        if (change := self._updates.of(plan, layout)) is None:
+        if (change := derive(plan, _compile_row_update, layout)) is None:
             return NEEDS_COLUMNS if is_by_one_key(plan) else None
         row_id = self._key_reads.single_id(plan.find, context)
         return NEEDS_COLUMNS if row_id is None else self.begin_change(change, row_id, None, context)

@@ -171,7 +171,7 @@ class SubPlan(msgspec.Struct, frozen=True, kw_only=True):
         return self.is_materialized and self.slot < 0
 
 
-class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only=True):
+class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only=True, dict=True):
     """The physical plan of a query. Each phase comes after the phases that it reads from.
 
     ``columns`` are the output of the last phase. ``tables`` are the uuids of the tables read, for checking privileges
@@ -244,7 +244,7 @@ class ComputedValues(msgspec.Struct, frozen=True):
     expressions: list[Expression]
 
 
-class InsertPlan(msgspec.Struct, frozen=True, tag_field="$", tag="insert", kw_only=True):
+class InsertPlan(msgspec.Struct, frozen=True, tag_field="$", tag="insert", kw_only=True, dict=True):
     """The plan of an INSERT. Exactly one of ``rows``, ``columns_data`` and ``query`` is set.
 
     - ``rows``: for each row, one expression without column references per target (an ordinary VALUES list).
@@ -281,7 +281,7 @@ class InsertPlan(msgspec.Struct, frozen=True, tag_field="$", tag="insert", kw_on
     table_columns: tuple[ColumnDefinition, ...] = ()
 
 
-class UpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="update", kw_only=True):
+class UpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="update", kw_only=True, dict=True):
     """The plan of an UPDATE: find the rows, compute new values, and write each row if its version is unchanged.
 
     A version conflict is retried. ``find`` is a query that returns ``_id``, ``_seq_no`` and ``_primary_term``, followed
@@ -303,7 +303,7 @@ class UpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="update", kw_on
     table_columns: tuple[ColumnDefinition, ...] = ()
 
 
-class DeletePlan(msgspec.Struct, frozen=True, tag_field="$", tag="delete", kw_only=True):
+class DeletePlan(msgspec.Struct, frozen=True, tag_field="$", tag="delete", kw_only=True, dict=True):
     """The plan of a DELETE. ``find`` returns ``_id``, ``_seq_no``, ``_primary_term`` and the columns that RETURNING
     reads.
 

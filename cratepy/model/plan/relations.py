@@ -10,6 +10,8 @@ distribution: the physical planner cuts the tree at exchanges and replaces each 
       └ Aggregation [#4] [#5 count(*)]   GROUP BY origin ORDER BY 2 DESC LIMIT 3
         └ Filter [#2 = 1]
           └ Scan doc.flights [#2 month, #4 origin]
+
+Each operator has a ``__dict__`` for what is derived from it (:mod:`cratepy.model.plan.derived`).
 """
 
 from __future__ import annotations
@@ -108,7 +110,7 @@ class Scan(msgspec.Struct, frozen=True, tag_field="$", tag="scan", kw_only=True,
 
     The source may use ``filter`` to skip blocks and rows (zone maps, text index), but the reader must evaluate it again
     on the returned rows. ``limit`` lets a source stop early; it may return more. ``matches`` are evaluated by the text
-    index. The instance's ``__dict__``, which is neither sent nor copied, keeps the analysis of the filter.
+    index.
     """
 
     table_uuid: str
@@ -128,7 +130,7 @@ class Scan(msgspec.Struct, frozen=True, tag_field="$", tag="scan", kw_only=True,
     routing_source: str = ""
 
 
-class KeyRead(msgspec.Struct, frozen=True, tag_field="$", tag="key", kw_only=True):
+class KeyRead(msgspec.Struct, frozen=True, tag_field="$", tag="key", kw_only=True, dict=True):
     """Reads the current rows of a user table by key from the primaries, refreshed or not. It runs only on the handler
     node.
 
@@ -152,7 +154,7 @@ class KeyRead(msgspec.Struct, frozen=True, tag_field="$", tag="key", kw_only=Tru
     may_find_several: bool = False
 
 
-class RowCount(msgspec.Struct, frozen=True, tag_field="$", tag="rows", kw_only=True):
+class RowCount(msgspec.Struct, frozen=True, tag_field="$", tag="rows", kw_only=True, dict=True):
     """Returns a user table's row count, as of the last refresh of each shard, as one row.
 
     It runs only on the handler node.
@@ -163,7 +165,7 @@ class RowCount(msgspec.Struct, frozen=True, tag_field="$", tag="rows", kw_only=T
     columns: tuple[OutputColumn, ...]
 
 
-class SystemScan(msgspec.Struct, frozen=True, tag_field="$", tag="sys", kw_only=True):
+class SystemScan(msgspec.Struct, frozen=True, tag_field="$", tag="sys", kw_only=True, dict=True):
     """Reads a table of sys, information_schema or pg_catalog. The ``source`` of a column is its name in that table."""
 
     table: RelationName
@@ -196,7 +198,7 @@ class MaterializedScan(SystemScan, frozen=True, tag="mat", kw_only=True):
     number: int
 
 
-class TableFunction(msgspec.Struct, frozen=True, tag_field="$", tag="tfn", kw_only=True):
+class TableFunction(msgspec.Struct, frozen=True, tag_field="$", tag="tfn", kw_only=True, dict=True):
     """A table function in FROM, such as unnest or generate_series. Its arguments may refer only to OuterColumns."""
 
     function: str
@@ -206,7 +208,7 @@ class TableFunction(msgspec.Struct, frozen=True, tag_field="$", tag="tfn", kw_on
     with_ordinality: bool = False
 
 
-class Values(msgspec.Struct, frozen=True, tag_field="$", tag="val", kw_only=True):
+class Values(msgspec.Struct, frozen=True, tag_field="$", tag="val", kw_only=True, dict=True):
     """Rows of expressions without column references. A SELECT without FROM reads one row with no columns."""
 
     rows: tuple[tuple[Expression, ...], ...]
@@ -221,14 +223,14 @@ class Item(msgspec.Struct, frozen=True):
     expression: Expression
 
 
-class Filter(msgspec.Struct, frozen=True, tag_field="$", tag="fil"):
+class Filter(msgspec.Struct, frozen=True, tag_field="$", tag="fil", dict=True):
     """Keeps the rows for which the predicate is true (neither false nor NULL)."""
 
     child: Relation
     predicate: Expression
 
 
-class Project(msgspec.Struct, frozen=True, tag_field="$", tag="pro"):
+class Project(msgspec.Struct, frozen=True, tag_field="$", tag="pro", dict=True):
     """Computes one output column per item.
 
     An item that is a Column with the item's own id passes that column through.
@@ -238,7 +240,7 @@ class Project(msgspec.Struct, frozen=True, tag_field="$", tag="pro"):
     items: tuple[Item, ...]
 
 
-class ProjectSet(msgspec.Struct, frozen=True, tag_field="$", tag="pset"):
+class ProjectSet(msgspec.Struct, frozen=True, tag_field="$", tag="pset", dict=True):
     """Evaluates set-returning functions of the select list, adding one column per item and repeating the child's rows.
 
     The functions advance together, and shorter results are padded with NULL (PostgreSQL 10's rule).
@@ -248,7 +250,7 @@ class ProjectSet(msgspec.Struct, frozen=True, tag_field="$", tag="pset"):
     items: tuple[Item, ...]
 
 
-class Aggregation(msgspec.Struct, frozen=True, tag_field="$", tag="agn"):
+class Aggregation(msgspec.Struct, frozen=True, tag_field="$", tag="agn", dict=True):
     """Groups rows by ``keys`` and computes ``aggregates``.
 
     Without keys it returns exactly one row; DISTINCT has only keys.
@@ -263,7 +265,7 @@ class Aggregation(msgspec.Struct, frozen=True, tag_field="$", tag="agn"):
     likely_rows: float = 0
 
 
-class WindowCalculation(msgspec.Struct, frozen=True, tag_field="$", tag="wnd"):
+class WindowCalculation(msgspec.Struct, frozen=True, tag_field="$", tag="wnd", dict=True):
     """Adds one column per window function to the child's columns."""
 
     child: Relation
@@ -280,7 +282,7 @@ DROPS_LEFT: Final = frozenset({"inner", "right", "semi"})
 DROPS_RIGHT: Final = frozenset({"inner", "left", "semi", "anti"})
 
 
-class Join(msgspec.Struct, frozen=True, tag_field="$", tag="join"):
+class Join(msgspec.Struct, frozen=True, tag_field="$", tag="join", dict=True):
     """Joins two relations. ``kind`` is inner, left, right, full, cross, semi, anti or asof.
 
     Semi and anti joins return only the left columns. The condition refers to columns of both sides, and is None only
@@ -303,7 +305,7 @@ class Join(msgspec.Struct, frozen=True, tag_field="$", tag="join"):
         return self.likely_rows is not None and self.likely_rows[1] < self.likely_rows[0]
 
 
-class Apply(msgspec.Struct, frozen=True, tag_field="$", tag="app", kw_only=True):
+class Apply(msgspec.Struct, frozen=True, tag_field="$", tag="app", kw_only=True, dict=True):
     """Evaluates the subquery ``right`` for each row of ``left``, and appends the result as column ``id``.
 
     The value of the new column depends on ``kind``:
@@ -331,12 +333,12 @@ class Apply(msgspec.Struct, frozen=True, tag_field="$", tag="app", kw_only=True)
     guard: Expression | None = None
 
 
-class Sort(msgspec.Struct, frozen=True, tag_field="$", tag="sort"):
+class Sort(msgspec.Struct, frozen=True, tag_field="$", tag="sort", dict=True):
     child: Relation
     keys: tuple[SortKey, ...]
 
 
-class Limit(msgspec.Struct, frozen=True, tag_field="$", tag="lim"):
+class Limit(msgspec.Struct, frozen=True, tag_field="$", tag="lim", dict=True):
     """Applies LIMIT and OFFSET. Both are expressions without column references (literals, parameters);
     NULL means none.
     """
@@ -346,7 +348,7 @@ class Limit(msgspec.Struct, frozen=True, tag_field="$", tag="lim"):
     offset: Expression | None = None
 
 
-class SetOperation(msgspec.Struct, frozen=True, tag_field="$", tag="set", kw_only=True):
+class SetOperation(msgspec.Struct, frozen=True, tag_field="$", tag="set", kw_only=True, dict=True):
     """A set operation. ``kind`` is union_all, union, intersect or except.
 
     The columns of each child match ``columns`` by position and type.
@@ -357,7 +359,7 @@ class SetOperation(msgspec.Struct, frozen=True, tag_field="$", tag="set", kw_onl
     columns: tuple[OutputColumn, ...]
 
 
-class RecursiveQuery(msgspec.Struct, frozen=True, tag_field="$", tag="rec", kw_only=True):
+class RecursiveQuery(msgspec.Struct, frozen=True, tag_field="$", tag="rec", kw_only=True, dict=True):
     """A WITH RECURSIVE query: evaluates ``base``, then repeats ``step`` on the newest rows until it returns none."""
 
     name: str
@@ -367,7 +369,7 @@ class RecursiveQuery(msgspec.Struct, frozen=True, tag_field="$", tag="rec", kw_o
     is_distinct: bool = False
 
 
-class RecursiveReference(msgspec.Struct, frozen=True, tag_field="$", tag="ref"):
+class RecursiveReference(msgspec.Struct, frozen=True, tag_field="$", tag="ref", dict=True):
     """The rows of the previous iteration, inside the step of a RecursiveQuery."""
 
     name: str
@@ -425,7 +427,7 @@ class SeriesSpread(msgspec.Struct, frozen=True):
 POINTS, ARRAYS, LABEL_SETS = "points", "arrays", "label sets"
 
 
-class SeriesEvaluation(msgspec.Struct, frozen=True, tag_field="$", tag="promql", kw_only=True):
+class SeriesEvaluation(msgspec.Struct, frozen=True, tag_field="$", tag="promql", kw_only=True, dict=True):
     """Evaluates a PromQL expression at the steps from ``start`` to ``end``, over the samples that its children return.
 
     The times, the step and the look-back are milliseconds, and refer to no columns. Without a step, it is an instant
@@ -461,7 +463,7 @@ class SeriesEvaluation(msgspec.Struct, frozen=True, tag_field="$", tag="promql",
         return bool(self.spreads and self.inputs)
 
 
-class ExchangeInput(msgspec.Struct, frozen=True, tag_field="$", tag="ex"):
+class ExchangeInput(msgspec.Struct, frozen=True, tag_field="$", tag="ex", dict=True):
     """The rows that another phase sends to this one. It occurs only in physical plans."""
 
     phase: int

@@ -14,12 +14,11 @@ import struct
 from collections.abc import Callable, Mapping, Sequence, Set
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError, VersionConflict
 from cratepy.execution.column_values import ValueConverter
 from cratepy.execution.engine.constants import compute_constants
@@ -612,22 +611,3 @@ def _compile_row_steps(
         steps.append(compile_check_step(checks, layout))
     found = tuple(step for step in steps if step is not None)
     return found if len(found) == len(steps) else None
-
-
-_Plan = TypeVar("_Plan")
-_Program = TypeVar("_Program")
-
-
-class RowProgramCache(Generic[_Plan, _Program]):
-    """A bounded cache of single-row programs, keyed by plan identity. It holds each plan so that its id stays valid."""
-
-    def __init__(self, compile_plan: Callable[[_Plan, TableLayout], _Program | None]) -> None:
-        self._compile = compile_plan
-        self._known: Cache[int, tuple[_Plan, _Program | None]] = Cache(
-            CacheName.PLAN_DETAILS, limits.PLAN_CACHE_ENTRIES_MAX
-        )
-
-    def of(self, plan: _Plan, layout: TableLayout) -> _Program | None:
-        """Return the cached or newly compiled single-row program of a plan, or None if it needs the columnar path."""
-        known = self._known.get(id(plan), layout)
-        return (known or self._known.put(id(plan), (plan, self._compile(plan, layout)), layout))[1]
