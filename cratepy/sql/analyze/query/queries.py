@@ -60,6 +60,7 @@ from cratepy.types.data_types import (
     ANY_JSON,
     BIGINT,
     CHARACTER_KINDS,
+    INTEGER,
     JSONB,
     DataType,
     TypeKind,
@@ -161,7 +162,23 @@ def build_values(context: Context, rows: Sequence[Sequence[Expression]], applies
         children.append(Project(with_applies(empty_row(), applies[start:end], row), items))
     if len(children) == 1:
         return _result_of(children[0])
-    return QueryRelation(SetOperation(kind="union_all", children=tuple(children), columns=columns), columns)
+    return _result_of(_concatenate_in_order(context, children, columns))
+
+
+def _concatenate_in_order(context: Context, rows: Sequence[Project], columns: tuple[OutputColumn, ...]) -> Project:
+    """Return the union of single rows in the given order.
+
+    A UNION ALL has no order of its own. Clients match the rows of RETURNING to those of VALUES by their position.
+    """
+    numbered = tuple(
+        Project(row.child, (*row.items, Item(context.next_id(), "position", Literal(number, INTEGER))))
+        for number, row in enumerate(rows)
+    )
+    position = OutputColumn(context.next_id(), "position", INTEGER)
+    union = SetOperation(kind="union_all", children=numbered, columns=(*columns, position))
+    ordered = Sort(union, (SortKey(Column(position.id, position.name, INTEGER)),))
+    items = (Item(context.next_id(), column.name, Column(column.id, column.name, column.type)) for column in columns)
+    return Project(ordered, tuple(items))
 
 
 def _result_of(relation: Project) -> QueryRelation:
