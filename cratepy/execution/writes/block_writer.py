@@ -433,6 +433,24 @@ class BlockWriter:
             writes = take_rows(valid, np.array(pending, np.int64))
         raise VersionConflict(f"Rows of {program.table} were deleted by other writers again and again")
 
+    async def rehearse_upserts(self, program: WriteProgram, block: RowBlock, context: StatementContext) -> None:
+        """Give the first row whose DO UPDATE would fail its error, before any row of the block is written."""
+        assert program.conflict is not None
+        await self._assign_shards(block)
+        count = min(block.errors, default=block.count)
+        if not count:
+            return
+        candidates = Candidates(
+            definition=block.layout.definition,
+            ids=list(ids_at(block.ids, range(count))),
+            shards=block.shards[:count].tolist(),
+            computed=dict(program.conflict.parameters),
+        )
+        proposed = _excluded_columns(program, block.layout, block.batch())
+        if failure := await self._updater.find_first_failure(candidates, program.conflict, context, proposed):
+            row, error = failure
+            block.errors[row] = error
+
     def _is_dropped(self, error: CrateError, writes: RowWrites, row: int) -> bool:
         """Return True if a row's error is due to its partition having been dropped."""
         if not isinstance(error, ShardFailed):
@@ -472,6 +490,7 @@ class BlockWriter:
                 definition=block.layout.definition,
                 ids=list(ids_at(valid.ids, duplicates)),
                 shards=[int(valid.shards[i]) for i in duplicates],
+                computed={key: values.take([block_rows[i] for i in duplicates]) for key, values in conflict.parameters},
             ),
             conflict,
             context,

@@ -33,6 +33,7 @@ from cratepy.execution.writes.block_writer import (
     first_error,
 )
 from cratepy.execution.writes.bulk_rows import bulk_columns, cast_elements
+from cratepy.execution.writes.bulk_upserts import bind_update_parameters, can_update_fail, has_update_parameters
 from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_combine, may_join
 from cratepy.execution.writes.few_rows import FewRowsWriter, StartedRows
 from cratepy.execution.writes.in_order import skip_rows_after_failure
@@ -44,7 +45,7 @@ from cratepy.execution.writes.rows.inferred_types import raw_targets, target_val
 from cratepy.execution.writes.rows.known_objects import KnownObjects
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.object_cache import ObjectCache
-from cratepy.execution.writes.rows.program import insert_program
+from cratepy.execution.writes.rows.program import WriteProgram, insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
@@ -301,7 +302,13 @@ class InsertExecutor:
                 return [BulkItem(written)]
         elif (items := await self._insert_few(plan, context, parameter_rows, stops_at_error)) is not None:
             return items
-        build = partial(self._build_bulk, plan, context, stops_at_error)
+        program: WriteProgram | None = insert_program(plan)
+        if has_update_parameters(plan):
+            bind = partial(bind_update_parameters, plan, layout, parameter_rows, self._engine, context)
+            program = await trio.to_thread.run_sync(bind)
+        if program is None:
+            return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
+        build = partial(self._build_bulk, plan, program, context, stops_at_error)
         if isinstance(parameter_rows, ParameterColumns) and not stops_at_error:
             if may_join(parameter_rows, context, is_combinable=derive(plan, can_combine, layout)):
                 return await self._combiner.insert(plan, context, parameter_rows, build)
@@ -322,7 +329,12 @@ class InsertExecutor:
         return None if started is None else _list_bulk_items(await self._few_rows.finish(started), len(plan.rows))
 
     async def _build_bulk(
-        self, plan: InsertPlan, context: StatementContext, stops_at_error: bool, parameter_rows: Sequence[Sequence[Any]]
+        self,
+        plan: InsertPlan,
+        program: WriteProgram,
+        context: StatementContext,
+        stops_at_error: bool,
+        parameter_rows: Sequence[Sequence[Any]],
     ) -> FinishBulk:
         """Build the rows of a bulk INSERT … VALUES, and return the function that finishes the write.
 
@@ -330,14 +342,19 @@ class InsertExecutor:
         """
         width = len(plan.columns_data[0]) if plan.columns_data is not None else len(plan.rows or ())
         count = width * len(parameter_rows)
-        program = insert_program(plan)
         read = partial(self._read_bulk, plan, context, parameter_rows, stops_at_error)
         refuses_duplicates = plan.conflict is None and bool(self._layout(plan).key)
-        # A completed row can fail only on a duplicate key, so keys are checked before any row is written.
+        may_fail_update = program.conflict is not None and can_update_fail(program.conflict, self._layout(plan))
+        # A completed row can fail only if its key exists, so keys are checked before any row is written.
+        only_if_new = stops_at_error and (refuses_duplicates or may_fail_update)
         block, started = await self._blocks.build_and_start_write(
-            program, read, count, context, is_raw=True, only_if_new=stops_at_error and refuses_duplicates
+            program, read, count, context, is_raw=True, only_if_new=only_if_new
         )
+        if width > 1:
+            _fail_whole_items(block, width)
         if stops_at_error and started is None:
+            if may_fail_update:
+                await self._blocks.rehearse_upserts(program, block, context)
             await skip_rows_after_failure(
                 block, self._reader, rows_per_statement=width, refuses_duplicates=refuses_duplicates
             )
@@ -457,6 +474,14 @@ def _error_with_row_count(error: CrateError, *, written: int, count: int | None)
         return error
     done = f"{written} rows" if count is None else f"{written} of {count} rows"
     return error.with_message(f"{error.message} ({done} were written)")
+
+
+def _fail_whole_items(block: RowBlock, width: int) -> None:
+    """Give the error of an invalid row to all ``width`` rows of its item, as a single INSERT writes none of them."""
+    first_errors = {row // width: error for row, error in sorted(block.invalid.items(), reverse=True)}
+    for item, error in first_errors.items():
+        for row in range(item * width, (item + 1) * width):
+            block.errors.setdefault(row, error)
 
 
 def _has_few_values(rows: ParameterColumns) -> bool:

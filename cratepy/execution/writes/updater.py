@@ -29,6 +29,7 @@ from functools import partial
 import msgspec
 import numpy as np
 import pyarrow as pa
+import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
@@ -237,6 +238,46 @@ class Updater:
             if not candidates.is_pinned:
                 pending = sorted(conflicts + pending)
         return outcome
+
+    async def find_first_failure(
+        self, candidates: Candidates, changes: Changes, context: StatementContext, proposed: Mapping[int, pa.Array]
+    ) -> tuple[int, CrateError] | None:
+        """Rehearse upserts in their order without writing, and return the position and error of the first that fails.
+
+        ``proposed`` has the rows to insert, one for each candidate. Each round takes the next occurrence of every key.
+        """
+        ids = candidates.ids
+        others = {-oid: array for oid, array in proposed.items()} | dict(candidates.computed)
+        firsts, repeats = _split_first_occurrences(list(range(len(ids))), ids, keeps_order=False)
+        stored = await self._read_rows(candidates, firsts, UpdateOutcome(), must_be_durable=True)
+        layout = stored.layout
+        if layout.definition.columns != candidates.definition.columns:
+            return None
+        # The images hold every version of a row so far, and ``latest`` has the index of the newest one of each key.
+        images = {column.oid: proposed[column.oid] for column in layout.columns}
+        latest = {ids[position]: position for position in firsts}
+
+        def add_versions(positions: Sequence[int], columns: Mapping[int, pa.Array]) -> None:
+            count = len(next(iter(images.values())))
+            latest.update((ids[position], index) for index, position in enumerate(positions, count))
+            images.update({oid: pa.concat_arrays([images[oid], array]) for oid, array in columns.items()})
+
+        add_versions(stored.positions, stored.columns)
+        pending = sorted(stored.positions + repeats)
+        errors: dict[int, CrateError] = {}
+        while pending:
+            await trio.lowlevel.checkpoint()
+            now, pending = _split_first_occurrences(pending, ids, keeps_order=False)
+            columns = _take_columns(images, [latest[ids[position]] for position in now])
+            rows = ReadRows(layout=layout, positions=now, versions=[(0, 0)] * len(now), counts=now, columns=columns)
+            decision = await self._compute_new_rows(candidates, changes, context, others, None, False, rows)
+            errors.update(decision.errors)
+            if decision.grown or decision.column_conflict is not None:
+                break  # Only the real write can change the table's columns.
+            if decision.block is not None and pending:
+                changed = dict(zip(images, decision.block.batch().columns, strict=True))
+                add_versions(decision.rows.positions, _take_columns(changed, list(decision.block_rows)))
+        return min(errors.items(), default=None)
 
     async def _compute_new_rows(
         self,

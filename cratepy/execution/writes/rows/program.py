@@ -108,6 +108,8 @@ class Changes:
     #: The subqueries of ON CONFLICT, as in ConflictAction.
     query: QueryPlan | None = None
     query_inputs: tuple[Column, ...] = ()
+    #: In a bulk upsert, the columns that stand for parameters, by id. Each has a value for every proposed row.
+    parameters: tuple[tuple[int, pa.Array], ...] = ()
 
     def find_conflict(self, layout: TableLayout) -> VersionConflict | None:
         """Return an error if a column that the changes use has been dropped or renamed, and None otherwise."""
