@@ -415,6 +415,12 @@ class RoleUnknown(CrateError):
     code, sqlstate, label = 40410, "42704", "RoleUnknownException"
 
 
+class InvalidRole(RoleUnknown):
+    """The setting ``role`` names no role."""
+
+    sqlstate = "22023"
+
+
 class PartitionUnknown(CrateError):
     code, sqlstate, label = 4046, "42704", "PartitionUnknownException"
 

@@ -18,6 +18,7 @@ import trio
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, JobKilled, OutcomeUnknown, StaleRouting
+from cratepy.execution.bound_statement import StatementKind, bind_statement
 from cratepy.execution.commands.statements import classify_plan
 from cratepy.execution.distributed.inline_phases import InlinePhases
 from cratepy.execution.distributed.phases import to_client_error
@@ -27,7 +28,7 @@ from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import Rows, rows_of_batch, try_run_in_python
 from cratepy.execution.scan.inline_searches import InlineSearches
 from cratepy.execution.scan.key_reads import KeyReads
-from cratepy.execution.writes.admission import is_held, is_outdated
+from cratepy.execution.writes.admission import WriteAdmission
 from cratepy.execution.writes.routing.pending import Outcome, PendingWrite, resolve_outcome
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.future import Future
@@ -39,15 +40,14 @@ from cratepy.model.plan.plans import (
     QueryPlan,
     StatementContext,
     UpdatePlan,
-    key_read,
 )
-from cratepy.model.plan.relations import Project, Values
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
 
 #: Runs a statement within its job, retrying while its routing is stale. The caller finishes the job.
 RunStatement = Callable[[Job, CompiledStatement, StatementContext], Awaitable[Result]]
 
 _NOT_READY: Final = Declined("the node has no master, or too many jobs")
+_NOT_ADMITTED: Final = Declined("the write has to wait, or its plan is outdated")
 _STALE: Final = Declined("the table or its routing is changing")
 
 
@@ -64,6 +64,7 @@ class FastPath:
         searches: InlineSearches,
         phases: InlinePhases,
         writes: WriteService,
+        admission: WriteAdmission,
         run: RunStatement,
         name_of: Callable[[str], str],
     ) -> None:
@@ -74,6 +75,7 @@ class FastPath:
         self._searches = searches
         self._phases = phases
         self._writes = writes
+        self._admission = admission
         self._run = run
         self._name_of = name_of
         #: The nursery for pending statements that turn out to need a task. None while the node is not running.
@@ -111,7 +113,7 @@ class FastPath:
 
         Return ``NEEDS_TASK`` if the query is not such a read or cannot start inline.
         """
-        if key_read(plan) is None:
+        if bind_statement(plan).kind is not StatementKind.KEY_READ:
             return Unanswered.NEEDS_TASK
         pending = run_path(AccessPath.EVENT_LOOP, context, self._send_read, plan, context)
         if pending is None:
@@ -181,7 +183,7 @@ class FastPath:
         """
         state_version, started = self._cluster.state.version, self._clock.monotonic()
         try:
-            pending = run_path(AccessPath.EVENT_LOOP, context, self._send_write, plan, compiled.state_version, context)
+            pending = run_path(AccessPath.EVENT_LOOP, context, self._send_write, plan, compiled, context)
         except Exception as raised:
             raise self._log_failure(raised, context, classify_plan(plan), started) from raised
         if pending is None:
@@ -201,14 +203,11 @@ class FastPath:
         return Unanswered.PENDING
 
     def _send_write(
-        self, plan: InsertPlan | UpdatePlan | DeletePlan, planned_version: int, context: StatementContext
+        self, plan: InsertPlan | UpdatePlan | DeletePlan, compiled: CompiledStatement, context: StatementContext
     ) -> PendingWrite | Declined | None:
         """Hand a single row to its shard. Return None if the statement is no write of a single row."""
-        state = self._cluster.state
-        if not (self._cluster.has_master and self._jobs.has_capacity):
-            return _NOT_READY
-        if is_held(state, plan.table_uuid) or (state.version > planned_version and is_outdated(state, plan)):
-            return _STALE
+        if not self._admission.may_start_nowait(compiled, plan.table_uuid, context.user):
+            return _NOT_ADMITTED
         try:
             return self._writes.write_nowait(plan, context)
         except StaleRouting:
@@ -249,11 +248,12 @@ class FastPath:
         if type(plan) is not QueryPlan:
             return None
         answer: Callable[[QueryPlan, StatementContext], Rows | pa.RecordBatch | None]
-        if is_constant_query(plan):
+        kind = bind_statement(plan).kind
+        if kind is StatementKind.CONSTANT:
             answer = partial(_answer_on_event_loop, _compute_constant_row)
         elif self._cluster.refuses_reads:
             return None
-        elif key_read(plan) is not None:
+        elif kind is StatementKind.KEY_READ:
             answer = partial(_answer_on_event_loop, self._key_reads.read_nowait)
         elif self._phases.is_short(plan):
             answer = partial(self._run_program, inline_rows())
@@ -287,17 +287,6 @@ class FastPath:
             context, classification=classification, started=started, error=error.message, rowcount=0
         )
         return error
-
-
-def is_constant_query(plan: Plan) -> bool:
-    """Return True if the plan is a SELECT of expressions without FROM, such as the common ping ``SELECT 1``."""
-    return (
-        type(plan) is QueryPlan
-        and len(plan.phases) == 1
-        and not plan.subplans
-        and type(relation := plan.phases[0].relation) is Project
-        and type(relation.child) is Values
-    )
 
 
 def _compute_constant_row(plan: QueryPlan, context: StatementContext) -> Rows | None:

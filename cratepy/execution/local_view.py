@@ -107,6 +107,8 @@ class SessionEntry:
     last_statement: str
     is_ssl: bool
     last_job_id: str | None = None
+    #: The role that the user has taken with SET ROLE.
+    role: str | None = None
     settings: tuple[tuple[str, str], ...] = ()
     cursors: tuple[CursorEntry, ...] = ()
     backend_pid: int = -1

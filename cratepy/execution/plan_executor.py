@@ -48,7 +48,6 @@ from cratepy.model.cluster.partitions import check_all_blocks
 from cratepy.model.cluster.retention_losses import warn_of_new_losses
 from cratepy.model.cluster.rollup_sources import is_older_copy
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import (
     AddColumnsPlan,
@@ -186,14 +185,17 @@ class PlanExecutor:
     async def execute(self, plan: Plan, compiled: CompiledStatement, context: StatementContext) -> Result:
         """Execute a plan that is not a query and return its result.
 
-        Call this within the scope of the statement's job.
+        Call this within the scope of the statement's job, once that has been admitted.
         """
         state = self._cluster.state
-        if state.version > compiled.state_version:  # A privilege may have been revoked since the plan was made.
-            authorize_plan(plan, state, Access(state.roles, context.user, is_ingest=compiled.is_ingest))
         if isinstance(plan, CommandPlan) and isinstance(plan.command, SwapTables):
             await self._keep_late_rows((plan.command.source, plan.command.target))
         result = await self._dispatch(plan, compiled, context, state)
+        if _is_finished_by_master(plan):
+            # This node may be the first to learn of the end, but the client's next statement can go to any node. The
+            # master answers a request only after it has published its earlier changes.
+            with contextlib.suppress(NoMaster, PublicationTimeout):
+                await self._cluster.catch_up()
         if isinstance(plan, CommandPlan | CreateMaterializedViewPlan | ResizePlan | RestoreSnapshotPlan):
             after = self._cluster.state
             result.warnings = (*result.warnings, *warn_of_new_losses(state, after, Access(after.roles, context.user)))
@@ -397,6 +399,13 @@ class PlanExecutor:
         if await self._count(RowCount(table_uuid=table_uuid, table=table.definition.name, columns=())) > 0:
             raise error
         check_all_blocks(state, table.definition, "READ")  # The count leaves out closed partitions.
+
+
+def _is_finished_by_master(plan: Plan) -> bool:
+    """Return True if the statement only begins its work, and waits for the cluster state in which that has ended."""
+    if isinstance(plan, CommandPlan):
+        return isinstance(plan.command, MovePartition)
+    return isinstance(plan, RewritePlan | KeyUpdatePlan | ResizePlan | RestoreSnapshotPlan)
 
 
 @contextlib.contextmanager

@@ -14,7 +14,7 @@ from cratepy.execution.commands.statements import classify_plan
 from cratepy.execution.distributed.phases import to_client_error
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.results import BatchResult
-from cratepy.execution.writes.admission import is_held, is_outdated
+from cratepy.execution.writes.admission import WriteAdmission
 from cratepy.execution.writes.few_rows import FewRowsWriter, StartedRows
 from cratepy.model.plan.plans import CompiledStatement, InsertPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, run_path
@@ -34,10 +34,17 @@ class RowStatements:
     """Executes groups of INSERT statements that have a few rows each."""
 
     def __init__(
-        self, *, cluster: ClusterService, jobs: JobRegistry, writer: FewRowsWriter, name_of: Callable[[str], str]
+        self,
+        *,
+        cluster: ClusterService,
+        jobs: JobRegistry,
+        admission: WriteAdmission,
+        writer: FewRowsWriter,
+        name_of: Callable[[str], str],
     ) -> None:
         self._cluster = cluster
         self._jobs = jobs
+        self._admission = admission
         self._writer = writer
         self._name_of = name_of
 
@@ -64,12 +71,10 @@ class RowStatements:
 
     def _start(self, statement: RowStatement) -> StartedRows | None:
         """Hand the rows of a statement to their shards, unless it has to wait or to be compiled again."""
-        (compiled, context, rows, ids), state = statement, self._cluster.state
+        compiled, context, rows, ids = statement
         plan = compiled.plan
         assert isinstance(plan, InsertPlan)
-        if not (self._cluster.has_master and self._jobs.has_capacity) or is_held(state, plan.table_uuid):
-            return None
-        if state.version > compiled.state_version and is_outdated(state, plan):
+        if not self._admission.may_start_nowait(compiled, plan.table_uuid, context.user):
             return None
         return run_path(AccessPath.SINGLE_WRITES, context, self._writer.start, plan, context, rows, ids)
 

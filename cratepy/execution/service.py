@@ -189,11 +189,16 @@ class ExecutionService:
             searches=InlineSearches(SearchableCopies(cluster=cluster, store=store), node_id=cluster.node_id),
             phases=self._queries.inline,
             writes=self._writes,
+            admission=self._admission,
             run=self._resume_in_task,
             name_of=self._node_name,
         )
         self.row_statements = RowStatements(
-            cluster=cluster, jobs=self._jobs, writer=self._writes.few_rows, name_of=self._node_name
+            cluster=cluster,
+            jobs=self._jobs,
+            admission=self._admission,
+            writer=self._writes.few_rows,
+            name_of=self._node_name,
         )
         self._local_copy = LocalCopy(cluster=cluster, blocks=self._writes.blocks, outside=outside)
         self._readers = DistributedCopy(
@@ -366,7 +371,7 @@ class ExecutionService:
         timeout_s: float | None,
         stops_at_error: bool = False,
     ) -> list[BulkItem]:
-        """Execute a write once for each row of parameters, and return one item per row, in order.
+        """Execute a direct write for all rows of parameters together, and return one item per row, in order.
 
         With ``stops_at_error``, rows after the first failure are not written, and their items are meaningless or
         omitted.
@@ -394,6 +399,51 @@ class ExecutionService:
         items = await self._run_job(job, compiled, context, write)
         rowcount = sum(max(item.rowcount, 0) * count for item, count in run_length_encode(items))
         self._jobs.finish(job, error=None, rowcount=rowcount)
+        return items
+
+    async def execute_in_turn(
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        parameter_rows: Sequence[Sequence[Any]],
+        admit_item: Callable[[Sequence[Any]], Awaitable[CompiledStatement]],
+        *,
+        timeout_s: float | None,
+    ) -> list[BulkItem]:
+        """Execute a write for one row of parameters after the other, as a single job, and return an item for each.
+
+        ``admit_item`` is awaited before each execution, and returns its statement. A new plan is needed, for example,
+        to find the rows that an earlier item has written to a new partition.
+        """
+        await self._check_master(compiled.plan)
+        job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
+        job.is_bulk = True
+
+        async def run_item(parameters: Sequence[Any]) -> BulkItem:
+            with job.scope():
+                await trio.lowlevel.checkpoint()
+                current = await admit_item(parameters)
+            refuse_bulk_key_update(current.plan)
+            job.has_read = False
+            job.materialized.clear()
+            own = context.with_parameters(current.literals or parameters)
+            result = await self.rerouting.run_with_retries(job, current, own, partial(self._dispatch, job, own))
+            context.warnings.update(dict.fromkeys(result.warnings))
+            return BulkItem(max(result.rowcount, 0))
+
+        async def run_items(_: CompiledStatement) -> list[BulkItem]:
+            items = []
+            for parameters in parameter_rows:
+                try:
+                    items.append(await run_item(parameters))
+                except CrateError as error:
+                    if job.is_stopped or isinstance(error, JobKilled):
+                        raise
+                    items.append(BulkItem(0, error.without_frames()))
+            return items
+
+        items = await self._run_job(job, compiled, context, run_items)
+        self._jobs.finish(job, error=None, rowcount=sum(item.rowcount for item in items))
         return items
 
     async def insert_batch(
@@ -523,7 +573,7 @@ class ExecutionService:
         try:
             result = await self.rerouting.run_query_with_retries(job, plan, start)
         except StaleRouting as stale:
-            if job.has_read and not job.is_bulk:
+            if job.has_read:
                 raise unroutable_error(stale) from stale
             raise
         job.has_read = True

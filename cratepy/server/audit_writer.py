@@ -112,7 +112,7 @@ class AuditWriter:
         session = self._services.sessions.get(context.session_id)
         if session is None or session.serves_client:
             event = AuditEvent.LOG_CHANGE if context.changes_audit_log else AuditEvent.SLOW
-            actor = Actor(username=context.user) if session is None else session.actor
+            actor = Actor(username=context.user) if session is None else session.get_actor(context.user)
             self._recorder.record_statement(
                 event, actor, context.text, context.parameters, error=ended.error, took_s=ended.took_s
             )

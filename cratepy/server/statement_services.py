@@ -18,6 +18,7 @@ from cratepy import limits, machine
 from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, TemporaryRelationLost, UnsupportedFeature
+from cratepy.execution.bound_statement import bind_statement
 from cratepy.execution.distributed.query_context import QueryRegistry
 from cratepy.execution.engine.constants import compute_constants, fold
 from cratepy.execution.engine.engine import Engine, start_loop_thread
@@ -247,7 +248,7 @@ class StatementServices:
         (again,) = await self.for_sessions.compiler.run(compiled.text, work)
         again = msgspec.structs.replace(again, plan=keep_created(compiled.plan, again.plan, state))
         if session is not None:
-            session.record_written_tables(again.plan)  # A rewrite gives a table another uuid.
+            session.record_written_tables(bind_statement(again.plan))  # A rewrite gives a table another uuid.
         for outdated in compiled.path_notes:
             context.path_notes.pop(outdated, None)
         add_notes(context.path_notes, again.path_notes)

@@ -13,7 +13,7 @@ import trio
 
 from cratepy.clock import SystemClock
 from cratepy.errors import ColumnUnknown, CrateError, DuplicateKey, ParsingError, RelationUnknown
-from cratepy.execution.fast_path import is_constant_query
+from cratepy.execution.bound_statement import StatementKind, bind_statement
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
 from cratepy.execution.results import BulkItem, Result
 from cratepy.model.catalog.names import RelationName
@@ -36,7 +36,6 @@ from cratepy.model.plan.plans import (
     ShowPlan,
     StatementContext,
     TransactionPlan,
-    key_read,
 )
 from cratepy.model.plan.relations import KeyRead, OutputColumn, RowCount
 from cratepy.server.session.compiling import Compiler
@@ -170,7 +169,7 @@ class Fakes:
         has_timeout: bool,
     ) -> Answer | Unanswered:
         plan = compiled.plan
-        if key_read(plan) is not None or is_constant_query(plan):
+        if bind_statement(plan).kind in (StatementKind.KEY_READ, StatementKind.CONSTANT):
             if compiled.text not in self.runs:
                 return Unanswered.NEEDS_TASK  # as if a shard were on another node
             self.contexts.append(context)

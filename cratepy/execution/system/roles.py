@@ -56,7 +56,7 @@ def restrict_to_user(user: str, local: LocalView) -> LocalView:
         recent_jobs=lambda: [entry for entry in local.recent_jobs() if is_own(entry.job)],
         operations=lambda: [operation for operation in local.operations() if operation.job_id in own_jobs()],
         operations_log=list,
-        sessions=lambda: [session for session in local.sessions() if session.username == user],
+        sessions=lambda: [session for session in local.sessions() if user in (session.username, session.role)],
     )
 
 

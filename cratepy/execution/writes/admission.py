@@ -13,18 +13,16 @@ from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
 from cratepy import limits
-from cratepy.errors import ShardUnavailable, StaleRouting
+from cratepy.errors import CrateError, ShardUnavailable, StaleRouting
+from cratepy.execution.bound_statement import RowWrite, bind_statement
 from cratepy.execution.jobs import Job, JobRegistry
+from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.plans import (
     CompiledStatement,
     CopyFromPlan,
-    CreateTableAsPlan,
     DeletePlan,
-    InsertPlan,
-    MultiStepPlan,
-    Plan,
-    UpdatePlan,
 )
 from cratepy.records import dataclass
 from cratepy.shards.primary.primary_routing import wait_for_routing
@@ -32,8 +30,6 @@ from cratepy.shards.primary.write_barrier import EARLIER_WRITES, EarlierWrites, 
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
-
-_Write = InsertPlan | UpdatePlan | DeletePlan
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -57,13 +53,24 @@ class WriteAdmission:
         """Register the handler that tells other nodes whether earlier writes have ended."""
         self._cluster.transport.register(EARLIER_WRITES, EarlierWrites, self._on_earlier_writes)
 
+    def may_start_nowait(self, compiled: CompiledStatement, table_uuid: str, user: str) -> bool:
+        """Return True if a new write to one table has nothing to wait for, and :meth:`admit` would not refuse it."""
+        state = self._cluster.state
+        if not (self._cluster.has_master and self._jobs.has_capacity) or _is_held(state, table_uuid):
+            return False
+        try:
+            _check_plan(compiled, user, state)
+        except (CrateError, StaleRouting):
+            return False
+        return True
+
     async def admit(self, job: Job, compiled: CompiledStatement) -> None:
         """Wait until the statement may write to its tables, and record them in its job.
 
         A job that is retried, or that belongs to a stream, does not wait, because the master is waiting for it. Raises
-        StaleRouting if the plan was made for an earlier schema, and ShardUnavailable if the wait does not end.
+        the errors of :func:`_check_plan`, and ShardUnavailable if the wait does not end.
         """
-        writes, state = _list_writes(compiled.plan), self._cluster.state
+        writes, state = bind_statement(compiled.plan).writes, self._cluster.state
         uuids = tuple(write.table_uuid for write in writes)
         streamed = [stream.table_uuid for stream in self._streams.get(job.context.session_id, ())]
         # The master does not wait for a node that is out of the cluster.
@@ -81,8 +88,7 @@ class WriteAdmission:
             job.written_tables = ()
             if not is_reader:
                 state = await self._wait_until_open(uuids)
-        if state.version > compiled.state_version and any(is_outdated(state, write) for write in writes):
-            raise StaleRouting("The schema of the table has changed since the statement was compiled")
+        _check_plan(compiled, job.context.user, state)
         job.record_writes(uuids, state_version=job.writes_since if job.written_tables else state.version)
 
     @contextlib.asynccontextmanager
@@ -93,7 +99,7 @@ class WriteAdmission:
         end.
         """
         state = self._cluster.state
-        while is_held(state, table_uuid := _follow_rewrites(state, table_uuid)):
+        while _is_held(state, table_uuid := _follow_rewrites(state, table_uuid)):
             state = await self._wait_until_open((table_uuid,))
         stream = _Stream(session_id=session_id, table_uuid=table_uuid, state_version=state.version)
         streams = self._streams.setdefault(session_id, [])
@@ -109,7 +115,7 @@ class WriteAdmission:
         """Wait until none of these tables holds writes back, and return the current state. Raises ShardUnavailable."""
 
         def find_held(state: ClusterState) -> str:
-            return next((uuid for uuid in uuids if is_held(state, uuid)), "")
+            return next((uuid for uuid in uuids if _is_held(state, uuid)), "")
 
         while held := find_held(state := self._cluster.state):
             timeout_s = limits.WRITE_RETRY_TIMEOUT_S
@@ -129,19 +135,28 @@ class WriteAdmission:
         return WritesEnded(state.version >= request.state_version and wanted not in map(state.current_uuid, running))
 
 
+def _check_plan(compiled: CompiledStatement, user: str, state: ClusterState) -> None:
+    """Raise StaleRouting if a table has changed since the plan was made, and a CrateError for a revoked privilege."""
+    if state.version <= compiled.state_version:
+        return
+    if any(_is_outdated(state, write) for write in bind_statement(compiled.plan).writes):
+        raise StaleRouting("The schema of the table has changed since the statement was compiled")
+    authorize_plan(compiled.plan, state, Access(state.roles, user, is_ingest=compiled.is_ingest))
+
+
 def _follow_rewrites(state: ClusterState, table_uuid: str) -> str:
     """Return the uuid that a table has now, after any resizes and rewrites, or the given one if it was dropped."""
     table = state.current(table_uuid) or state.find_rewritten(table_uuid)
     return table_uuid if table is None else table.definition.uuid
 
 
-def is_held(state: ClusterState, table_uuid: str) -> bool:
+def _is_held(state: ClusterState, table_uuid: str) -> bool:
     """Return True if new writes to the table have to wait because its rewrite is about to end."""
     table = state.current(table_uuid)
     return table is not None and table.definition.resize is not None and table.definition.resize.holds_writes
 
 
-def is_outdated(state: ClusterState, write: _Write) -> bool:
+def _is_outdated(state: ClusterState, write: RowWrite) -> bool:
     """Return True if the table has been rewritten, or has gained a CHECK constraint, since the write was planned."""
     table = state.current(write.table_uuid)
     if table is None:
@@ -149,11 +164,3 @@ def is_outdated(state: ClusterState, write: _Write) -> bool:
     if isinstance(write, DeletePlan):
         return False
     return not {check.name for check in table.definition.checks} <= {check.name for check in write.checks}
-
-
-def _list_writes(plan: Plan) -> list[_Write]:
-    """Return the parts of a plan that write rows."""
-    if isinstance(plan, CopyFromPlan | CreateTableAsPlan):
-        return [plan.insert]
-    steps = plan.steps if isinstance(plan, MultiStepPlan) else (plan,)
-    return [step for step in steps if isinstance(step, _Write)]

@@ -18,7 +18,13 @@ from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.names import CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER
 from cratepy.model.catalog.oids import schema_oid
 from cratepy.model.catalog.temporary_schemas import is_temporary
-from cratepy.model.settings.session_settings import DEFINITIONS, DUMP_SNAPSHOT, SILENT_SETTINGS
+from cratepy.model.settings.session_settings import (
+    DEFINITIONS,
+    DUMP_SNAPSHOT,
+    IS_SUPERUSER,
+    SESSION_AUTHORIZATION,
+    SILENT_SETTINGS,
+)
 from cratepy.types.data_types import DataType
 from cratepy.types.pg_names import type_name
 from cratepy.types.temporal import (
@@ -70,9 +76,18 @@ def _current_schema(context: Any) -> str:
     return next(iter(_current_schemas(context, with_implicit=False)), DEFAULT_SCHEMA)
 
 
+def _session_user(context: Any) -> str:
+    """Return the user who has taken the current role. The settings name that user only after SET ROLE."""
+    return str(context.settings.get(SESSION_AUTHORIZATION, context.user))
+
+
 def _current_setting(context: Any, name: str, missing_ok: bool = False) -> str | None:
     """Return a session setting's value. An unknown name gives None if ``missing_ok``, or else an error."""
     name = name.lower()
+    if name == SESSION_AUTHORIZATION:
+        return _session_user(context)
+    if name == IS_SUPERUSER:
+        return "on" if context.user == SUPERUSER else "off"
     if name in context.settings:
         return str(context.settings[name])
     if name == "search_path":
@@ -86,12 +101,14 @@ def _current_setting(context: Any, name: str, missing_ok: bool = False) -> str |
     return None
 
 
-def _set_config(context: Any, name: str, value: str, is_local: bool) -> str:
+def _set_config(context: Any, name: str | None, value: str | None, is_local: bool | None) -> str | None:
     """Record a change of a session setting in the statement context, and return the new value.
 
-    The change is neither validated nor applied here.
+    The change is neither validated nor applied here. A NULL value resets the setting.
     """
-    context.written_settings[name.lower()] = value, is_local
+    if name is None:
+        return None
+    context.written_settings[name.lower()] = value, bool(is_local)
     return value
 
 
@@ -152,9 +169,8 @@ def _null(*_arguments: Any) -> None:
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     _declare_with_context("version", "-> text", _version),
-    _declare_with_context(
-        "current_user", "-> text", lambda context: context.user, aliases=("session_user", "user", "current_role")
-    ),
+    _declare_with_context("current_user", "-> text", lambda context: context.user, aliases=("user", "current_role")),
+    _declare_with_context("session_user", "-> text", _session_user),
     _declare_with_context("current_schema", "-> text", _current_schema),
     _declare_with_context("current_schemas", "boolean -> text[]", _current_schemas),
     _declare("current_database", "-> text", lambda: CATALOG_NAME),
@@ -164,6 +180,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="set_config",
         signatures=signatures("text,text,boolean -> text"),
         row=_set_config,
+        takes_null=True,
         takes_context=True,
         volatility=Volatility.STABLE,
         has_side_effect=True,

@@ -10,6 +10,7 @@ Any thread may call these functions. At worst, two threads compute the same valu
 from __future__ import annotations
 
 from collections.abc import Callable
+from operator import is_not
 from typing import Any, TypeVar, TypeVarTuple
 
 import msgspec
@@ -23,14 +24,14 @@ def derive(owner: _Owner, compute: Callable[[_Owner, *_Basis], _Value], *basis: 
     """Return ``compute(owner, *basis)``, which is called only the first time and whenever the basis has changed.
 
     ``compute`` names the value, so it has to be a class or a function of a module. ``basis`` is whatever else the value
-    depends on, such as the table's current definition.
+    depends on, such as the table's current definition, and is compared by identity.
 
     ``compute`` gets a shallow copy of the owner, which the value may keep. A reference to the owner itself would be a
     cycle, and an evicted plan would then stay in memory until the next full garbage collection.
     """
-    values: dict[Any, tuple[object, _Value]] = owner.__dict__
+    values: dict[Any, tuple[tuple[Any, ...], _Value]] = owner.__dict__
     known = values.get(compute)
-    if known is None or known[0] != basis:
+    if known is None or (basis and any(map(is_not, known[0], basis))):
         known = values[compute] = basis, compute(msgspec.structs.replace(owner), *basis)
     return known[1]
 

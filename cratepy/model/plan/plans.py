@@ -917,7 +917,7 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     secrets: tuple[str, ...] = ()
     #: The values that ``set_config`` set on the handler node, each with its is-local flag. The session applies them
     #: later.
-    written_settings: dict[str, tuple[str, bool]] = {}
+    written_settings: dict[str, tuple[str | None, bool]] = {}
     #: The warnings that arose on the handler node from PromQL or from converting written values, as an ordered set.
     warnings: dict[str, None] = {}
     #: The user's ceilings on the statement's time and on its memory on each node. No setting can raise them.
@@ -937,7 +937,9 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
 
     def for_other_node(self) -> StatementContext:
         """Return the context to send to another node, which makes its own notes."""
-        return msgspec.structs.replace(self, settings=add_former_names(self.settings), path_notes={})
+        return msgspec.structs.replace(
+            self, settings=add_former_names(self.settings), path_notes={}, written_settings={}
+        )
 
     def with_parameters(self, parameters: Sequence[Any]) -> StatementContext:
         """Return a copy of the context with other parameters, for one row of a bulk request."""

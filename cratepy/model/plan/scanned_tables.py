@@ -20,9 +20,8 @@ from cratepy.model.plan.plans import (
     SessionCallsPlan,
     UpdatePlan,
     direct_leaf,
-    key_read,
 )
-from cratepy.model.plan.relations import Project, RowCount, Values
+from cratepy.model.plan.relations import RowCount
 
 
 def find_scanned_tables(plan: Plan) -> Iterator[tuple[str, str]]:
@@ -33,7 +32,12 @@ def find_scanned_tables(plan: Plan) -> Iterator[tuple[str, str]]:
     match plan:
         case QueryPlan():
             yield from _find_query_scans(plan)
-        case InsertPlan(query=QueryPlan() as query) | ExplainPlan(analyze=QueryPlan() as query):
+        case InsertPlan():
+            if plan.query is not None:
+                yield from _find_query_scans(plan.query)
+            if plan.conflict is not None and plan.conflict.query is not None:
+                yield from _find_query_scans(plan.conflict.query)
+        case ExplainPlan(analyze=QueryPlan() as query):
             yield from _find_query_scans(query)
         case MultiStepPlan():
             for step in plan.steps:
@@ -46,21 +50,6 @@ def find_scanned_tables(plan: Plan) -> Iterator[tuple[str, str]]:
             yield from _find_query_scans(plan.query)
         case _:
             return
-
-
-def scans_nothing(plan: Plan) -> bool:
-    """Return True if the plan only inserts values, accesses rows by key or selects without FROM.
-
-    A query with subplans never counts. This check is cheaper than :func:`find_scanned_tables`.
-    """
-    if type(plan) is InsertPlan:
-        return plan.query is None
-    query = plan.find if isinstance(plan, UpdatePlan | DeletePlan) else plan
-    if type(query) is not QueryPlan or query.subplans:
-        return False
-    relation = query.phases[0].relation
-    has_no_table = len(query.phases) == 1 and type(relation) is Project and type(relation.child) is Values
-    return has_no_table or key_read(query) is not None
 
 
 def _find_query_scans(plan: QueryPlan) -> Iterator[tuple[str, str]]:

@@ -133,6 +133,12 @@ def _declare_rule_setting(name: str) -> Setting:
 
 
 READ_OWN_WRITES: Final = "read_own_writes"
+ROLE: Final = "role"
+#: The value of ``role`` with which the session user is the current user.
+NO_ROLE: Final = "none"
+SESSION_AUTHORIZATION: Final = "session_authorization"
+IS_SUPERUSER: Final = "is_superuser"
+ROLLBACK_AFTER_WRITES: Final = "rollback_after_writes"
 OPERATION_LIMIT: Final = "memory.operation_limit"
 #: The options of a user that put ceilings on ``statement_timeout`` and ``memory.operation_limit``.
 MAX_STATEMENT_TIME: Final = "max_statement_time"
@@ -214,7 +220,15 @@ _SILENT: Final = (
     ),
     _declare(
         READ_OWN_WRITES, "text", "on",
-        "Whether the queries of a PostgreSQL session see the session's earlier writes without a REFRESH.",
+        "Whether the queries of a PostgreSQL session see the writes of its connection pool without a REFRESH.",
+    ),
+    _declare(
+        ROLE, "text", NO_ROLE,
+        "The role whose privileges the session has in place of its user's, as after SET ROLE.",
+    ),
+    _declare(
+        ROLLBACK_AFTER_WRITES, ("warning", "error"), "warning",
+        "Whether a ROLLBACK that leaves changes behind gives a warning or fails. Use error for migrations.",
     ),
     _declare(
         "server_encoding", "text", "UTF8",
@@ -244,9 +258,9 @@ _SILENT: Final = (
         "bytea_output", "text", "hex",
         "PostgreSQL's text format of bytea values. The format is always hex.",
     ),
-    _declare_without_effect(
+    _declare(
         "client_min_messages", "text", "notice",
-        "PostgreSQL's lowest level of messages that are sent to the client.",
+        "The lowest level of messages that are sent to a PostgreSQL client.",
     ),
     _declare_without_effect(
         "default_table_access_method", "text", "heap",
@@ -269,8 +283,8 @@ _SILENT: Final = (
         "PostgreSQL's timeout for a session that is idle in a transaction.",
     ),
     _declare_without_effect(
-        "is_superuser", "text", "on",
-        "PostgreSQL's indication of a superuser. It grants nothing.",
+        IS_SUPERUSER, "text", "on",
+        "Shows whether the current user is the superuser. Setting it grants nothing.",
     ),
     _declare_without_effect(
         "jit", "text", "off",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB
+from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, NO_ROLE, ROLE
 from cratepy.protocols.http.requests import Request
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.session.session import Session, SessionServices
@@ -26,6 +26,7 @@ def open_session(services: SessionServices, client: ClientSocket, request: Reque
         # Headers are decoded as latin-1 (RFC 9110), but clients send UTF-8.
         name = schema.encode("latin-1").decode("utf-8", "replace").replace('"', '""')
         session.settings.set("search_path", [f'"{name}"'])
+        session.settings.keep_as_defaults()
     return session
 
 
@@ -50,6 +51,7 @@ class AgentSessions:
         else:
             session = open_session(services, self._client, request, user)
             session.settings.reset_user_sql_settings()
+            session.change_setting(ROLE, NO_ROLE)
             if session.settings.is_postgres:
                 # The statements are ours, whatever the user's default is.
                 session.settings.set(COMPATIBILITY, CRATEDB)

@@ -580,7 +580,7 @@ class HttpConnection:
         error = explain_failure(raised, reply.session.running_job_id)
         try:
             is_statement = reply.session.running_job_id is not None and not request.path.startswith(UPLOAD_PATH)
-            reply.session.fail(error, "" if is_statement else f"{request.method} {request.path}")
+            error = reply.session.fail(error, "" if is_statement else f"{request.method} {request.path}")
             if reply.is_streaming:
                 reply.write_failure(error)
             else:

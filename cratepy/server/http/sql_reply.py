@@ -18,9 +18,10 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError, ParsingError, UnsupportedFeature
 from cratepy.execution.batches import batch_of_rows
+from cratepy.execution.bound_statement import StatementKind, bind_statement
 from cratepy.execution.commands.key_updates import refuse_bulk_key_update
 from cratepy.execution.pending_jobs import Answer
-from cratepy.execution.results import BulkItem, Result, run_length_encode
+from cratepy.execution.results import Result, run_length_encode
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.plan.relations import OutputColumn
@@ -39,7 +40,7 @@ from cratepy.server.http.closed_clients import run_while_client_listens
 from cratepy.server.http.result_formats import ArrowEncoder, CsvEncoder, JsonEncoder, JsonLinesEncoder, ResultEncoder
 from cratepy.server.net.slices import admit_rows, count_result_bytes, is_quick, rows_per_slice
 from cratepy.server.net.sockets import ClientSocket
-from cratepy.server.session.session import BULK_PLANS, Session, SessionServices
+from cratepy.server.session.session import Session, SessionServices
 from cratepy.types.time_zones import UTC
 
 
@@ -137,7 +138,7 @@ class SqlReply:
         if compiled.columns is not None:
             raise UnsupportedFeature("Bulk operations for statements that return result sets is not supported")
         refuse_bulk_key_update(compiled.plan)
-        if not isinstance(compiled.plan, BULK_PLANS):
+        if bind_statement(compiled.plan).kind not in (StatementKind.DIRECT_WRITE, StatementKind.QUERY_WRITE):
             raise UnsupportedFeature(f"Bulk operation not supported for {type(compiled.plan).__name__}")
         if compiled.numeric_keys:
             exact = await trio.to_thread.run_sync(restore_key_digits, request, compiled.numeric_keys)
@@ -153,7 +154,7 @@ class SqlReply:
         else:
             values = await trio.to_thread.run_sync(arguments.convert, inferred)
         warnings = list(find_cut_keys(compiled, arguments.columns))
-        items: list[BulkItem] = await session.execute_bulk(compiled, values, warnings=warnings)
+        items = await session.execute_bulk(compiled, values, is_refreshed=self.is_refreshed, warnings=warnings)
         runs = [(item.rowcount, item.error, times) for item, times in run_length_encode(items)]
         if refusal := next((error for _, error, _ in runs if error is not None and error.is_refusal), None):
             session.audit_refusal(text, refusal)

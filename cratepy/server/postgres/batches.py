@@ -2,7 +2,8 @@
 
 ``executemany`` in asyncpg, psycopg and pgjdbc sends thousands of ``Bind [Describe] Execute`` sequences for one INSERT,
 UPDATE or DELETE before its Sync. They are collected as bytes, decoded column by column and run by ``execute_bulk``. The
-replies are those of single executions.
+replies are those of single executions. A statement that runs a query is not collected, because each of its executions
+has to see the earlier ones.
 
 The first error is reported at its item. Later items are skipped, like everything else up to the Sync, and earlier ones
 stay written because there are no transactions. A key that matches no row is an error in an HTTP bulk request, as in
@@ -29,12 +30,7 @@ from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, RepeatedCol
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import PreparedStatement, count_parameter_bytes, decode_parameters
 from cratepy.server.postgres.results import write_notices
-from cratepy.server.session.session import BULK_PLANS, Session, command_tag
-
-
-def is_batchable(compiled: CompiledStatement | None) -> bool:
-    """Return True if the statement is an INSERT, UPDATE or DELETE that returns no rows."""
-    return compiled is not None and compiled.columns is None and isinstance(compiled.plan, BULK_PLANS)
+from cratepy.server.session.session import Session, command_tag
 
 
 class ExecuteBatch:

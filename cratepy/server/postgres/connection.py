@@ -24,7 +24,6 @@ from cratepy.errors import (
     CursorExists,
     CursorIsForwardOnly,
     DuplicateStatement,
-    InFailedTransaction,
     InvalidCursorName,
     InvalidStatementName,
     NodeStopping,
@@ -35,6 +34,7 @@ from cratepy.errors import (
     UnsupportedFeature,
     drop_tracebacks,
 )
+from cratepy.execution.bound_statement import bind_statement
 from cratepy.execution.results import Result
 from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.plans import (
@@ -72,13 +72,14 @@ from cratepy.server.client_memory import KeptMemory
 from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
-from cratepy.server.postgres.batches import ExecuteBatch, is_batchable
+from cratepy.server.postgres.batches import ExecuteBatch
 from cratepy.server.postgres.copy_streams import copy_from_client, copy_to_client
 from cratepy.server.postgres.fast_path import ExtendedFastPath
 from cratepy.server.postgres.portals import Portal, PreparedStatement, check_result_formats, count_parameter_bytes
 from cratepy.server.postgres.replies import encode_error, format_command_tag
 from cratepy.server.postgres.results import copy_with_notices, send_all, send_portal_rows, write_notices
-from cratepy.server.session.session import Session, check_parameter_count
+from cratepy.server.session.admission import admit
+from cratepy.server.session.session import Session, can_combine, check_parameter_count
 from cratepy.types.memory_checks import share_of_memory
 
 #: The reply to nearly every read by key.
@@ -251,7 +252,7 @@ class PostgresConnection:
     async def _fail(self, error: CrateError, message: FrontendMessage) -> None:
         """Fail the statement and send its error. In the extended protocol, skip the following messages until Sync."""
         self._batch = None
-        self.session.fail(error)
+        error = self.session.fail(error)
         # The loss of a temporary relation ends the connection, whichever error it caused in the statement.
         self.session.check_temporary_relations()
         self._client.write(encode_error(self.session, error))
@@ -314,6 +315,7 @@ class PostgresConnection:
         pieces = await session.split(message.text)
         if not pieces:
             self._client.write(encoder.EMPTY_QUERY_RESPONSE)
+        session.is_in_script = len(pieces) > 1
         for offset, text in pieces:
             compiled = await session.compile(text, origin=(message.text, offset))
             check_parameter_count(0, len(compiled.parameter_types))
@@ -352,8 +354,7 @@ class PostgresConnection:
             result = await self.session.execute(compiled, parameters)
             self._client.may_refuse_reply = result.is_repeatable
             return result
-        if self.session.transaction_status == "E":
-            raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
+        admit(self.session, compiled, bind_statement(plan))  # Its query or INSERT awaits what has to come first.
         if not plan.is_from_client:
             return await copy_to_client(plan, self.session, self._client)
         self._is_copying = True
@@ -397,18 +398,27 @@ class PostgresConnection:
         if result is not None and (result.notices or result.warnings):
             write_notices(self._client, result, self.session.settings)
         plan_type = type(compiled.plan)
-        if plan_type is SetPlan or plan_type is ResetPlan:
-            name = self.session.settings.show("application_name") or ""
-            self._client.write(encoder.parameter_status("application_name", name, self.session.settings.encoding))
-        for name, value in self.session.settings.take_unreported_styles():
-            self._client.write(encoder.parameter_status(name, value))
+        self._report_settings(repeats_name=plan_type is SetPlan or plan_type is ResetPlan)
         if plan_type is QueryPlan and count == 1:
             self._client.write(_SELECT_1)
         else:
             self._client.write(encoder.command_complete(format_command_tag(self.session, compiled, count, status)))
 
+    def _report_settings(self, *, repeats_name: bool = False) -> None:
+        """Write the settings that have changed. CrateDB repeats ``application_name`` after every SET."""
+        settings = self.session.settings
+        changed = self.session.take_unreported_settings()
+        if repeats_name:
+            changed["application_name"] = settings.show("application_name") or ""
+        for name, value in changed.items():
+            self._client.write(encoder.parameter_status(name, value, settings.encoding))
+
     async def _send_ready_for_query(self) -> None:
         """Send ReadyForQuery, after closing the portals unless a transaction block is open and has not failed."""
+        self.session.is_in_script = False
+        if self.session.has_local_settings and self.session.transaction_status == "I":
+            self.session.end_local_settings()
+        self._report_settings()
         if self._portals and self.session.transaction_status != "T":
             await self._close_portals()
         if self._warnings:
@@ -465,7 +475,7 @@ class PostgresConnection:
         if statement.text:
             compiled = await statement.prepare(self.session)
             statement.check_bind(message)
-            if not message.portal and is_batchable(compiled) and not message.result_formats[1:]:
+            if not message.portal and can_combine(compiled) and not message.result_formats[1:]:
                 self._batch = ExecuteBatch(statement, compiled, message)
                 return
             if (variant := statement.for_other_types(message)) is not None:
@@ -493,6 +503,7 @@ class PostgresConnection:
             compiled,
             parameters,
             message.result_formats,
+            user=self.session.user,
             parameter_bytes=count_parameter_bytes(message),
             memory=KeptMemory(self.session.services.client_memory),
         )
@@ -571,6 +582,8 @@ class PostgresConnection:
         self._client.may_refuse_reply = False  # A result that has begun goes on.
         if portal.result is None:
             portal.status_before = self.session.transaction_status
+            if portal.user != self.session.user:  # The role has changed since the portal was bound.
+                compiled = await portal.statement.prepare(self.session)
             portal.statement.mark_used()
             portal.result = await self._run(compiled, portal.parameters)
             portal.parameters, portal.parameter_bytes = (), 0

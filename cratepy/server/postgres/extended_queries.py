@@ -94,8 +94,6 @@ class ExtendedQuery:
             assert self._rows is not None, "rows without columns"
             rows = self._rows.encode(answer) if isinstance(answer, list) else bytes(encode_batch(self._rows, answer))
             count = len(answer)
-        for name, value in session.settings.take_unreported_styles():  # The statement called set_config.
-            rows += encoder.parameter_status(name, value)
         status = session.transaction_status
         end = _ENDS.get((self.compiled.tag, count, status))
         if end is None:
@@ -113,8 +111,7 @@ class ExtendedQuery:
             reply = self.encode_result(answer, session)
             session.finish()
         except Exception as raised:  # a bug must end only its statement, not the server
-            error = explain_failure(raised, session.running_job_id)
-            session.fail(error)
+            error = session.fail(explain_failure(raised, session.running_job_id))
             return encode_error(session, error) + encoder.READY_FOR_QUERY[session.transaction_status]
         return reply
 

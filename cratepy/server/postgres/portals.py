@@ -524,6 +524,7 @@ class Portal:
         parameters: Sequence[Any],
         result_formats: tuple[int, ...],
         *,
+        user: str,
         parameter_bytes: int,
         memory: KeptMemory,
     ) -> None:
@@ -531,6 +532,8 @@ class Portal:
         self.memory = memory
         #: The size of the parameters as they were sent. The portal keeps them until its statement starts.
         self.parameter_bytes = parameter_bytes
+        #: The user whose privileges the statement was compiled with.
+        self.user = user
         self.statement = statement
         self.compiled = compiled
         self.parameters = parameters

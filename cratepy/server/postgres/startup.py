@@ -9,9 +9,10 @@ from __future__ import annotations
 import re
 from typing import assert_never
 
-from cratepy import CRATEDB_VERSION, POSTGRES_VERSION, limits
+from cratepy import CRATEDB_VERSION, POSTGRES_VERSION
 from cratepy.errors import CrateError, NotJoined, ProtocolViolation, Unauthorized
-from cratepy.model.catalog.names import CATALOG_NAME, SUPERUSER, quoted_name
+from cratepy.execution.results import Result
+from cratepy.model.catalog.names import CATALOG_NAME, quoted_name
 from cratepy.model.catalog.passwords import MECHANISM
 from cratepy.model.masking import mask_secrets
 from cratepy.model.settings.session_settings import TIME_ZONE
@@ -30,11 +31,13 @@ from cratepy.server.auth.client_tls import ClientTls
 from cratepy.server.auth.host_based import Client
 from cratepy.server.auth.logins import Login
 from cratepy.server.net.sockets import ClientSocket
+from cratepy.server.postgres.results import write_notices
 from cratepy.server.session.session import Session, SessionServices
-from cratepy.server.session.session_settings import SessionSettings
+from cratepy.server.session.unrefreshed_writes import UnrefreshedWrites
 
 #: The first bytes of a TLS handshake record.
 _TLS_HELLO = b"\x16\x03"
+_NAMES_OF_UTC = ("UTC", "GMT", "ETC/UTC", "ETC/GMT")
 _OPTION = re.compile(r"(?:-c\s*|--)([A-Za-z_][\w.\-]*)=((?:\\.|[^\s\\])*)\s*")
 
 
@@ -158,6 +161,9 @@ def open_session(message: StartupMessage, services: SessionServices, login: Logi
         is_encrypted=client.is_encrypted,
     )
     session.token = login.token
+    # A pool hands each statement of its client to any of its connections, and opens all of them in the same way.
+    pool = client.peer_address, frozenset(message.parameters.items())
+    session.own_writes = services.pools.setdefault(pool, UnrefreshedWrites())
     try:
         _apply_parameters(message, session)
     except BaseException:
@@ -176,17 +182,25 @@ def _apply_parameters(message: StartupMessage, session: Session) -> None:
     if database and database != CATALOG_NAME:
         session.settings.set("search_path", [quoted_name(database)])
     parameters.pop("replication", None)
-    _apply_options(parameters.pop("options", ""), session.settings)
-    # The time zone comes last, because it depends on the compatibility. pgjdbc sends the zone of its JVM without being
-    # asked, and programs that were written for CrateDB must keep their answers.
-    uses_zone = session.services.cluster.state.setting("cluster.use_client_time_zone") is True
+    _apply_options(parameters.pop("options", ""), session)
+    # The time zone comes last, because it depends on the compatibility.
     for name, value in sorted(parameters.items(), key=lambda pair: pair[0].lower() == TIME_ZONE):
-        if name.lower() != TIME_ZONE or uses_zone or session.settings.is_postgres:
-            session.settings.set(name, value)
+        if name.lower() != TIME_ZONE or _uses_client_zone(session):
+            session.change_setting(name, value)
     session.settings.keep_as_defaults()
+    session.roles.keep_as_default()
 
 
-def _apply_options(options: str, settings: SessionSettings) -> None:
+def _uses_client_zone(session: Session) -> bool:
+    """Return True if the startup message may set the time zone.
+
+    pgjdbc sends the zone of its JVM without being asked, and programs for CrateDB must keep their answers.
+    """
+    state = session.services.cluster.state
+    return session.settings.is_postgres or state.setting("cluster.use_client_time_zone") is True
+
+
+def _apply_options(options: str, session: Session) -> None:
     """Apply the ``-c name=value`` and ``--name=value`` settings of the ``options`` parameter.
 
     A backslash escapes a space or a backslash.
@@ -197,7 +211,7 @@ def _apply_options(options: str, settings: SessionSettings) -> None:
         match = _OPTION.match(text, position)
         if match is None:
             raise Unauthorized(f"{mask_secrets(text[position:])} is not a recognized option")
-        settings.set(match.group(1).replace("-", "_"), re.sub(r"\\(.)", r"\1", match.group(2)))
+        session.change_setting(match.group(1).replace("-", "_"), re.sub(r"\\(.)", r"\1", match.group(2)))
         position = match.end()
 
 
@@ -206,29 +220,29 @@ def write_greeting(client: ClientSocket, message: StartupMessage, session: Sessi
     if message.minor > 0 or message.unrecognized:
         client.write(encoder.negotiate_protocol_version(message.unrecognized))
     client.write(encoder.AUTHENTICATION_OK)
-    show = session.settings.show
     for name, value in (
         ("crate_version", CRATEDB_VERSION),
         ("server_version", POSTGRES_VERSION),
         ("server_encoding", "UTF8"),
-        ("client_encoding", show("client_encoding") or "UTF8"),
-        ("datestyle", "ISO"),
-        # PostgreSQL's spelling, which libpq and npgsql look for.
-        ("DateStyle", "ISO, MDY"),
-        ("TimeZone", "UTC"),
+        ("datestyle", "ISO"),  # CrateDB's spelling
         ("integer_datetimes", "on"),
         ("standard_conforming_strings", "on"),
-        ("IntervalStyle", "postgres"),
-        ("application_name", (show("application_name") or "").partition("\0")[0][: limits.REPORTED_SETTING_CHARS_MAX]),
-        ("is_superuser", "on" if session.user == SUPERUSER else "off"),
-        ("session_authorization", session.user),
-        ("default_transaction_read_only", "off"),
         ("in_hot_standby", "off"),
-        *session.settings.take_unreported_styles(),
+        *session.take_unreported_settings().items(),
     ):
         client.write(encoder.parameter_status(name, value, session.settings.encoding))
+    write_notices(client, Result(warnings=_warn_of_ignored_settings(message, session)), session.settings)
     client.write(encoder.backend_key_data(key.process_id, key.secret))
     client.write(encoder.READY_FOR_QUERY["I"])
+
+
+def _warn_of_ignored_settings(message: StartupMessage, session: Session) -> tuple[str, ...]:
+    """Return the warnings about the settings of the connection and of its user that the session does not obey."""
+    warnings = session.settings.list_ignored()
+    for name, value in message.parameters.items():
+        if name.lower() == TIME_ZONE and not _uses_client_zone(session) and value.upper() not in _NAMES_OF_UTC:
+            warnings.append("The client's time zone has no effect. Use SET TIME ZONE or cluster.use_client_time_zone")
+    return tuple(warnings)
 
 
 async def send_fatal_error(client: ClientSocket, error: CrateError) -> None:

@@ -93,6 +93,10 @@ class SessionRegistry:
                 reason = JobKilled(f"Job killed. User '{role.name}' was dropped")
                 execution.cancel_for_user(role.name, reason, spared=spared)
                 for session in self:
+                    if session.roles.current.session_user == role.name:  # Its jobs may run under another role.
+                        jobs = {session.running_job_id, *(cursor.job_id for cursor in session.cursors.values())}
+                        for job_id in sorted(filter(None, jobs - spared)):
+                            execution.cancel(job_id, reason)
                     session.detach_from(role)
 
     def get(self, number: int) -> Session | None:
@@ -107,7 +111,8 @@ class SessionRegistry:
         return [
             SessionEntry(
                 id=session.id,
-                username=session.user,
+                username=session.roles.current.session_user,
+                role=session.roles.current.role,
                 protocol=session.protocol,
                 client_address=session.client_address,
                 started_ms=session.started_ms,

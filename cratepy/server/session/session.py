@@ -1,6 +1,7 @@
 """Defines a client's session, which is the same for every protocol: settings, transaction status, cursors and the
 running statement.
 
+Every method that runs a statement begins with ``admit`` and ends with ``settle``, which hold the rules (``admission``).
 Plans that affect only the session (SET, SHOW, BEGIN, FETCH and so on) are handled in ``session_plans``. All others go
 to the execution service with a StatementContext. The plan cache is in ``compiling``, and portals belong to the
 PostgreSQL protocol.
@@ -11,11 +12,12 @@ written since BEGIN. (CrateDB rejects ROLLBACK, which breaks most PostgreSQL dri
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from dataclasses import field
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
+from weakref import WeakValueDictionary
 
 import pyarrow as pa
 import trio
@@ -27,16 +29,12 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     CLIENT_DISCONNECTED,
     CrateError,
-    InFailedTransaction,
     JobKilled,
-    MissingPrivilege,
     NoTemporarySchema,
-    ReadOnlyTransaction,
-    RoleUnknown,
     SQLParseError,
     StatementTooComplex,
-    Unauthorized,
 )
+from cratepy.execution.bound_statement import BoundStatement, StatementKind, bind_statement
 from cratepy.execution.commands.verifications import Verifications
 from cratepy.execution.distributed.rollup_reads import RollupReads
 from cratepy.execution.local_view import JobProgress
@@ -49,8 +47,8 @@ from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.dump_escapes import unescape_dumped
 from cratepy.model.catalog.inferred_changes import Author
 from cratepy.model.catalog.named_tokens import NamedToken
-from cratepy.model.catalog.names import SUPERUSER, RelationName
-from cratepy.model.catalog.roles import NO_LIMITS, Role, UserLimits, find_role_id
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.roles import Role, find_role_id
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.temporary_schemas import belongs_to, temporary_schema
 from cratepy.model.cluster.rule_states import GroupState
@@ -60,42 +58,27 @@ from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import FileCall, FilesWanted, FileTable
 from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import (
-    ChangeHistoryPlan,
     CommandPlan,
     CompiledStatement,
     CopyFromPlan,
     CopyToPlan,
-    CreateMaterializedViewPlan,
-    CreateTableAsPlan,
     DeallocatePlan,
-    DeletePlan,
     ExecutePlan,
     ExplainPlan,
-    ExtendViewPlan,
     FetchPlan,
-    ImportSchemaPlan,
     InsertPlan,
-    KeyUpdatePlan,
-    MultiStepPlan,
     NoOperationPlan,
-    Plan,
     PreparePlan,
     PutRepositoryPlan,
     QueryPlan,
-    RefreshViewPlan,
-    ReleaseLostClusterPlan,
-    ResizePlan,
     RestoreSnapshotPlan,
-    RewritePlan,
     RolePlan,
     ShowPlan,
     StatementContext,
     SubscribePlan,
     TransactionPlan,
-    UpdatePlan,
 )
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.model.plan.scanned_tables import find_scanned_tables, scans_nothing
 from cratepy.model.settings.access_paths import CLOSED_PATHS, FORCE_OPTIMIZATIONS, close_inline_paths
 from cratepy.model.settings.session_settings import (
     CATALOG_TYPES,
@@ -105,14 +88,16 @@ from cratepy.model.settings.session_settings import (
     DUMP_MODE,
     DUMP_SNAPSHOT,
     POSTGRES,
-    READ_OWN_WRITES,
     RESTORE,
+    ROLE,
+    SESSION_AUTHORIZATION,
     SQL_DIALECT,
     TIME_ZONE,
     TIMESTAMP_PRECISION,
     UNENFORCED,
     VIEW_READS,
 )
+from cratepy.model.settings.session_values import format_value
 from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.protocols.ingest.batches import FlatRows
 from cratepy.protocols.ingest.decoded_rows import Rows
@@ -121,21 +106,22 @@ from cratepy.scheduler import CURRENT_USER, Scheduler
 from cratepy.server.audit.entries import Actor
 from cratepy.server.audit.recorder import AuditRecorder, Change
 from cratepy.server.auth.authentication import Authenticator
-from cratepy.server.auth.logins import admit_by_secret
 from cratepy.server.client_memory import ClientMemory, KeptMemory
+from cratepy.server.session.admission import admit, settle
 from cratepy.server.session.audited_changes import run_and_assess
 from cratepy.server.session.compiling import ClusterView, Compiler
 from cratepy.server.session.cursors import Cursor
 from cratepy.server.session.dump_holds import DumpHolds
-from cratepy.server.session.dumps import plan_refresh, warn_of_losses
+from cratepy.server.session.dumps import warn_of_losses
 from cratepy.server.session.nested_statements import describe_execute
 from cratepy.server.session.registry import SessionRegistry
-from cratepy.server.session.search_parameters import bind_searches, execute_bulk_searches
+from cratepy.server.session.search_parameters import bind_searches
 from cratepy.server.session.session_plans import SESSION_PLANS, show_columns
+from cratepy.server.session.session_roles import SessionRoles
 from cratepy.server.session.session_settings import SessionSettings
 from cratepy.server.session.splitting import split_statements
 from cratepy.server.session.temporary_relations import TemporaryRelations
-from cratepy.server.session.transactions import TransactionBlock
+from cratepy.server.session.transaction_block import TransactionBlock
 from cratepy.server.session.unrefreshed_writes import UnrefreshedWrites
 from cratepy.sql.parse.parser import is_valid_without_nested_comments
 from cratepy.sql.session_view import SessionView
@@ -144,32 +130,8 @@ from cratepy.types.data_types import INTERVAL, DataType
 
 _T = TypeVar("_T")
 
-#: The plans whose executions with different parameters can be combined into one bulk write.
-BULK_PLANS: Final = (InsertPlan, UpdatePlan, DeletePlan)
-_WRITE_PLANS: Final = (
-    InsertPlan,
-    UpdatePlan,
-    KeyUpdatePlan,
-    DeletePlan,
-    CopyFromPlan,
-    CommandPlan,
-    MultiStepPlan,
-    CreateTableAsPlan,
-    CreateMaterializedViewPlan,
-    RefreshViewPlan,
-    ChangeHistoryPlan,
-    ExtendViewPlan,
-    RolePlan,
-    ResizePlan,
-    RewritePlan,
-    RestoreSnapshotPlan,
-    PutRepositoryPlan,
-    ReleaseLostClusterPlan,
-    SubscribePlan,
-    ImportSchemaPlan,
-)
-#: The plans whose SQL text may contain passwords or keys.
 _PLANS_THAT_DROP_USERS: Final = frozenset({CommandPlan, RestoreSnapshotPlan})
+#: The plans whose SQL text may contain passwords or keys.
 _PLANS_WITH_SECRETS: Final = (ExplainPlan, RolePlan, CopyFromPlan, CopyToPlan, PutRepositoryPlan, SubscribePlan)
 #: The protocols whose sessions run SQL that clients wrote.
 _CLIENT_PROTOCOLS: Final = ("psql", "http")
@@ -230,6 +192,17 @@ class Execution(Protocol):
         stops_at_error: bool = False,
     ) -> list[BulkItem]:
         """Execute a statement for each row of parameters, and return each row's count or error."""
+
+    async def execute_in_turn(
+        self,
+        compiled: CompiledStatement,
+        context: StatementContext,
+        parameter_rows: Sequence[Sequence[Any]],
+        admit_item: Callable[[Sequence[Any]], Awaitable[CompiledStatement]],
+        *,
+        timeout_s: float | None,
+    ) -> list[BulkItem]:
+        """Do the same for one row after the other, each with the statement that ``admit_item`` returns for it."""
 
     async def insert_batch(
         self,
@@ -296,6 +269,8 @@ class SessionServices:
     uploads: dict[str, bytes] = field(default_factory=dict)
     #: The tables that this node's sessions have written in committed transaction blocks.
     committed: UnrefreshedWrites = field(default_factory=UnrefreshedWrites)
+    #: The tables that each connection pool has written, by what the pool's connections have in common.
+    pools: WeakValueDictionary[Hashable, UnrefreshedWrites] = field(default_factory=WeakValueDictionary)
     sessions: SessionRegistry = field(default_factory=SessionRegistry)
     client_memory: ClientMemory = field(default_factory=ClientMemory)
     scheduler: Scheduler = field(default_factory=Scheduler)
@@ -327,10 +302,14 @@ class Session:
         is_encrypted: bool = False,
     ) -> None:
         self.services = services
-        #: The user who logged in, and the user that statements run as. They differ after SET SESSION AUTHORIZATION.
-        self.login_user = self.user = user
-        #: The id of the role that statements run as.
-        self.user_id = find_role_id(services.cluster.state.roles, user)
+        stored = services.cluster.state.roles.get(user)
+        user_settings = {} if stored is None else stored.settings
+        role = user_settings.get(ROLE) if protocol in _CLIENT_PROTOCOLS else None
+        self.roles = SessionRoles(user, role=None if role is None else format_value(role))
+        self._identity = self.roles.current
+        #: The name and the id of the user or role that statements run as.
+        self.user = self._identity.user
+        self.user_id = find_role_id(services.cluster.state.roles, self.user)
         #: True if the latest statement is one that can drop its own user.
         self.may_drop_user = False
         #: The named token by which the user logged in, if any.
@@ -376,22 +355,34 @@ class Session:
         self.maintained_uuid = ""
         #: See :attr:`SessionView.has_exact_times`. It is set before the first statement.
         self.has_exact_times = True
-        self._written = UnrefreshedWrites()
+        #: The writes that the session's statements have to see. An HTTP client that writes a lot would pay for a
+        #: refresh on each query, so there each request has to ask for one.
+        self.own_writes = None if protocol == "http" else UnrefreshedWrites()
+        #: True while a message with several statements runs, which is a transaction block of its own in PostgreSQL.
+        self.is_in_script = False
+        #: True after SET LOCAL. Outside a transaction block, that lasts until the client's request has been answered.
+        self.has_local_settings = False
+        self._reported: dict[str, str] = {}
+        self._reported_version = -1
         self._view_version = -1
         self._view = SessionView(user=user)
         self._view_key: tuple[Any, ...] = ()
         self._context_settings: dict[str, SettingValue] = {}
-        role = services.cluster.state.roles.get(user)
-        given = {} if role is None else role.settings
         of_cluster = services.cluster.state.setting(COMPATIBILITY)
         if of_cluster is not None:
             self.settings.set(COMPATIBILITY, of_cluster)
-        self.settings.apply_user_settings(given)
+        self.settings.apply_user_settings(user_settings)
         if protocol not in _CLIENT_PROTOCOLS:  # The server's own statements are written for the default compatibility.
             self.settings.reset(COMPATIBILITY)
             self.settings.reset_user_sql_settings()
-        self.settings.keep_as_defaults()
+        else:
+            self.settings.keep_as_defaults()
         self.id = services.sessions.add(self)
+
+    @property
+    def login_user(self) -> str:
+        """The user who logged in."""
+        return self.roles.login_user
 
     @property
     def serves_client(self) -> bool:
@@ -401,9 +392,13 @@ class Session:
     @property
     def actor(self) -> Actor:
         """The session's client as the audit log describes it."""
+        return self.get_actor(self.user)
+
+    def get_actor(self, user: str) -> Actor:
+        """Return the session's client for a statement of this user. A cursor can outlast the role that declared it."""
         is_postgres, token = self.protocol == "psql", self.token or self.agent_token
         return Actor(
-            username=self.user,
+            username=user,
             login_user=self.login_user,
             address=self.client_address or None,
             protocol="psql" if is_postgres else "http",
@@ -421,47 +416,58 @@ class Session:
         if error.is_refusal and self.services.audit.is_enabled and self.serves_client:
             self.services.audit.record_refusal(self.actor, request, error)
 
-    def set_authorization(self, user: str | None) -> None:
-        """Run SET SESSION AUTHORIZATION.
+    # --- settings and roles ------------------------------------------------------------------------------------------
 
-        None switches back to the user who logged in. Raises Unauthorized or RoleUnknown.
+    def change_setting(self, name: str, value: Any, *, is_local: bool = False) -> str | None:
+        """Change a setting or the role for SET, RESET, ``set_config`` or a connection's option. None resets it.
+
+        Return a notice for the client or None. Raises a CrateError if the value is invalid or not allowed.
         """
-        user = self.login_user if user is None else user
-        if user != self.login_user and self.login_user != SUPERUSER:
-            raise Unauthorized(f'User "{self.login_user}" may not set the session authorization to another user')
-        role = self.services.cluster.state.roles.get(user)
-        if user != SUPERUSER and (role is None or not role.is_user):
-            raise RoleUnknown(f"User '{user}' does not exist")
-        self.user, self.user_id = user, find_role_id(self.services.cluster.state.roles, user)
-        self._view_version = -1
+        if is_local and self.transaction_status == "I" and self.protocol != "psql":
+            return None  # The request ends with this statement.
+        self.has_local_settings |= is_local
+        name = name.lower()
+        if name not in (ROLE, SESSION_AUTHORIZATION):
+            return self.settings.set_local(name, value) if is_local else self.settings.set(name, value)
+        change = self.roles.set_role if name == ROLE else self.roles.set_session_user
+        change(self.services.cluster.state.roles, None if value is None else format_value(value), is_local=is_local)
+        self.follow_roles()
+        return None
+
+    def end_local_settings(self) -> None:
+        """Undo what SET LOCAL has changed."""
+        self.has_local_settings = False
+        self.settings.end_local()
+        self.roles.end_local()
+        self.follow_roles()
+
+    def follow_roles(self) -> None:
+        """Run further statements as the current user of :attr:`roles`, which may have changed."""
+        if self._identity == self.roles.current:
+            return
+        self._identity = self.roles.current
+        self.user = self._identity.user
+        self.user_id = find_role_id(self.services.cluster.state.roles, self.user)
+        self.settings.version += 1
+        self.last_statement = ""  # The other sessions of the new role can read it.
+        if self.temporary_relations is not None and self.temporary_relations.is_empty:
+            self.leave_temporary_schema()  # It is open only to the user who began it.
 
     def detach_from(self, role: Role) -> None:
-        """Go on without any privileges if the session's user is this role, which has been dropped."""
-        if self.login_user == role.name:
-            self.login_user = role.dropped_name
-        if self.user == role.name:
-            self.user = role.dropped_name
-            self._view_version = -1
+        """Go on without any privileges if the session acts as this user or role, which has been dropped."""
         if self.temporary_relations is not None and belongs_to(self.settings.temporary_schema or "", role.name):
             self.terminate()  # Its temporary tables would be open to the next user of the name.
+        self.roles.detach_from(role)
+        self.follow_roles()
 
-    def _get_limits(self) -> UserLimits:
-        """Return the user's current limits, so that a change applies to open sessions too."""
-        role = self.services.cluster.state.roles.get(self.user)
-        return NO_LIMITS if role is None else role.limits
-
-    def _check_token(self, token: NamedToken, compiled: CompiledStatement) -> None:
-        """Raise Unauthorized if the session's token is no longer valid, and MissingPrivilege if the statement would let
-        its holder obtain other credentials.
-        """
-        services = self.services
-        try:
-            admit_by_secret(services.cluster.state.roles, self.login_user, token, now_ms=services.clock.wall_ms())
-        except Unauthorized as error:
-            error.note_statement(compiled.text)  # Inline and bulk statements do not pass through ``execute``.
-            raise
-        if isinstance(compiled.plan, RolePlan):
-            raise MissingPrivilege("A session that has logged in with a token may not create or alter users or tokens")
+    def take_unreported_settings(self) -> dict[str, str]:
+        """Return the settings that a PostgreSQL client or pool keeps track of, as far as they are new to it."""
+        if self._reported_version == self.settings.version:
+            return {}
+        before = self._reported
+        self._reported = self.settings.describe_for_client() | self.roles.describe()
+        self._reported_version = self.settings.version
+        return {name: value for name, value in self._reported.items() if name != ROLE and before.get(name) != value}
 
     # --- compiling ---------------------------------------------------------------------------------------------------
 
@@ -493,7 +499,7 @@ class Session:
                 self.has_exact_times,
                 self.settings.styles,
             )
-            self._context_settings = changed
+            self._context_settings = changed if self._identity.role is None else {**changed, **self.roles.describe()}
             self._view_version = self.settings.version
 
     @property
@@ -598,6 +604,11 @@ class Session:
         self.temporary_relations = TemporaryRelations(schema)
         return True
 
+    def leave_temporary_schema(self) -> None:
+        """Forget the session's temporary schema, which has no relations."""
+        self.temporary_relations = None
+        self.settings.use_temporary_schema(None)
+
     def check_temporary_relations(self) -> None:
         """Raise TemporaryRelationLost if something other than this session removed one of its temporary relations."""
         if self.temporary_relations is not None:
@@ -640,7 +651,7 @@ class Session:
         """Return a new job context, with secrets masked, for a statement that has no plan yet."""
         services = self.services
         shown, secrets = split_secrets(text[: limits.STATEMENT_CHARS_MAX])
-        ceilings = self._get_limits()
+        ceilings = self.roles.find_ceilings(services.cluster.state.roles)
         return StatementContext(
             job_id=self._take_job_id(text),
             session_id=self.id,
@@ -691,40 +702,30 @@ class Session:
 
     async def _execute(self, compiled: CompiledStatement, parameters: Sequence[Any], *, is_refreshed: bool) -> Result:
         """Run one statement as :meth:`execute` describes."""
-        self.check_temporary_relations()
-        plan_type = type(compiled.plan)
-        if self.transaction_status == "E" and plan_type is not TransactionPlan:
-            raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
-        self._check_writable(compiled)
+        plan_type, bound = type(compiled.plan), bind_statement(compiled.plan)
+        prepare = admit(self, compiled, bound, is_refreshed=is_refreshed)
         if compiled.search_parameters:
             return await self.execute(
                 await bind_searches(self, compiled, parameters), parameters, is_refreshed=is_refreshed
             )
-        if self.settings.dump_mode == DUMP and (refresh := plan_refresh(compiled)):
-            await self.execute(refresh)
-        elif is_refreshed:
-            await self.services.execution.refresh_best_effort({uuid for _, uuid in find_scanned_tables(compiled.plan)})
-        elif unseen := self._find_tables_to_refresh(compiled.plan):
-            await self.services.execution.refresh_best_effort({uuid for _, uuid in unseen})
-            for refreshed, uuid in unseen:
-                refreshed.add(uuid)
-        dumps = self._get_dump_holds() if plan_type is not TransactionPlan else None
-        if dumps is not None:
-            await dumps.begin_statement(self, compiled.plan)
+        if prepare is not None:
+            await prepare()
         handler, is_restoring = SESSION_PLANS.get(plan_type), self.settings.dump_mode == RESTORE
         if handler is not None:
-            if self.token is not None:  # These plans make no context, and FETCH would go on returning rows.
-                self._check_token(self.token, compiled)
             result = await handler(self, compiled, parameters)
         else:
             context, timeout_s = self.make_context(compiled, parameters), self.settings.statement_timeout_s
+            dumps = self.get_dump_holds()
             try:
                 result = await self.services.execution.execute(compiled, context, timeout_s=timeout_s)
-            except CrateError:
-                if isinstance(compiled.plan, (*BULK_PLANS, CopyFromPlan, MultiStepPlan)):
-                    self._record_write(compiled.plan)  # Some of its rows may have been written.
+            except BaseException as error:
+                settle(self, compiled, bound, context, error)
                 raise
-            self._apply_effects(context, compiled.plan)
+            try:
+                settle(self, compiled, bound, context, result.rowcount)
+            except CrateError:
+                await result.aclose()
+                raise
             if dumps is not None:
                 await dumps.confirm_start(self, result)
             result.is_repeatable = plan_type is QueryPlan
@@ -737,7 +738,7 @@ class Session:
             result.notices = warn_of_losses(result.notices)
         return result
 
-    def _get_dump_holds(self) -> DumpHolds | None:
+    def get_dump_holds(self) -> DumpHolds | None:
         """Return the node's dumps if this session is one of them, which takes a transaction block."""
         return self.services.dump_holds if self.settings.dump_mode == DUMP and self.transaction_status != "I" else None
 
@@ -745,11 +746,6 @@ class Session:
         """Stop holding back retention, if this session serves a dump."""
         if self.services.dump_holds is not None:
             self.services.dump_holds.release(self)
-
-    def _check_writable(self, compiled: CompiledStatement) -> None:
-        """Raise ReadOnlyTransaction if the statement writes and the session is read-only."""
-        if self.settings.is_read_only and isinstance(compiled.plan, _WRITE_PLANS):
-            raise ReadOnlyTransaction(f"cannot execute {compiled.tag.removesuffix(' 0')} in a read-only transaction")
 
     def start(
         self,
@@ -764,15 +760,15 @@ class Session:
         :meth:`finish` or :meth:`fail` once ``on_answer`` is called. A scan is answered only if its result has at
         most ``inline_rows()`` rows, which are none by default.
         """
-        assert self.transaction_status != "E"
-        self.check_temporary_relations()
-        if type(compiled.plan) in SESSION_PLANS or compiled.notices or self._find_tables_to_refresh(compiled.plan):
+        bound = bind_statement(compiled.plan)
+        if admit(self, compiled, bound) is not None or compiled.search_parameters or bound.kind is StatementKind.OTHER:
             return Unanswered.NEEDS_TASK
-        if self.settings.dump_mode == DUMP or compiled.search_parameters:
+        # Only a task sends notices, and ends the SET LOCAL of a request.
+        if compiled.notices or bound.changes_settings or (self.has_local_settings and self.transaction_status == "I"):
             return Unanswered.NEEDS_TASK
-        if self.settings.is_read_only:
-            self._check_writable(compiled)
         context = self.make_context(compiled, parameters)
+        if bound.is_change:  # A query without set_config has nothing to settle.
+            on_answer = partial(self._settle_pending, compiled, bound, context, on_answer)
         outcome: Answer | Unanswered = Unanswered.NEEDS_TASK
         try:
             has_timeout = self.settings.statement_timeout_s is not None or context.duration_ms_max is not None
@@ -780,58 +776,31 @@ class Session:
         finally:
             if outcome is not Unanswered.PENDING:
                 self.running_job_id = None
-        if outcome is not Unanswered.NEEDS_TASK:
-            self._apply_effects(context, compiled.plan)
         return outcome
 
-    def _find_tables_to_refresh(self, plan: Plan) -> list[tuple[set[str], str]]:
-        """Return the tables to refresh so that the statement sees this session's writes and committed transactions.
+    def _settle_pending(
+        self,
+        compiled: CompiledStatement,
+        bound: BoundStatement,
+        context: StatementContext,
+        on_answer: OnAnswer,
+        answer: Any,
+    ) -> None:
+        """Settle a write that was started without a task, and pass on its row count or error."""
+        try:
+            settle(self, compiled, bound, context, answer)
+        except CrateError as error:
+            answer = error
+        on_answer(answer)
 
-        Each entry is (set in which to record the refresh, uuid of the table or partition). The list is empty for an
-        HTTP session, for access by primary key, and if the session has turned off reading its own writes.
-        """
-        written, committed = self._written, self.services.committed
-        if not (written.tables or committed.tables) or scans_nothing(plan) or self.protocol == "http":
-            return []
-        if self.settings.show(READ_OWN_WRITES) not in ("on", "true"):
-            return []
-        return [*written.find_needed_refreshes(plan), *committed.find_needed_refreshes(plan)]
-
-    def _apply_effects(self, context: StatementContext, plan: Plan) -> None:
-        """Apply an executed statement's effects to the session: changed settings, written tables and temporary
-        relations.
-        """
-        for name, (value, is_local) in context.written_settings.items():
-            if not is_local:
-                self.settings.set(name, value)
-            elif self.transaction_status != "I":
-                self.settings.set_local(name, value)
-        if type(plan) in _WRITE_PLANS:
-            self._record_write(plan)
-            if self.temporary_relations is not None and isinstance(plan, CommandPlan | CreateTableAsPlan):
-                self.temporary_relations.record(plan.command, self.services.cluster.state)
-
-    def _record_write(self, plan: Plan) -> None:
-        """Count a write in the open transaction block, and record its tables."""
-        if self.transaction_status != "I":
-            self.transaction_block.writes += 1
-        self.record_written_tables(plan)
-
-    def record_written_tables(self, plan: Plan) -> None:
-        """Record the tables that a plan writes, for read-your-writes. An HTTP session records none."""
-        if self.protocol == "http":
-            # Otherwise an HTTP client that writes a lot would pay for a refresh on each query. There, a request asks
-            # for one.
+    def record_written_tables(self, bound: BoundStatement) -> None:
+        """Record the tables that a statement writes, so that later ones see its rows."""
+        if self.own_writes is None:
             return
-        if isinstance(plan, InsertPlan | UpdatePlan | DeletePlan | CopyFromPlan):
-            self._written.add(plan.table_uuid)
+        for write in bound.writes:
+            self.own_writes.add(write.table_uuid)
             if self.transaction_status != "I":
-                self.transaction_block.written.add(plan.table_uuid)
-        elif isinstance(plan, CreateTableAsPlan):
-            self.record_written_tables(plan.insert)
-        elif isinstance(plan, MultiStepPlan):
-            for step in plan.steps:
-                self.record_written_tables(step)
+                self.transaction_block.written.add(write.table_uuid)
 
     async def execute_bulk(
         self,
@@ -839,42 +808,70 @@ class Session:
         parameter_rows: Sequence[Sequence[Any]],
         *,
         stops_at_error: bool = False,
+        is_refreshed: bool = False,
         warnings: list[str] | None = None,
     ) -> list[BulkItem]:
-        """Run one INSERT, UPDATE or DELETE for many rows of parameters.
+        """Do what a loop of :meth:`execute` does for one INSERT, UPDATE, DELETE or MERGE and many rows of parameters.
 
-        With ``stops_at_error``, stop at the first row that fails. The statement's warnings are added to ``warnings``.
+        ``stops_at_error`` stops at the first row that fails, and is only for statements that :func:`can_combine`
+        accepts. The statement's warnings are added to ``warnings``.
         """
-        assert isinstance(compiled.plan, BULK_PLANS)
-        self.check_temporary_relations()
-        if self.transaction_status == "E":
-            raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
-        self._check_writable(compiled)
-        if compiled.search_parameters:
-            return await execute_bulk_searches(
-                self, compiled, parameter_rows, stops_at_error=stops_at_error, warnings=warnings
-            )
-        context = self.make_context(compiled, ())
-        try:
-            is_read_on_thread = isinstance(compiled.plan, InsertPlan) and compiled.plan.query is None
+        bound = bind_statement(compiled.plan)
+        execution, timeout_s = self.services.execution, self.settings.statement_timeout_s
+
+        async def admit_item(parameters: Sequence[Any]) -> CompiledStatement:
+            nonlocal compiled
+            if compiled.state_version != self.services.cluster.state.version:
+                compiled = await self.compile(compiled.text, compiled.parameter_types)
+            current = await bind_searches(self, compiled, parameters) if compiled.search_parameters else compiled
+            if (prepare := admit(self, current, bind_statement(current.plan), is_refreshed=is_refreshed)) is not None:
+                await prepare()
+            self.record_written_tables(bind_statement(current.plan))
+            return current
+
+        async def write(context: StatementContext) -> list[BulkItem]:
+            is_read_on_thread = isinstance(compiled.plan, InsertPlan) and bound.kind is StatementKind.DIRECT_WRITE
             if not is_read_on_thread and isinstance(parameter_rows, ParameterColumns):
                 if parameter_rows.has_many_texts:
                     await trio.to_thread.run_sync(parameter_rows.decode_objects)
                 else:
                     parameter_rows.decode_objects()
-            with self._audit(compiled, ()):  # TRUNCATE can run this way.
-                return await self.services.execution.execute_bulk(
-                    compiled,
-                    context,
-                    parameter_rows,
-                    timeout_s=self.settings.statement_timeout_s,
-                    stops_at_error=stops_at_error,
-                )
+            try:
+                with self._audit(compiled, ()):  # TRUNCATE can run this way.
+                    if can_combine(compiled):
+                        return await execution.execute_bulk(
+                            compiled, context, parameter_rows, timeout_s=timeout_s, stops_at_error=stops_at_error
+                        )
+                    assert not stops_at_error
+                    return await execution.execute_in_turn(
+                        compiled, context, parameter_rows, admit_item, timeout_s=timeout_s
+                    )
+            finally:
+                if warnings is not None:
+                    warnings.extend([warning for warning in context.warnings if warning not in warnings])
+
+        return await self._write_many(compiled, write, _summarize_items)
+
+    async def _write_many(
+        self,
+        compiled: CompiledStatement,
+        write: Callable[[StatementContext], Awaitable[_T]],
+        summarize: Callable[[_T], int | CrateError],
+    ) -> _T:
+        """Admit, run and settle a statement that takes many rows. ``summarize`` gives the outcome to settle."""
+        bound = bind_statement(compiled.plan)
+        if (prepare := admit(self, compiled, bound)) is not None:
+            await prepare()
+        context = self.make_context(compiled, ())
+        try:
+            result = await write(context)
+        except BaseException as error:
+            settle(self, compiled, bound, context, error)
+            raise
         finally:
             self.finish()
-            self._record_write(compiled.plan)  # Even after an error, some of the rows may have been written.
-            if warnings is not None:
-                warnings += [warning for warning in context.warnings if warning not in warnings]
+        settle(self, compiled, bound, context, summarize(result))
+        return result
 
     async def insert_batch(
         self,
@@ -889,41 +886,46 @@ class Session:
 
         A trial finds the errors, and writes no row.
         """
-        self._check_writable(compiled)
-        context, timeout_s = self.make_context(compiled, ()), self.settings.statement_timeout_s
-        try:
-            return await self.services.execution.insert_batch(
-                compiled, context, batch, flat, timeout_s=timeout_s, is_trial=is_trial, ids=ids
-            )
-        finally:
-            self.finish()
-            self._record_write(compiled.plan)
+        insert = partial(
+            self.services.execution.insert_batch,
+            compiled,
+            batch=batch,
+            flat=flat,
+            timeout_s=self.settings.statement_timeout_s,
+            is_trial=is_trial,
+            ids=ids,
+        )
+        return await self._write_many(compiled, insert, lambda result: result.written)
 
     async def insert_rows(
         self, statements: Sequence[tuple[CompiledStatement, Sequence[Sequence[Any]], list[str] | None]]
     ) -> list[BatchResult | None]:
         """Run INSERTs for a few rows of parameters each. One whose result is None has to be run as a batch instead."""
-        if self.settings.is_read_only:
-            return [None] * len(statements)
+        bounds = [bind_statement(compiled.plan) for compiled, _, _ in statements]
+        for (compiled, _, _), bound in zip(statements, bounds, strict=True):
+            if (prepare := admit(self, compiled, bound)) is not None:
+                await prepare()
+        jobs = [
+            RowStatement(compiled, self.make_context(compiled, ()), rows, ids) for compiled, rows, ids in statements
+        ]
         try:
-            jobs = [
-                RowStatement(statement, self.make_context(statement, ()), rows, ids)
-                for statement, rows, ids in statements
-            ]
-            return await self.services.execution.row_statements.insert(
-                jobs, timeout_s=self.settings.statement_timeout_s
-            )
+            timeout_s = self.settings.statement_timeout_s
+            results = await self.services.execution.row_statements.insert(jobs, timeout_s=timeout_s)
+        except BaseException as error:
+            for job, bound in zip(jobs, bounds, strict=True):
+                settle(self, job.compiled, bound, job.context, error)
+            raise
         finally:
             self.finish()
-            for compiled, _, _ in statements:
-                self._record_write(compiled.plan)
+        for job, bound, result in zip(jobs, bounds, results, strict=True):
+            settle(self, job.compiled, bound, job.context, 0 if result is None else result.written)
+        return results
 
     def make_context(self, compiled: CompiledStatement, parameters: Sequence[Any]) -> StatementContext:
         """Create the context of a new job for the statement, and make that job the target of cancel requests."""
-        if self.token is not None:
-            self._check_token(self.token, compiled)
         self._update_view()
-        services, ceilings = self.services, self._get_limits()
+        services = self.services
+        ceilings = self.roles.find_ceilings(services.cluster.state.roles)
         job_id = services.clock.new_id() if self._compile_job is None else self._take_job_id(compiled.text)
         self.running_job_id = self.last_job_id = job_id
         # Statements that read files or define objects are never cacheable.
@@ -940,7 +942,7 @@ class Session:
                 intervals.without_micros(value) if value and kind == INTERVAL else value for value, kind in typed
             ]
         settings = self._context_settings
-        if self.transaction_status != "I" and (dumps := self._get_dump_holds()) is not None:
+        if self.transaction_status != "I" and (dumps := self.get_dump_holds()) is not None:
             settings = {**settings, DUMP_SNAPSHOT: dumps.export_snapshot(self)}
         return StatementContext(
             job_id=job_id,
@@ -974,15 +976,23 @@ class Session:
         """Record that the current statement has ended and its Result is no longer in use."""
         self.running_job_id = None
 
-    def fail(self, error: CrateError, request: str = "") -> None:
-        """Record that the client is told this error for the current statement, or for a ``request`` that is none.
+    def fail(self, error: CrateError, request: str = "") -> CrateError:
+        """Record that the current statement, or a ``request`` that is none, has failed. Return the error to send.
 
-        This aborts an open transaction block, if the protocol does that. A refusal goes to the audit log.
+        This aborts an open transaction block, if the protocol does that, and the error then says which of the block's
+        changes stay. A refusal goes to the audit log.
         """
         self.audit_refusal(request or self.last_statement, error)
         self.running_job_id = None
-        if self.transaction_status == "T" and self._aborts_transactions:
+        if self.transaction_status != "T":
+            return error
+        if self._aborts_transactions:
             self.transaction_status = "E"
+        staying = self.transaction_block.describe_changes()
+        if staying and staying not in error.message:
+            error = error.copy()
+            error.message = f"{error.message} ({staying})"
+        return error
 
     def cancel(self) -> bool:
         """Cancel the running statement at the client's request. Return False if there is none."""
@@ -1018,6 +1028,19 @@ class Session:
         for name in list(self.cursors):
             if holdable or not self.cursors[name].is_holdable:
                 await self.cursors.pop(name).aclose()
+
+
+def can_combine(compiled: CompiledStatement) -> bool:
+    """Return True if the executions of a statement with different parameters can be combined into one write."""
+    is_direct = bind_statement(compiled.plan).kind is StatementKind.DIRECT_WRITE
+    return is_direct and compiled.columns is None and not compiled.search_parameters
+
+
+def _summarize_items(items: Sequence[BulkItem]) -> int | CrateError:
+    """Return the first row count of a bulk write that is not 0, or else its first error, or else 0."""
+    counts = (item.rowcount for item in items if item.rowcount)
+    errors = (item.error for item in items if item.error is not None)
+    return next(counts, 0) or next(errors, 0)
 
 
 def check_parameter_count(given: int, wanted: int) -> None:

@@ -5,18 +5,23 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+import contextlib
+import math
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
+
+import trio
 
 from cratepy import limits
 from cratepy.errors import (
     CursorExists,
     CursorUnknown,
+    StatementTimeout,
     TooManyRequests,
     UnsupportedFeature,
 )
 from cratepy.execution.results import Result
-from cratepy.model.catalog.temporary_schemas import DISCARD_TEMPORARY
+from cratepy.model.cluster.commands import DropSchema
 from cratepy.model.plan.expressions import Cast, Expression, Literal
 from cratepy.model.plan.plans import (
     AddColumnsPlan,
@@ -39,6 +44,7 @@ from cratepy.model.plan.plans import (
     TransactionPlan,
 )
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.model.settings.session_settings import SESSION_AUTHORIZATION
 from cratepy.server.client_memory import KeptMemory
 from cratepy.server.session import nested_statements, new_columns
 from cratepy.server.session.cursors import Cursor
@@ -57,22 +63,18 @@ async def _set(session: Session, compiled: CompiledStatement, parameters: Sequen
     """Execute SET or SET LOCAL on the session's settings."""
     plan = compiled.plan
     assert isinstance(plan, SetPlan)
-    if plan.is_local and session.transaction_status == "I" and plan.values[0][0] != "session_authorization":
-        return Result(rowcount=0, warnings=("SET LOCAL can only be used in transaction blocks",))
-    change = session.settings.set_local if plan.is_local else session.settings.set
+    is_outside_block = plan.is_local and session.transaction_status == "I" and not session.is_in_script
+    warnings = ("SET LOCAL can only be used in transaction blocks",) if is_outside_block else ()
     notices: list[str] = []
     grouped: dict[str, list[Expression | None]] = {}
     for name, expression in plan.values:
         grouped.setdefault(name, []).append(expression)
     for name, expressions in grouped.items():
         values = [None if e is None else _evaluate_constant(session, e, compiled, parameters) for e in expressions]
-        if name == "session_authorization":
-            session.set_authorization(None if values[0] is None else str(values[0]))
-            continue
-        notice = change(name, values[0] if len(values) == 1 else values)
+        notice = session.change_setting(name, values[0] if len(values) == 1 else values, is_local=plan.is_local)
         if notice is not None:
             notices.append(notice)
-    return Result(rowcount=0, notices=tuple(notices))
+    return Result(rowcount=0, notices=tuple(notices), warnings=warnings)
 
 
 def _evaluate_constant(
@@ -94,10 +96,10 @@ async def _reset(session: Session, compiled: CompiledStatement, parameters: Sequ
     """Execute RESET on the session's settings."""
     plan = compiled.plan
     assert isinstance(plan, ResetPlan)
-    if plan.name == "session_authorization":
-        session.set_authorization(None)
+    if plan.name is None:
+        session.settings.reset(None)  # As in PostgreSQL, RESET ALL keeps the role.
     else:
-        session.settings.reset(plan.name)
+        session.change_setting(plan.name, None)
     return Result(rowcount=0)
 
 
@@ -108,10 +110,8 @@ async def _show(session: Session, compiled: CompiledStatement, parameters: Seque
     columns = compiled.columns or show_columns(plan)
     if plan.name is None:
         return Result(columns=columns, rows=list(session.settings.show_all()))
-    name = plan.name
-    if name.lower() == "session_authorization":
-        return Result(columns=columns, rows=[(session.user,)])
-    return Result(columns=columns, rows=[(session.settings.show(name),)])
+    value = session.roles.describe().get(plan.name.lower()) or session.settings.show(plan.name)
+    return Result(columns=columns, rows=[(value,)])
 
 
 async def _reject_copy_stream(_session: Session, _compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
@@ -140,8 +140,9 @@ async def _declare(session: Session, compiled: CompiledStatement, parameters: Se
         reads_catalog=compiled.reads_catalog,
     )
     context = session.make_context(query, parameters)
-    # No statement timeout applies, because the cursor outlives its DECLARE. The user's ceiling does apply.
-    result = await session.services.execution.execute(query, context, timeout_s=None)
+    # The job has no timeout, because it outlives its DECLARE. The user's ceiling does apply.
+    with _limit_time(session, context.job_id):
+        result = await session.services.execution.execute(query, context, timeout_s=None)
     memory = KeptMemory(session.services.client_memory)
     try:
         memory.grow(result.estimate_bytes())
@@ -161,6 +162,17 @@ async def _declare(session: Session, compiled: CompiledStatement, parameters: Se
     return Result(rowcount=0)
 
 
+@contextlib.contextmanager
+def _limit_time(session: Session, job_id: str) -> Iterator[None]:
+    """Apply ``statement_timeout`` to one DECLARE or FETCH. If it passes, stop the cursor's job and raise its error."""
+    with trio.move_on_after(session.settings.statement_timeout_s or math.inf) as scope:
+        yield
+    if scope.cancelled_caught:
+        error = StatementTimeout(f"Job killed. statement_timeout ({session.settings.show('statement_timeout')})")
+        session.services.execution.cancel(job_id, error)
+        raise error
+
+
 async def _fetch(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
     """Execute FETCH or MOVE on a cursor."""
     plan = compiled.plan
@@ -170,7 +182,8 @@ async def _fetch(session: Session, compiled: CompiledStatement, parameters: Sequ
         raise CursorUnknown(f"No cursor named `{plan.name}` available")
     # The cursor's job does the work, so a cancel request during FETCH must target it.
     session.running_job_id = cursor.job_id
-    rows = await cursor.fetch(plan)
+    with _limit_time(session, cursor.job_id):
+        rows = await cursor.fetch(plan)
     session.finish()
     if plan.is_move:
         return Result(rowcount=len(rows), warnings=cursor.take_warnings())
@@ -201,13 +214,14 @@ async def _deallocate_plan(session: Session, compiled: CompiledStatement, parame
         limits.PREPARED_TEXT_COPIES * sum(len(prepared.text) for prepared in session.prepared.values())
     )
     if plan.discards_session:
-        if session.user != session.login_user:
-            session.set_authorization(None)
+        session.change_setting(SESSION_AUTHORIZATION, None)
         await session.close_cursors()
         session.settings.reset(None)
         session.sequence_values.clear()
-        if session.settings.temporary_schema is not None:
-            await nested_statements.run_text(session, DISCARD_TEMPORARY)
+        if (schema := session.settings.temporary_schema) is not None:
+            # No privileges are checked, because the tables may belong to a role that the session has left.
+            await session.services.execution.cluster.submit(DropSchema(names=(schema,), if_exists=True, cascade=True))
+            session.leave_temporary_schema()
     return Result(rowcount=0)
 
 

@@ -14,10 +14,12 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import SettingUnknown, UnsupportedFeature, suggest_name
+from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath
 from cratepy.model.settings.client_encodings import Encoding, find_client_encoding
+from cratepy.model.settings.ignored_session_settings import explain_ignored_value
 from cratepy.model.settings.session_settings import (
     CLIENT_ENCODING,
     COMPATIBILITY,
@@ -26,7 +28,9 @@ from cratepy.model.settings.session_settings import (
     DUMP_MODE,
     POSTGRES,
     POSTGRES_DEFAULTS,
+    READ_OWN_WRITES,
     RESTORE,
+    ROLE,
     SETTINGS,
     SILENT_SETTINGS,
     SQL_DIALECT,
@@ -57,6 +61,9 @@ _DUMP_MODE_SETTINGS: Final = {
     DUMP: {COMPATIBILITY: POSTGRES, UNENFORCED: "notice", TIME_ZONE: UTC.name, "search_path": "pg_catalog"},
     RESTORE: {COMPATIBILITY: POSTGRES},
 }
+#: The initial values that a saved session keeps. The others come from its user and its request again.
+_SAVED_INITIAL: Final = (TIME_ZONE, COMPATIBILITY, CLIENT_ENCODING)
+_BLOCK_IS_READ_ONLY: Final = "transaction_read_only"
 
 
 class SavedSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -85,12 +92,10 @@ class SessionSettings:
         self.encoding: Encoding | None = None
         #: Called with the client's encoding after every change of a setting.
         self.on_encoding: Callable[[Encoding | None], None] | None = None
-        #: The time zone, the compatibility and the encoding that the session started with, to which RESET returns.
+        #: The values that the session started with, from its user and its connection. RESET returns to them.
         self._initial: dict[str, str] = {}
         #: The time zone of the current HTTP request.
         self._request_zone: str | None = None
-        self._reported: dict[str, str] = _report_styles(Styles(), UTC.name)
-        self._reported_version = 0
         self._values: dict[str, str] = {}
         #: The values that SET LOCAL overrides until the transaction block ends. None stands for the default.
         self._overridden: dict[str, str | None] = {}
@@ -101,11 +106,12 @@ class SessionSettings:
         self.search_path: tuple[str, ...] = DEFAULT_SEARCH_PATH
         self.statement_timeout_s: float | None = None
         self.is_read_only = False
+        self.reads_own_writes = True
         #: True if ``compatibility`` is ``postgres``.
         self.is_postgres = False
         self.dump_mode = "off"
         self._has_empty_search_path = False
-        #: The values that were set, and those that other settings or the start of the session imply.
+        #: The values that were set, and those that other settings imply.
         self._effective: dict[str, str] = {}
 
     def set(self, name: str, value: Any) -> str | None:
@@ -130,14 +136,16 @@ class SessionSettings:
             self._values[name] = parse_date_style(text, self._values.get(name, "ISO"))
         elif name == "intervalstyle" and self._has_styles:
             self._values[name] = check_choice(name, text.lower(), INTERVAL_STYLE_NAMES)
-        elif name in ("intervalstyle", "bytea_output") and text.lower() != SILENT_SETTINGS[name].default:
+        elif name == "intervalstyle" and text.lower() != SILENT_SETTINGS[name].default:
             self._values[name] = text
             notice = f"{name} {text} has no effect: values are written in the style {SILENT_SETTINGS[name].default}"
         else:
             self._values[name] = normalize_value(name, text)
             # Any name is accepted, because clients set many that only PostgreSQL has.
             is_known = name in DEFINITIONS or name in SILENT_SETTINGS
-            if not is_known and (suggestion := suggest_name(name, DEFINITIONS)):
+            if warning := explain_ignored_value(name, text):
+                notice = WarningText(warning)
+            elif not is_known and (suggestion := suggest_name(name, DEFINITIONS)):
                 notice = f"{name} is not a known setting and has no effect{suggestion}"
         if name == "search_path":
             self._has_empty_search_path = not text
@@ -158,8 +166,12 @@ class SessionSettings:
     def apply_user_settings(self, stored: Mapping[str, SettingValue]) -> None:
         """Set the stored settings of a user. Invalid ones are ignored, and so are styles if the protocol has none."""
         for name, value in read_user_settings(stored).items():
-            if name not in ("datestyle", "intervalstyle") or self._has_styles:
+            if name != ROLE and (name not in ("datestyle", "intervalstyle") or self._has_styles):
                 self.set(name, value)
+
+    def list_ignored(self) -> list[str]:
+        """Return a warning for each current value that is not obeyed."""
+        return [warning for name, text in self._values.items() if (warning := explain_ignored_value(name, text))]
 
     def reset_user_sql_settings(self) -> None:
         """Reset the settings that are meant for the SQL of a user, in a session whose statements the server writes.
@@ -168,6 +180,7 @@ class SessionSettings:
         """
         closed_paths = self._values.get(CLOSED_PATHS, "").split(", ")
         for name in sorted(USER_SQL_SETTINGS.intersection(self._values)):
+            self._initial.pop(name, None)
             self.reset(name)
         if AccessPath.SERIES_ROWS in closed_paths:
             self.set(CLOSED_PATHS, AccessPath.SERIES_ROWS.value)
@@ -192,10 +205,14 @@ class SessionSettings:
         """Return the settings in the form that :meth:`restore` takes."""
         lasting = {name: text for name, text in (self._values | self._overridden).items() if text is not None}
         local = {name: text for name in self._overridden if (text := self._values.get(name)) != lasting.get(name)}
-        return SavedSettings(initial=dict(self._initial), values=lasting, local=local)
+        initial = {name: self._initial[name] for name in _SAVED_INITIAL if name in self._initial}
+        return SavedSettings(initial=initial, values=lasting, local=local)
 
     def restore(self, saved: SavedSettings) -> None:
         """Replace all settings with saved ones, which are validated as for SET. Raises CrateError."""
+        # Earlier versions left out the values that had been reset.
+        saved = msgspec.structs.replace(saved, values=saved.initial | saved.values)
+        initial = {name: text for name, text in self._initial.items() if name not in _SAVED_INITIAL}
         self._initial = {}
         for values in (saved.initial, saved.values):
             self.reset(None)
@@ -205,24 +222,30 @@ class SessionSettings:
                 if name != DUMP_MODE:
                     self.set(name, text)
             if values is saved.initial:
-                self.keep_as_defaults()
+                initial |= self._values
+        self._initial = initial
         for name in sorted(saved.local, key=lambda name: name != DUMP_MODE):
             self.set_local(name, saved.local[name])
         if self.save() != saved:
             raise UnsupportedFeature("this node gives its settings other values")
 
-    def take_unreported_styles(self) -> tuple[tuple[str, str], ...]:
-        """Return those of DateStyle, IntervalStyle, TimeZone and client_encoding that changed since the last call."""
-        if self._reported_version == self.version:
-            return ()
-        before, self._reported = self._reported, _report_styles(self.styles or Styles(), self._zone_name)
-        self._reported_version = self.version
-        return tuple(pair for pair in self._reported.items() if pair not in before.items())
+    def describe_for_client(self) -> dict[str, str]:
+        """Return the settings of whose changes a PostgreSQL client is told, with PostgreSQL's spelling."""
+        styles = self.styles or Styles()
+        application = self._values.get("application_name", "").partition("\0")[0]
+        is_read_only = self._values.get("default_transaction_read_only", "off").lower() in TRUE_WORDS
+        return {
+            CLIENT_ENCODING: styles.encoding.name if styles.encoding else "UTF8",
+            "DateStyle": f"{styles.date}, {styles.order}",
+            "IntervalStyle": styles.interval,
+            "TimeZone": self._zone_name,
+            "application_name": application[: limits.REPORTED_SETTING_CHARS_MAX],
+            "default_transaction_read_only": "on" if is_read_only else "off",
+        }
 
     def keep_as_defaults(self) -> None:
-        """Make RESET return to the current time zone, compatibility and encoding, once the session has started."""
-        names = (TIME_ZONE, COMPATIBILITY, CLIENT_ENCODING)
-        self._initial |= {name: self._values[name] for name in names if name in self._values}
+        """Make RESET return to the current values, once the session has started."""
+        self._initial = dict(self._values)
 
     def use_request_zone(self, text: str | None) -> None:
         """Override the time zone for an HTTP request, or stop doing so for None. Raise BadRequest if it is unknown."""
@@ -235,7 +258,7 @@ class SessionSettings:
     def _zone_name(self) -> str:
         return self._request_zone or self._effective.get(TIME_ZONE, UTC.name)
 
-    def use_temporary_schema(self, name: str) -> None:
+    def use_temporary_schema(self, name: str | None) -> None:
         """Make ``name`` the session's temporary schema, which puts it first in the search path."""
         self.temporary_schema = name
         self._on_change()
@@ -247,15 +270,22 @@ class SessionSettings:
                 self._values[definition.name] = normalize_boolean(text)
 
     def reset(self, name: str | None) -> None:
-        """Reset a setting to its default, or all settings if ``name`` is None."""
-        self._overridden = {key: text for key, text in self._overridden.items() if name and key != name.lower()}
-        self._has_empty_search_path &= name is not None and name.lower() != "search_path"
+        """Return a setting to the value that the session started with, or all settings if ``name`` is None."""
+        known = self._values | self._initial | self._overridden
         if name is None:
-            self._values.clear()
+            # A READ ONLY block stays that.
+            names = [key for key in known if key != _BLOCK_IS_READ_ONLY or key not in self._overridden]
         elif name.lower() == "optimizer":
-            self._values = {k: v for k, v in self._values.items() if not k.startswith("optimizer_")}
+            names = [key for key in known if key.startswith("optimizer_")]
         else:
-            self._values.pop(name.lower(), None)
+            names = [name.lower()]
+        self._has_empty_search_path &= "search_path" not in names
+        for key in names:
+            self._overridden.pop(key, None)
+            if key in self._initial:
+                self._values[key] = self._initial[key]
+            else:
+                self._values.pop(key, None)
         self._on_change()
 
     def show(self, name: str) -> str | None:
@@ -276,7 +306,7 @@ class SessionSettings:
         return [
             (
                 definition.name,
-                (self._initial | self._values).get(definition.name, definition.default),
+                self._values.get(definition.name, definition.default),
                 definition.description,
             )
             for definition in SETTINGS
@@ -303,7 +333,7 @@ class SessionSettings:
     def _on_change(self) -> None:
         """Increase ``version`` and recompute everything that is derived from the settings."""
         self.version += 1
-        given = self._initial | self._values
+        given = dict(self._values)
         self.is_postgres = given.get(COMPATIBILITY) == POSTGRES
         self.dump_mode = given.get(DUMP_MODE, "off")
         self._effective = POSTGRES_DEFAULTS | given if self.is_postgres else given
@@ -320,20 +350,11 @@ class SessionSettings:
         styles = Styles(date, order or "MDY", interval_style, self.zone, self.is_postgres, is_dump, self.encoding)
         self.styles = styles if self._has_styles and styles != Styles() else None
         by_default = self._values.get("default_transaction_read_only", "off")
-        self.is_read_only = self._values.get("transaction_read_only", by_default).lower() in TRUE_WORDS
+        self.is_read_only = self._values.get(_BLOCK_IS_READ_ONLY, by_default).lower() in TRUE_WORDS
+        self.reads_own_writes = given.get(READ_OWN_WRITES, "on").lower() in TRUE_WORDS
         timeout = self._values.get("statement_timeout")
         milliseconds = duration_ms(timeout) if timeout else 0
         self.statement_timeout_s = milliseconds / 1000 if milliseconds else None
-
-
-def _report_styles(styles: Styles, zone_name: str) -> dict[str, str]:
-    """Return the parameters that tell a PostgreSQL client how times and text are written."""
-    return {
-        "DateStyle": f"{styles.date}, {styles.order}",
-        "IntervalStyle": styles.interval,
-        "TimeZone": zone_name,
-        CLIENT_ENCODING: styles.encoding.name if styles.encoding else "UTF8",
-    }
 
 
 def _parse_search_path(text: str | None) -> tuple[str, ...]:

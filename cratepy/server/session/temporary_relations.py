@@ -45,6 +45,11 @@ class TemporaryRelations:
         #: The version of the cluster state in which the session itself last removed or renamed a relation.
         self._removal_version = -1
 
+    @property
+    def is_empty(self) -> bool:
+        """True if the session has dropped all of its temporary relations."""
+        return not self._expected_oids
+
     def check(self, state: ClusterState) -> None:
         """Raise TemporaryRelationLost if an expected relation is not in the state."""
         if state.version == self._checked_version:

@@ -9,34 +9,16 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from cratepy import limits
-from cratepy.errors import InFailedTransaction, SavepointUnknown, TooManyRequests, UnsupportedFeature
+from cratepy.errors import InFailedTransaction, TooManyRequests, UnsupportedFeature
 from cratepy.execution.results import Result
 from cratepy.model.plan.plans import CompiledStatement, TransactionPlan
-from cratepy.model.settings.session_settings import DUMP
-from cratepy.server.session.unrefreshed_writes import UnrefreshedWrites
+from cratepy.model.settings.session_settings import DUMP, ROLLBACK_AFTER_WRITES
+from cratepy.server.session.transaction_block import TransactionBlock
 
 if TYPE_CHECKING:
     from cratepy.server.session.session import Session
 
 ROLLBACK_WARNING: Final = "there are no transactions: what was written since BEGIN stays written"
-
-
-class TransactionBlock:
-    """The writes and savepoints of a session since BEGIN."""
-
-    def __init__(self) -> None:
-        #: The number of write statements.
-        self.writes = 0
-        self.written = UnrefreshedWrites()
-        #: The savepoint names, oldest first, each with the value of ``writes`` when it was set.
-        self.savepoints: list[tuple[str | None, int]] = []
-
-    def find_savepoint(self, name: str | None) -> int:
-        """Return the index of the newest savepoint with this name. Raises SavepointUnknown."""
-        for index in reversed(range(len(self.savepoints))):
-            if self.savepoints[index][0] == name:
-                return index
-        raise SavepointUnknown(f'savepoint "{name}" does not exist')
 
 
 async def run_transaction_statement(
@@ -50,17 +32,7 @@ async def run_transaction_statement(
     if status == "I" and plan.action not in ("begin", "set_default"):
         warning: str | None = "there is no transaction in progress"
     elif plan.action in ("commit", "rollback"):
-        warning = (
-            ROLLBACK_WARNING
-            if session.transaction_block.writes and (plan.action == "rollback" or status == "E")
-            else None
-        )
-        for table_uuid in session.transaction_block.written.tables:
-            session.services.committed.add(table_uuid)
-        session.transaction_status, session.transaction_block = "I", TransactionBlock()
-        session.settings.end_local()
-        session.end_dump()
-        await session.close_cursors(holdable=False)
+        warning = await _end_block(session, is_rollback=plan.action == "rollback" or status == "E")
     elif plan.action == "set_snapshot":
         if session.settings.dump_mode != DUMP or session.services.dump_holds is None:
             raise UnsupportedFeature("SET TRANSACTION SNAPSHOT is supported only in the sessions of pg_dump")
@@ -69,6 +41,34 @@ async def run_transaction_statement(
     else:
         warning = _change_block(session, plan)
     return Result(rowcount=0, warnings=(warning,) if warning else ())
+
+
+async def _end_block(session: Session, *, is_rollback: bool) -> str | None:
+    """End the transaction block, and return a warning for the client or None. The block also ends if this raises."""
+    block = session.transaction_block
+    try:
+        return _roll_back(session, depth=0, since=0) if is_rollback else None
+    finally:
+        for table_uuid in block.written.tables:
+            session.services.committed.add(table_uuid)
+        session.transaction_status = "I"
+        session.transaction_block = TransactionBlock()
+        session.end_local_settings()
+        session.end_dump()
+        await session.close_cursors(holdable=False)
+
+
+def _roll_back(session: Session, *, depth: int, since: int) -> str | None:
+    """Return to the role of BEGIN or of a savepoint, and report the changes after the first ``since``, which stay.
+
+    The report is a warning, or UnsupportedFeature if the session has asked for an error.
+    """
+    session.roles.roll_back(depth)
+    session.follow_roles()
+    staying = session.transaction_block.describe_changes(since)
+    if staying and session.settings.show(ROLLBACK_AFTER_WRITES) == "error":
+        raise UnsupportedFeature(f"ROLLBACK has undone nothing, because {staying}")
+    return ROLLBACK_WARNING if staying else None
 
 
 def _change_block(session: Session, plan: TransactionPlan) -> str | None:
@@ -86,14 +86,16 @@ def _change_block(session: Session, plan: TransactionPlan) -> str | None:
             return "there is already a transaction in progress"
         case "begin":
             session.transaction_status = "T"
+            session.roles.save(depth=0)
         case "savepoint":
             if len(block.savepoints) >= limits.SAVEPOINTS_MAX:
                 raise TooManyRequests(f"A transaction block has at most {limits.SAVEPOINTS_MAX} savepoints")
-            block.savepoints.append((plan.name, block.writes))
+            block.savepoints.append((plan.name, block.change_count))
+            session.roles.save(depth=len(block.savepoints))
         case "release":
             del block.savepoints[block.find_savepoint(plan.name) :]
         case "rollback_to":
             del block.savepoints[block.find_savepoint(plan.name) + 1 :]
             session.transaction_status = "T"
-            return ROLLBACK_WARNING if block.writes > block.savepoints[-1][1] else None
+            return _roll_back(session, depth=len(block.savepoints), since=block.savepoints[-1][1])
     return None

@@ -5,11 +5,9 @@ Writers pay nothing for it.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from cratepy import limits
-from cratepy.model.plan.plans import Plan
-from cratepy.model.plan.scanned_tables import find_scanned_tables
 
 
 class UnrefreshedWrites:
@@ -25,15 +23,17 @@ class UnrefreshedWrites:
         Earlier refreshes of it no longer count. The oldest entry is forgotten if there are too many.
         """
         # Use a new set, so that a refresh already in progress does not count for this write.
+        self.tables.pop(table_uuid, None)
         self.tables[table_uuid] = set()
         if len(self.tables) > limits.SESSION_WRITTEN_TABLES_MAX:
             del self.tables[next(iter(self.tables))]
 
-    def find_needed_refreshes(self, plan: Plan) -> Iterator[tuple[set[str], str]]:
-        """Yield each table or partition that must be refreshed before the plan runs, as (set to record the refresh in,
-        uuid).
+    def find_needed_refreshes(self, scanned: Iterable[tuple[str, str]]) -> Iterator[tuple[set[str], str]]:
+        """Yield those of a statement's scanned tables and partitions that must be refreshed before it runs.
+
+        Each comes as (set to record the refresh in, uuid).
         """
-        for table, uuid in find_scanned_tables(plan):
+        for table, uuid in scanned if self.tables else ():
             refreshed = self.tables.get(table)
             if refreshed is not None and uuid not in refreshed:
                 yield refreshed, uuid

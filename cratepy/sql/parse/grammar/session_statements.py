@@ -36,6 +36,9 @@ def parse_set(cursor: Cursor) -> Statement:
         return _parse_transaction_modes(cursor, "set")
     if cursor.take_words("time", "zone"):
         return statement_tree.SetStatement(scope=scope, values=(("timezone", parse_time_zone(cursor)),))
+    if cursor.key == "role" and cursor.peek() not in ("=", "to", ".", "["):
+        cursor.advance()
+        return statement_tree.SetStatement(scope=scope, values=(("role", (parse_setting_value(cursor),)),))
     if cursor.take("names"):
         value: tuple[Node, ...] | None = None if cursor.take("default") else (parse_setting_value(cursor),)
         return statement_tree.SetStatement(scope=scope, values=(("client_encoding", value),))
