@@ -65,7 +65,8 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
     state = role_identities.restore_denials(before, state, command)
     if command.is_of_this_cluster:
         state = role_identities.return_views(state)
-    restore = replace(restore, deferred=defer_metadata(state, command))
+    state, deferred = defer_metadata(before, state, command)
+    restore = replace(restore, deferred=deferred)
     # A node of an earlier version could become the master, and would lose what is held back.
     if not restore.entries or not state.all_nodes_have(Capability.COMPLETE_RESTORES):
         state, restore = install_metadata(state, restore)

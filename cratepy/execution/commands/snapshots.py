@@ -263,10 +263,11 @@ class SnapshotStatements:
         state = await self._cluster.wait_for(has_ended, timeout_s=float("inf"))
         ended = state.restores.get(command.restore.id)
         if ended is not None and ended.state == "FAILURE":
+            has_metadata = command.objects or command.settings or command.roles
+            remainder = ". In that case, restore METADATA afterwards" if has_metadata else ""
             raise RestoreFailed(
                 f"[{ended.repository}:{ended.snapshot}] {ended.reason}. None of its rows was kept: "
-                "RESTORE can be repeated when the "
-                "reason is gone, or for the other tables by name"
+                f"RESTORE can be repeated when the reason is gone, or for the other tables by name{remainder}"
             )
         return [ended.reason] if ended is not None and ended.reason else []
 

@@ -13,6 +13,7 @@ import msgspec
 
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.roles import Role
 from cratepy.model.catalog.schema import SettingValue
 
 #: ``ABORTED`` means that DROP SNAPSHOT has stopped the snapshot and its files are being removed.
@@ -55,6 +56,8 @@ class DeferredMetadata(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     settings: dict[str, SettingValue]
     #: The persistent values of these settings when the restore began. One that is changed meanwhile is not restored.
     settings_before: dict[str, SettingValue]
+    #: The credentials of the users who had none in this cluster. These records have no privileges.
+    logins: tuple[Role, ...] = ()
 
 
 class RunningRestore(msgspec.Struct, frozen=True, gc=False, kw_only=True):

@@ -39,8 +39,12 @@ def describe_lost_sequences(
 
 def describe_lost_users(command: BeginRestore, saved_roles: Sequence[Role], after: ClusterState) -> Iterator[str]:
     """Yield a warning for the users and tokens that a restore has left out, and for each view that lacks its owner."""
+    restore = after.restores.get(command.restore.id)
+    roles = dict(after.roles)
+    if restore is not None and restore.deferred is not None:
+        roles.update((login.name, login) for login in restore.deferred.logins)
     for saved in saved_roles:
-        if (role := after.roles.get(saved.name)) is None:
+        if (role := roles.get(saved.name)) is None:
             continue
         if command.is_of_this_cluster and role.id not in (saved.id, 0):
             yield f"User '{saved.name}' was not restored: a later user has that name, and owns objects"
