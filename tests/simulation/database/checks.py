@@ -16,7 +16,7 @@ from cratepy.storage.manifest import decode_payload
 from cratepy.storage.repository.layout import data_names
 from tests.simulation.database.cluster import REPOSITORY_PATH, Cluster
 from tests.simulation.database.layouts import RowKey
-from tests.simulation.database.model import COLUMN_NAMES, Database, Rollup, Row, Table
+from tests.simulation.database.model import COLUMN_NAMES, ORDERS_SCHEMA, Database, Rollup, Row, Table
 from tests.simulation.database.values import NUMBERS, TYPE_IDS, make_comparable
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.protocol_clients import Refused
@@ -75,7 +75,8 @@ async def check_filter(cluster: Cluster, database: Database, name: str, column: 
 
 async def check_catalog(cluster: Cluster, database: Database) -> None:
     """Check the users' privileges, that they take effect, and that the cluster has the model's tables and rollups."""
-    names = {table.definition.name.name for table in cluster.state.tables.values() if table.definition.is_relation}
+    relations = (table.definition.name for table in cluster.state.tables.values() if table.definition.is_relation)
+    names = {name.name for name in relations if name.schema != ORDERS_SCHEMA}
     if names != {*database.tables, *database.rollups}:
         raise Violation(f"the cluster has other tables than the model: {sorted(names)}")
     if set(cluster.state.roles) - {"crate"} != set(database.users):

@@ -29,6 +29,9 @@ class Cluster:
         self.world, self.disks = world, disks
         self.chance = world.chance.stream("clients")
         self._idle: dict[tuple[str, str], HttpClient] = {}
+        #: The number of clusters that have been lost.
+        self._generation = 0
+        self._assign_zones()
 
     @property
     def processes(self) -> list[ServingProcess]:
@@ -46,6 +49,20 @@ class Cluster:
         await self.wait_until(self._has_formed, "the nodes form no cluster")
         await self.wait_for_disk_reports()
         await self.wait_until_settled()
+
+    async def replace_nodes(self, count: int | None = None, *, downtime_s: float = 0) -> None:
+        """Lose the cluster, and start an empty one whose nodes have other names, zones and disks."""
+        self._generation += 1
+        self.world.replace_nodes(f"g{self._generation}n{number}" for number in range(count or len(self.world.names)))
+        self._assign_zones()
+        self.disks.renew()
+        await trio.sleep(downtime_s)
+        await self.start()
+
+    def _assign_zones(self) -> None:
+        """Give each node a zone of its own, and an attribute whose name no other generation has."""
+        for name in self.world.names:
+            self.world.attributes[name] = {"zone": f"zone-{name}", f"rack{self._generation}": name}
 
     async def wait_for_disk_reports(self) -> None:
         """Wait until every node has reported the level that its disk has."""

@@ -26,6 +26,10 @@ class Disks:
     """The space on the disks of all nodes."""
 
     def __init__(self) -> None:
+        self.renew()
+
+    def renew(self) -> None:
+        """Make the disks those of new machines."""
         #: Whether other files have taken the disks above the flood stage.
         self.is_full = False
         #: Whether all nodes are on one disk, as the processes of a machine are.

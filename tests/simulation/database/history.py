@@ -147,7 +147,7 @@ class _Run:
         self._world.record_event("step", repr(step))
         if not is_closing:
             self._history.steps.append(step)
-        with trio.move_on_after(_STEP_S_MAX) as scope:
+        with trio.move_on_after(_STEP_S_MAX + step.pause_s) as scope:
             await cold.prepare_for(step, self._cluster)
             is_done = await self._run_step(step, must_refuse=after is before)
             self._database = after if is_done else before

@@ -12,7 +12,7 @@ import trio
 from cratepy import limits
 from tests.crash.disk import DIRECTORY, SimulatedDisk
 from tests.simulation.database.cluster import Cluster
-from tests.simulation.database.model import Database
+from tests.simulation.database.model import ORDERS_SCHEMA, Database
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.node import HOME
 
@@ -35,6 +35,8 @@ async def check_for_leftovers(cluster: Cluster, database: Database) -> None:
         await cluster.sql(f"DROP MATERIALIZED VIEW IF EXISTS {name} CASCADE")
     for name in database.tables:
         await cluster.sql(f"DROP TABLE {name} CASCADE")
+    if database.shipped_orders:
+        await cluster.sql(f"DROP SCHEMA {ORDERS_SCHEMA} CASCADE")
     if left := await _wait_until_empty(partial(_list_node_files, cluster), _RELEASE_S):
         raise Violation(f"files stay without their table: {left}")
     await _check_open_files(cluster)

@@ -18,6 +18,8 @@ SUPERUSER: Final = "crate"
 COLUMN_NAMES: Final = ("x", "y", "z")
 KEY_NAMES: Final = (".k", ".m")
 HOST_KEY: Final = ".host"
+#: The schema of the numbered orders, which only their own step touches.
+ORDERS_SCHEMA: Final = "orders"
 
 #: Rows are never changed, so copies of the model share them.
 Row = Mapping[int, Any]
@@ -149,6 +151,8 @@ class Rule:
 
     owner: str
     is_paused: bool = False
+    #: A restored rule has lost its alert, and gets another only once it can read its table.
+    is_restored: bool = False
 
 
 @dataclass(kw_only=True)
@@ -164,6 +168,7 @@ class Database:
     snapshots: dict[str, Database] = field(default_factory=dict)
     #: The steps whose requests may be repeated.
     log_requests: tuple[Any, ...] = ()
+    shipped_orders: int = 0
     today: int = 0
     is_disk_full: bool = False
     last_id: int = 0

@@ -18,8 +18,10 @@ from cratepy.model.cluster import view_dependencies
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.state import ClusterState
 from cratepy.shards.cold.cache_maintenance import CacheMaintenance
+from cratepy.shards.snapshots import contents
 from cratepy.shards.snapshots.cold_damage import ColdDamage
 from cratepy.shards.snapshots.identities import RepositoryIdentities
+from cratepy.shards.snapshots.restored_placement import _Trial
 from cratepy.storage.segment import blocks
 from tests.simulation.database.generator import STEPS, draw_setup
 from tests.simulation.database.history import History, explore, replay
@@ -51,6 +53,12 @@ MUTANTS: Final[dict[str, tuple[tuple[Any, str, Any], ...]]] = {
     "retention does not wait for a rollup whose owner is locked out": (
         (view_dependencies, "is_locked_out", lambda state, view, source: False),
     ),
+    "a restore lacks the sequences": ((contents, "_gather_sequences", lambda *arguments: ()),),
+    "a restore lacks the counters of serial columns": ((contents, "_gather_counters", lambda *arguments: {}),),
+    "a restore keeps the cluster's settings of allocation": (
+        (_Trial, "adopt_cluster_settings", lambda *arguments: []),
+    ),
+    "a restore keeps a table's settings of allocation": ((_Trial, "list_table_misfits", lambda *arguments: []),),
     "a full disk blocks the handover to a rollup": (
         (full_disks, "stores_rollup", lambda state, definition: False),
         (deciders, "stores_rollup", lambda state, definition: False),

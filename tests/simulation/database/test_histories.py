@@ -20,9 +20,11 @@ from tests.simulation.database.steps.maintenance import Refresh
 from tests.simulation.database.steps.writes import Insert
 
 SCRIPTS = Path(__file__).parent / "regressions"
-#: Each of these scripts is the shrunk history that first found a mutant.
+#: Each of these scripts is a short history that finds a mutant.
 _SCRIPT_NAMES = (
-    *("dropped_wide_column", "locked_out_owner", "handover_on_full_disk", "empty_repository", "forgotten_deletions"),
+    *("dropped_wide_column", "locked_out_owner"),
+    *("numbers_after_disaster", "numbers_after_disaster", "zones_after_disaster", "zones_after_disaster"),
+    *("handover_on_full_disk", "empty_repository", "forgotten_deletions"),
     *("damaged_cold_file", "cache_above_watermarks", "mapped_in_cycle", "newest_partition"),
 )
 MUTANT_SCRIPTS = dict(zip(MUTANTS, _SCRIPT_NAMES, strict=True))

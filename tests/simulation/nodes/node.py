@@ -121,6 +121,7 @@ class Process:
             transport_ports=(PORT,),
             seed_hosts=tuple(f"{name}:{PORT}" for name in self.world.names),
             initial_master_nodes=tuple(self.world.names),
+            attributes=self.world.attributes.get(self.name, {}),
         )
 
     def _take_time(self, call: str, _path: str) -> None:

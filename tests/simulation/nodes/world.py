@@ -74,6 +74,8 @@ class World:
         self.first_wall_ms = FIRST_WALL_MS
         self.chance = RandomStreams(seed)
         self.names = [f"n{number}" for number in range(nodes)]
+        #: The attributes of each node that has some, such as its zone.
+        self.attributes: dict[str, dict[str, str]] = {}
         weather = self.chance.stream("weather")
         self.network = Network(self.chance.stream("network"))
         self.network.delay_s = weather.choice(((0.0002, 0.003), (0.0005, 0.02), (0.001, 0.1)))
@@ -158,6 +160,14 @@ class World:
             self.images[name] = process.die(is_power_cut=is_power_cut)
             self.freezer.resume(name)  # The tasks of the dead process have to end.
             self.network.on_change()
+
+    def replace_nodes(self, names: Iterable[str]) -> None:
+        """Lose all nodes with their disks. The nodes with the new names form another cluster once they are started."""
+        for name in self.names:
+            self.crash(name, is_power_cut=True)
+        self.names = list(names)
+        self.images.clear()
+        self._newest = ClusterState()
 
     def on_state(self, _: ClusterState, state: ClusterState) -> None:
         """Observe a state that a node is applying, and report any demoted primaries to ``on_deposed``."""

@@ -23,6 +23,7 @@ from tests.simulation.database.model import Database
 from tests.simulation.database.steps import (
     columns,
     deletes,
+    disasters,
     dumps,
     faults,
     maintenance,
@@ -250,6 +251,7 @@ _LEAVE_COLD: Final = (
     *(retention.SetRetention, retention.PassDays, retention.Expire),
     *(rollups.CreateRollup, rollups.StackRollup, rollups.RefreshRollup, rollups.DropRollup, rollups.ChangeOwner),
     *(snapshots.Snapshot, snapshots.Restore, snapshots.SwapCopy, snapshots.RestoreUsers),
+    *(disasters.LoseCluster, disasters.ShipOrder, disasters.TieToNodes),
     *(users.CreateUser, users.DropUser, users.Grant, users.Revoke, users.Deny),
 )
 

@@ -14,7 +14,7 @@ from typing import Final
 from tests.simulation.database.checks import compute_groups
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
-from tests.simulation.database.model import SENT_BY, Database
+from tests.simulation.database.model import ORDERS_SCHEMA, SENT_BY, Database
 from tests.simulation.database.steps.step import Step, require
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.postgres_tools import run_tool
@@ -63,6 +63,8 @@ class Dump(Step):
         script = await run_tool(cluster.chance.choice(cluster.processes), ["pg_dump"])
         for name in database.tables:
             await cluster.sql(f"DROP TABLE {name} CASCADE")
+        if database.shipped_orders:
+            await cluster.sql(f"DROP SCHEMA {ORDERS_SCHEMA} CASCADE")
         await run_tool(cluster.chance.choice(cluster.processes), ["psql", "-Xq", "-vON_ERROR_STOP=1"], script=script)
 
     def simplify(self) -> list[Step]:

@@ -9,6 +9,7 @@ from tests.simulation.database.steps import (
     cold,
     columns,
     deletes,
+    disasters,
     dumps,
     faults,
     maintenance,
@@ -55,6 +56,7 @@ SUBJECTS: Final[dict[str, tuple[type[Step], ...]]] = {
         snapshots.RestorePartition,
         snapshots.RestoreUsers,
     ),
+    "disasters": (disasters.LoseCluster, disasters.ShipOrder, disasters.TieToNodes),
     "cold": (
         cold.MoveToRepository,
         cold.MoveToLocal,

@@ -80,11 +80,15 @@ async def check_rules(cluster: Cluster, database: Database) -> None:
 
 def _agrees(database: Database, name: str, state: GroupState) -> bool:
     rule, table, history = database.rules[name], database.tables.get(name), [event.state for event in state.history]
-    if history != (["firing", "resolved"] if rule.is_paused else ["firing"]):
+    can_read = table is not None and database.may(rule.owner, "DQL")
+    is_yet_to_fire = rule.is_restored and not history and (rule.is_paused or not can_read)
+    if history != (["firing", "resolved"] if rule.is_paused else ["firing"]) and not is_yet_to_fire:
         return False
     if rule.is_paused:
         return not state.rules
+    if not state.rules:
+        return False
     (found,) = state.rules.values()
-    if table is None or not database.may(rule.owner, "DQL"):
+    if table is None or not can_read:
         return found.health == "err"
     return found.health == "ok" and (bool(table.unrefreshed) or found.alerts[0].value == len(table.rows))

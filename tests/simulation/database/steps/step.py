@@ -37,6 +37,8 @@ class Step:
     can_name: ClassVar[tuple[str, ...]] = ()
     #: Whether the step has to succeed while the disks are full. Any other may be refused then.
     works_on_full_disks: ClassVar[bool] = False
+    #: The simulated time that the step lets pass on purpose, which does not count against its time limit.
+    pause_s: ClassVar[float] = 0.0
 
     @classmethod
     def draw(cls, choices: Choices) -> Step:
