@@ -154,6 +154,9 @@ class SnapshotStatements:
             if running.id not in state.snapshots:
                 return Result(rowcount=1)
             # It had ended before the master got the command, so it has to be deleted like any other snapshot.
+        if any(restore.is_running for restore in state.restores.values()):
+            # RESTORE may have returned on another node, which has learned of the end before this one.
+            state = await self._cluster.catch_up()
         for restore in state.restores.values():
             if restore.is_running and (restore.repository, restore.snapshot) == (plan.repository, plan.name):
                 raise RepositoryInUse(f"[{plan.repository}:{plan.name}] cannot delete snapshot during a restore")
