@@ -4,6 +4,7 @@ import uuid
 import psycopg
 import pytest
 
+from cratepy.server.cli import main
 from harness.postgres import postgres_server
 from harness.processes import Cluster
 from tests import effort
@@ -51,3 +52,10 @@ def postgres_database(shared_postgres):
         connection.execute(f"CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C'")
     with psycopg.connect(shared_postgres.dsn, dbname=name, autocommit=True) as connection:
         yield connection
+
+
+@pytest.fixture
+def import_postgres(cluster, postgres_database):
+    """Return a function that imports ``postgres_database`` with some options, and returns the exit status."""
+    source = f"postgresql://postgres:hush@127.0.0.1:{postgres_database.info.port}/{postgres_database.info.dbname}"
+    return lambda *options: main(["import-postgres", source, f"--url=127.0.0.1:{cluster.nodes[0].http_port}", *options])

@@ -1,0 +1,78 @@
+"""The command's own connection to PostgreSQL, for the catalogs and the checksums."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import getpass
+from collections.abc import Coroutine, Iterator
+from typing import Any, Final
+from urllib.parse import parse_qsl, unquote, urlsplit
+
+import asyncpg
+
+from cratepy import limits
+from cratepy.outbound.database_client import DatabaseAddress, connect
+from cratepy.server.cli.commands.client import RequestFailed
+
+#: The empty search path makes PostgreSQL qualify every name that it prints. Without row security, reading a table
+#: fails if a policy would hide some of its rows.
+_SETTINGS: Final = """
+    SET search_path = ''; SET row_security = off; SET default_transaction_read_only = on; SET statement_timeout = 0;
+    SET IntervalStyle = postgres; SET extra_float_digits = 3; SET bytea_output = hex;
+    SET standard_conforming_strings = on
+"""
+
+
+class Source:
+    """A session in PostgreSQL. Its methods raise RequestFailed."""
+
+    def __init__(self, address: DatabaseAddress, runner: asyncio.Runner) -> None:
+        self.address = address
+        self._runner = runner
+        self._connection = self._run(connect(address, lambda host: [host], timeout_s=limits.REMOTE_TIMEOUT_S))
+        self._run(self._connection.execute(_SETTINGS))
+
+    def fetch(self, sql: str, *parameters: object) -> list[Any]:
+        """Return the rows of a query, whose values can be read by position or by name."""
+        return list(self._run(self._connection.fetch(sql, *parameters)))
+
+    def close(self) -> None:
+        with contextlib.suppress(RequestFailed):
+            self._run(self._connection.close(timeout=limits.REMOTE_TIMEOUT_S))
+
+    def _run(self, request: Coroutine[Any, Any, Any]) -> Any:
+        try:
+            return self._runner.run(request)
+        except (OSError, ValueError, asyncpg.PostgresError, asyncpg.InterfaceError) as error:
+            reason = str(error) or type(error).__name__
+            raise RequestFailed(f"PostgreSQL at {self.address.host}:{self.address.port}: {reason}") from error
+
+
+@contextlib.contextmanager
+def open_source(url: str, *, password: str) -> Iterator[Source]:
+    """Connect to the database. ``password`` is used if the URL has none."""
+    with asyncio.Runner() as runner, contextlib.closing(Source(_parse_url(url, password), runner)) as source:
+        yield source
+
+
+def _parse_url(url: str, password: str) -> DatabaseAddress:
+    # The message does not repeat the URL, which may have a password.
+    invalid = RequestFailed("PostgreSQL needs an address like postgresql://user@host:5432/database?sslmode=require")
+    try:
+        parts = urlsplit(url)
+        port = parts.port or 5432
+    except ValueError:
+        raise invalid from None
+    options = dict(parse_qsl(parts.query))
+    if parts.scheme not in ("postgres", "postgresql") or not parts.hostname or options.keys() - {"sslmode"}:
+        raise invalid
+    user = unquote(parts.username or "") or getpass.getuser()
+    return DatabaseAddress(
+        host=parts.hostname,
+        port=port,
+        database=unquote(parts.path[1:]) or user,
+        user=user,
+        password=unquote(parts.password or "") or password,
+        sslmode=options.get("sslmode", "prefer"),
+    )
