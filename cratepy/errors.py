@@ -946,6 +946,7 @@ _WIRE_WORDING: Final[tuple[tuple[type[CrateError], re.Pattern[str], Fault | None
     (CheckViolation, re.compile(r"Failed CONSTRAINT (?P<subject>.{1,1000}?) CHECK \("), None),
     (ValueConversionError, re.compile("^Cannot cast value `"), Fault.INVALID_VALUE),
     (ValueConversionError, re.compile(r"' is too long for the \w+ type of length: \d+$"), Fault.WRONG_LENGTH),
+    (SQLParseError, re.compile(r"' is too long for the \w+ type of length: \d+$"), Fault.WRONG_LENGTH),
     (SQLParseError, re.compile(r"^bit string length \d+ does not match type"), Fault.WRONG_LENGTH),
 )
 

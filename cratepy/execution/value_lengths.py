@@ -138,7 +138,7 @@ def _fit_strings(array: pa.Array, data_type: DataType, errors: dict[int, CrateEr
         try:
             values[row] = None if value is None else fit_text(value, data_type, is_implicit=True)
         except ValueConversionError as error:
-            errors.setdefault(row, SQLParseError(error.message))
+            errors.setdefault(row, SQLParseError(error.message, fault=error.fault))
             values[row] = value[: data_type.length]
     return pa.array(values, type=pa.string())
 

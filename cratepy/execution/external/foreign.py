@@ -21,7 +21,13 @@ from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, RelationUnknown, RemoteFailed
 from cratepy.execution.batches import batch_of
 from cratepy.execution.engine.constants import compute_constants
-from cratepy.execution.external.foreign_types import adapt_sql, build_describe_sql, decode_column, is_read_in_binary
+from cratepy.execution.external.foreign_types import (
+    adapt_sql,
+    build_describe_sql,
+    decode_column,
+    describe_change,
+    is_read_in_binary,
+)
 from cratepy.loop_thread import LoopThread
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserMapping
 from cratepy.model.catalog.names import RelationName
@@ -36,6 +42,7 @@ from cratepy.protocols.postgres.oids import PARAMETER_TYPES
 from cratepy.protocols.postgres.text import text_encoder
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, arrow_schema
 from cratepy.types.data_types import (
+    BIGINT,
     JSON,
     JSON_TEXT_KINDS,
     NUMERIC_KINDS,
@@ -48,15 +55,23 @@ from cratepy.types.data_types import (
     array_of,
     numeric,
     object_of,
+    with_micros,
 )
 from cratepy.types.registry import ORDERED_AS_TEXT, TYPE_NAMES, type_oid
+from cratepy.types.temporal import MILLIS
 
 _COLUMNS: Final = """
     SELECT table_name::text, column_name::text, data_type::text, udt_name::text, numeric_precision::int,
-    numeric_scale::int
+    numeric_scale::int, datetime_precision::int, character_maximum_length::int
     FROM information_schema.columns WHERE table_schema::text = $1 AND column_name NOT LIKE '%[''%' ORDER BY 1,
     ordinal_position
 """
+#: Some values are read as text, whose form must not depend on the defaults of a PostgreSQL server.
+_BEGIN_IN_POSTGRES: Final = (
+    "BEGIN READ ONLY; SET LOCAL IntervalStyle = postgres; SET LOCAL extra_float_digits = 3; "
+    "SET LOCAL bytea_output = hex"
+)
+_TEXT_OID: Final = 25
 #: The types that IMPORT FOREIGN SCHEMA keeps. Columns of other types are imported as text.
 _IMPORTED: Final = (
     NUMERIC_KINDS
@@ -81,14 +96,19 @@ class ForeignDatabases:
         query: ForeignQuery,
         context: StatementContext,
         take: Callable[[pa.RecordBatch], Awaitable[bool]],
+        *,
+        warn: Callable[[str], None],
     ) -> None:
-        """Run the query on the foreign server and pass its batches to ``take`` until that returns False."""
+        """Run the query on the foreign server and pass its batches to ``take`` until that returns False.
+
+        ``warn`` is called on a worker thread for each column whose declared type has changed a value.
+        """
         values = compute_constants(query.parameters, context)
         async with self._connection(query.server, query.user, f"Foreign table {scan.table}") as connection:
             fetch = await self._loop.run(_declare_cursor(connection, query, values))
-            oids = _result_oids(fetch)
+            decode = partial(_decode_rows, _result_oids(fetch), scan, is_crate=_is_crate(connection), warn=warn)
             while rows := await self._loop.run(fetch.fetch()):
-                if not await take(await trio.to_thread.run_sync(_decode_rows, rows, oids, scan)):
+                if not await take(await trio.to_thread.run_sync(decode, rows)):
                     return
 
     async def import_tables(self, plan: ImportSchemaPlan, user: str) -> list[ForeignTable]:
@@ -164,12 +184,13 @@ async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence
 
     ``values`` are the query's parameters. The connection is set to pass values as undecoded bytes.
     """
-    is_crate = hasattr(connection.get_settings(), "crate_version")
-    for oid in PARAMETER_TYPES:
+    is_crate = _is_crate(connection)
+    # asyncpg needs its own codec of text to describe the type of an extension, such as citext.
+    for oid in PARAMETER_TYPES.keys() - {_TEXT_OID}:
         _pass_through(connection, oid)
-    await connection.execute("BEGIN" if is_crate else "BEGIN READ ONLY")
+    await connection.execute("BEGIN" if is_crate else _BEGIN_IN_POSTGRES)
     remote = _result_oids(await connection.prepare(build_describe_sql(query))) if query.columns else []
-    for oid in set(remote) - PARAMETER_TYPES.keys():
+    for oid in (set(remote) - PARAMETER_TYPES.keys()) | {_TEXT_OID}:
         _pass_through(connection, oid)
     parameters = [
         None if value is None else _encode_parameter(parameter.type, value)
@@ -178,6 +199,10 @@ async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence
     sql = adapt_sql(query, remote, values, is_crate=is_crate)
     await connection.fetch(f"DECLARE scan NO SCROLL CURSOR FOR {sql}", *parameters)
     return await connection.prepare(f"FETCH FORWARD {limits.FOREIGN_BATCH_ROWS} FROM scan")
+
+
+def _is_crate(connection: Any) -> bool:
+    return hasattr(connection.get_settings(), "crate_version")
 
 
 def _pass_through(connection: Any, oid: int) -> None:
@@ -208,7 +233,9 @@ async def _close(connection: Any) -> None:
         connection.terminate()
 
 
-def _decode_rows(rows: list[Any], remote: Sequence[int], scan: ExternalScan) -> pa.RecordBatch:
+def _decode_rows(
+    remote: Sequence[int], scan: ExternalScan, rows: list[Any], *, is_crate: bool, warn: Callable[[str], None]
+) -> pa.RecordBatch:
     """Decode fetched rows into a batch of the scan's declared types. ``remote`` has the type oids of the result."""
     cells, arrays = list(zip(*rows, strict=True)), []
     for index, column in enumerate(scan.columns):
@@ -216,20 +243,33 @@ def _decode_rows(rows: list[Any], remote: Sequence[int], scan: ExternalScan) -> 
             arrays.append(decode_column(list(cells[index]), remote[index], column.type))
         except CrateError as error:
             raise ConversionError(f"Column {column.name} of foreign table {scan.table}: {error.message}") from error
+        if change := describe_change(cells[index], remote[index], column.type, is_crate=is_crate):
+            warn(f"Column {column.name} of foreign table {scan.table}: {change}")
     return batch_of(arrow_schema(output_columns(scan)), arrays, len(rows))
 
 
-def _local_type_for(name: str, udt_name: str, precision: int | None, scale: int | None) -> DataType:
+def _local_type_for(
+    name: str, udt_name: str, precision: int | None, scale: int | None, second_digits: int | None, length: int | None
+) -> DataType:
     """Return the local type for a column as described by the information_schema of PostgreSQL or CrateDB.
 
     A type that cannot be imported becomes text.
     """
+    if udt_name == "_box":
+        return TEXT  # The text of this array separates its elements with semicolons.
     if name == "ARRAY" or name.endswith("_array"):
-        element = _local_type_for(udt_name[1:] if name == "ARRAY" else name.removesuffix("_array"), "", None, None)
+        element_name = udt_name[1:] if name == "ARRAY" else name.removesuffix("_array")
+        element = _local_type_for(element_name, "", None, None, None, None)
         return TEXT if element.named else JSON if element.element else array_of(element)
     if name in ("object", "geo_shape", "float_vector"):
         return array_of(REAL) if name == "float_vector" else object_of((), "ignored")
     if name == "numeric" and precision and 0 <= (scale or 0) <= precision <= DECIMAL128_DIGITS_MAX:
         return numeric(precision, scale or 0)
+    if name == "character" and length:
+        return DataType(TypeKind.CHARACTER, length=length)
+    if name == "oid":
+        return BIGINT  # It is unsigned.
     known = TYPE_NAMES.get(name, TEXT)
+    if second_digits is None or second_digits > MILLIS.digits:  # The elements of an array show no precision.
+        known = with_micros(known)
     return known if known.kind in _IMPORTED else TEXT

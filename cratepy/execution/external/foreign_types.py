@@ -12,6 +12,7 @@ import struct
 from collections.abc import Sequence
 from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
@@ -20,12 +21,14 @@ from cratepy.execution.column_values import column_of_raw_values
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.protocols.postgres.binary import binary_encoder
+from cratepy.protocols.postgres.changed_values import CUT_DIGITS, MOVED_BOUNDS, describe_changed_texts
 from cratepy.protocols.postgres.oids import CHAR_OID, OID_OID, PARAMETER_TYPES
 from cratepy.protocols.postgres.parameters import ARRAY_DIMENSIONS_MAX, Decoder, column_decoder, parameter_decoder
 from cratepy.types.arrow import arrow_type
 from cratepy.types.casts import convert
 from cratepy.types.data_types import (
     DATETIME_KINDS,
+    INET,
     JSON_TEXT_KINDS,
     NUMERIC_KINDS,
     TEXT,
@@ -59,6 +62,10 @@ _BINARY_KINDS: Final = (
 #: PostgreSQL's ``-infinity`` and ``infinity`` are read as the first and last instants of the years 1 to 9999.
 _LAST_DAY: Final = YEAR_10000 - TICKS_PER_DAY
 _LAST_TIMESTAMP: Final = YEAR_10000 - 1
+_OID_ARRAY_OID: Final = 1028
+#: Where a binary array has its number of dimensions and its first index.
+_DIMENSIONS: Final = slice(0, 4)
+_FIRST_INDEX: Final = slice(16, 20)
 
 
 def build_describe_sql(query: ForeignQuery) -> str:
@@ -83,6 +90,8 @@ def adapt_sql(query: ForeignQuery, remote: Sequence[int], values: Sequence[Any],
     for column, oid in zip(query.columns, remote, strict=True):
         is_compared = column.name in query.compared
         sql = _convert_remotely(column, oid, is_compared=is_compared)
+        if not is_crate:
+            sql = _keep_postgres_value(column, oid) or sql
         is_affected = column.name in query.keys or (is_compared and reaches_infinity)
         if column.type.kind in DATETIME_KINDS and is_affected and not is_crate:
             last = "9999-12-31" if column.type.kind == TypeKind.DATE else "9999-12-31 23:59:59.999"
@@ -109,6 +118,23 @@ def _convert_remotely(column: Field, oid: int, *, is_compared: bool) -> str:
     if declared.kind == TypeKind.NUMERIC and declared.precision is not None:
         return f"CAST({name} AS numeric({declared.precision}, {declared.scale or 0}))"
     return f"CAST({name} AS {declared.name if declared.has_micros else declared.kind})"
+
+
+def _keep_postgres_value(column: Field, oid: int) -> str | None:
+    """Return the SQL for a column of PostgreSQL whose values the usual conversion would change, or else None."""
+    name = quoted_name(column.name)
+    remote = PARAMETER_TYPES.get(oid)
+    if column.type.kind == TypeKind.TEXT and remote == INET:
+        return f"abbrev({name})"  # A cast to text appends /32.
+    element = column.type.element
+    if element is None or remote is None or remote.element is None:
+        return None
+    if oid == _OID_ARRAY_OID:
+        return f"CAST({name} AS bigint[])"
+    if element.kind == TypeKind.TEXT and remote.element != TEXT and remote.element.kind != TypeKind.BOOLEAN:
+        # The elements get PostgreSQL's text, and not that of our own type, which may not even hold them.
+        return f"CAST(CAST({name} AS text) AS text[])"
+    return None
 
 
 def _is_exact(declared: DataType, remote: DataType) -> bool:
@@ -164,6 +190,29 @@ def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa
     if errors:
         raise errors[min(errors)]
     return array.cast(arrow_type(declared))
+
+
+def describe_change(cells: Sequence[bytes | None], oid: int, declared: DataType, *, is_crate: bool) -> str | None:
+    """Say what :func:`decode_column` changes in these cells, or return None if it keeps their values."""
+    if not is_read_in_binary(oid) or PARAMETER_TYPES[oid] == TEXT:
+        return describe_changed_texts(cells, declared)
+    remote = PARAMETER_TYPES[oid]
+    values = list(filter(None, cells))
+    if innermost(remote).kind in DATETIME_KINDS:
+        joined = b"".join(values)
+        for infinite in _infinity_replacements(innermost(remote)):
+            as_element = struct.pack(">i", len(infinite)) + infinite
+            if infinite in values or (remote.element is not None and as_element in joined):
+                return "-infinity and infinity became 0001-01-01 and 9999-12-31. Declare it as text to keep them"
+        if remote.is_timestamp and declared.is_timestamp and not declared.has_micros:
+            return CUT_DIGITS if (np.frombuffer(joined, ">i8") % 1000).any() else None
+    if remote.element is not None and not is_crate:
+        one = struct.pack(">i", 1)
+        if any(value[_FIRST_INDEX] not in (one, b"") for value in values):
+            return MOVED_BOUNDS
+        if declared.element == TEXT and any(value[_DIMENSIONS] > one for value in values):
+            return "the inner arrays became strings. Declare it as text[][] to keep them"
+    return None
 
 
 @functools.lru_cache(limits.FOREIGN_ARRAY_DECODERS_CACHED_MAX)

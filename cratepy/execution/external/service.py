@@ -81,7 +81,8 @@ class ExternalData:
         if isinstance(scan.origin, FileTable):
             await self._read_files(scan, scan.origin, context, take)
         else:
-            await (await self.foreign_databases()).read(scan, scan.origin, context, take)
+            databases = await self.foreign_databases()
+            await databases.read(scan, scan.origin, context, take, warn=self._file_report(context).add_note)
 
     async def files_for_engine(
         self, scan: ExternalScan, context: StatementContext, *, is_scanned_once: bool

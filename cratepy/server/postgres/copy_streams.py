@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
+from operator import itemgetter
 from typing import Any
 
 import trio
@@ -20,6 +21,7 @@ from cratepy.execution.results import BulkItem, Result
 from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import CopyStreamPlan, InsertPlan
 from cratepy.protocols.postgres import encoder
+from cratepy.protocols.postgres.changed_values import describe_changed_texts
 from cratepy.protocols.postgres.copy_input import Row, copy_input
 from cratepy.protocols.postgres.copy_output import BinaryOutput, LineOutput, copy_output
 from cratepy.protocols.postgres.messages import CopyMessage, Flush, FrontendMessage, Sync, UnreadableMessage
@@ -138,7 +140,7 @@ class _CopyWriter:
         #: The number of rows received, and of rows written.
         self._count = self._written = 0
         self._first_error = ""
-        #: For each column whose times are implausible, a warning.
+        #: For each column whose times are implausible or whose values were changed, a warning.
         self._doubted_columns: dict[str, str] = {}
         #: The memory for the row whose end has not arrived, which is copied whenever more of it does.
         self.unfinished_bytes = 0
@@ -203,6 +205,8 @@ class _CopyWriter:
         compiled = await self._insert.prepare(self._session)
         values, refused = await trio.to_thread.run_sync(self._decode, rows)
         self._warn_about_times(rows, compiled.parameter_types)
+        if self._plan.format.name != "binary":
+            await trio.to_thread.run_sync(self._warn_about_changes, rows, compiled.parameter_types)
         indexes = [index for index in range(len(rows)) if index not in refused]
         stops = not self._plan.format.skips_errors
         if stops and refused:
@@ -223,7 +227,7 @@ class _CopyWriter:
         first = min(refused)
         message = f"{refused[first].message} ({self._describe_position(before + first + 1)})"
         if stops:
-            raise type(refused[first])(message)
+            raise refused[first].with_message(message)
         self._first_error = self._first_error or message
 
     def _warn_about_times(self, rows: list[Row], types: Sequence[DataType]) -> None:
@@ -237,6 +241,13 @@ class _CopyWriter:
 
                 if warning := describe_implausible_times(name, [first.decode()], suggests_options=False):
                     self._doubted_columns[name] = warning
+
+    def _warn_about_changes(self, rows: list[Row], types: Sequence[DataType]) -> None:
+        """Add a warning for each column that does not keep a value exactly. Runs on a worker thread."""
+        for index, name in enumerate(self._plan.columns):
+            if name not in self._doubted_columns:
+                if change := describe_changed_texts(map(itemgetter(index), rows), types[index]):
+                    self._doubted_columns[name] = f"Column {name} of {self._plan.table}: {change}"
 
     def _decode(self, rows: list[Row]) -> tuple[Sequence[Sequence[Any]], dict[int, CrateError]]:
         """Decode rows into parameter values.

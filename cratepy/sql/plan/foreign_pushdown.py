@@ -64,6 +64,10 @@ _COMPARISONS: Final = {
 _AGGREGATES: Final = {"count": exp.Count, "sum": exp.Sum, "avg": exp.Avg, "min": exp.Min, "max": exp.Max}
 _ORDERED: Final = NUMERIC_KINDS - {TypeKind.BYTE} | {TypeKind.DATE}
 _EQUAL: Final = _ORDERED | {TypeKind.TEXT, TypeKind.BOOLEAN, TypeKind.UUID}
+#: UUIDs have the same order everywhere, but PostgreSQL has no ``min`` and ``max`` of them.
+_COMPARED: Final = _ORDERED | {TypeKind.UUID}
+#: Another cratepy would cut a parameter to milliseconds if its type had no precision.
+_WITH_MICROS: Final = {TypeKind.TIMESTAMP: "timestamp(6)", TypeKind.TIMESTAMPTZ: "timestamptz(6)"}
 
 
 class _NotPushable(Exception):
@@ -196,7 +200,8 @@ class _RemoteQuery:
             self._parameters.append(expression)
             parameter = exp.Parameter(this=exp.Literal.number(len(self._parameters)))
             # Use our type name, which both PostgreSQL and CrateDB know. sqlglot would write DECIMAL for numeric.
-            return exp.Cast(this=parameter, to=exp.DataType(this=exp.DataType.Type.USERDEFINED, kind=kind))
+            type_name = _WITH_MICROS[kind] if expression.type.has_micros else kind
+            return exp.Cast(this=parameter, to=exp.DataType(this=exp.DataType.Type.USERDEFINED, kind=type_name))
         match expression:
             case Column():
                 column = next(column for column in self._scan.columns if column.id == expression.id)
@@ -247,7 +252,7 @@ class _RemoteQuery:
         """
         if not left.type.is_timestamp or left.type.precision == MICROS.digits:
             return _COMPARISONS[name](
-                this=self._translate(left, (_EQUAL if name in ("op_=", "op_<>") else _ORDERED) | TIMESTAMP_KINDS),
+                this=self._translate(left, (_EQUAL if name in ("op_=", "op_<>") else _COMPARED) | TIMESTAMP_KINDS),
                 expression=self._translate(right),
             )
         if has_columns(right) or name in ("op_=", "op_<>"):
