@@ -169,9 +169,9 @@ drivers: .drivers/postgresql.jar .drivers/node_modules/pg .drivers/pgx  ## pgjdb
 .drivers/pgx: $(wildcard tests/processes/drivers/pgx/*)
 	@cd tests/processes/drivers/pgx && go build -o $(CURDIR)/.drivers/pgx .
 
-client-tools: .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/promtool .drivers/vmalert .drivers/telegraf .drivers/collector .drivers/rsyslog .drivers/syslog-ng .drivers/seaweedfs/bin/weed .drivers/clients/.installed  ## install what make clients runs (needs mvn, npm, go and micromamba)
+client-tools: .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/promtool .drivers/vmalert .drivers/telegraf .drivers/collector .drivers/rsyslog .drivers/syslog-ng .drivers/odbc .drivers/migrations .drivers/seaweedfs/bin/weed .drivers/clients/.installed  ## install what make clients runs (needs mvn, npm, go and micromamba)
 
-clients: $(COMPILED) client-tools  ## drivers, ORMs, data frames, dbt, agents and log shippers against three nodes, and a real S3 server
+clients: $(COMPILED) client-tools  ## drivers, ORMs, migration tools, data frames, dbt, agents and log shippers against three nodes, and a real S3 server
 	@$(BIN)/python -m pytest tests/clients --long $(ARGS)
 
 # Debian's packages are unpacked instead of installed, because installing them would start services.
@@ -184,11 +184,16 @@ clients: $(COMPILED) client-tools  ## drivers, ORMs, data frames, dbt, agents an
 # These get a directory each, which also has the libraries that the system lacks.
 .drivers/rsyslog: PACKAGES = rsyslog rsyslog-elasticsearch
 .drivers/syslog-ng: PACKAGES = syslog-ng-core syslog-ng-mod-http
-.drivers/rsyslog .drivers/syslog-ng:
+.drivers/odbc: PACKAGES = odbc-postgresql unixodbc
+.drivers/rsyslog .drivers/syslog-ng .drivers/odbc:
 	@mkdir -p $@.download && cd $@.download && apt-get download -qq $(PACKAGES) \
 		$$(apt-get install --simulate --no-install-recommends $(PACKAGES) | awk '/^Inst lib/ {print $$2}')
 	@cd $@.download && for package in *.deb; do dpkg -x $$package . && rm $$package || exit 1; done
 	@mv $@.download $@
+
+.drivers/migrations: tests/clients/migrations/pom.xml
+	@mvn -q -f $< dependency:copy-dependencies -DoutputDirectory=$(CURDIR)/$@.download
+	@rm -rf $@ && mv $@.download $@
 
 .drivers/seaweedfs/bin/weed:
 	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs SeaweedFS, an S3 server." >&2; exit 1; }

@@ -315,6 +315,11 @@ def _current_value(context: StatementContext, name: str | int | None = None) -> 
     return drawn[key]
 
 
+def _last_value(context: StatementContext, name: str | int) -> int | None:
+    """Return what ``pg_sequences.last_value`` shows for a sequence."""
+    return (context.catalog or _EMPTY_CATALOG).last_values.get(resolve_sequence(context, name).key)
+
+
 def _serial_sequence(context: StatementContext, table: str, column: str) -> str | None:
     """Implement pg_get_serial_sequence: return the name of the sequence that a column owns, or None."""
     found = _get_catalog_index(context).tables.get(_to_regclass(context, table) or 0)
@@ -410,6 +415,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     catalog_function("col_description", "integer,integer -> text", _column_comment),
     catalog_function("pg_is_other_temp_schema", "integer -> boolean", _is_other_temporary),
     catalog_function("currval", "text -> bigint; regclass -> bigint", _current_value),
+    catalog_function("pg_sequence_last_value", "text -> bigint; regclass -> bigint", _last_value),
     catalog_function("lastval", "-> bigint", _current_value),
     catalog_function("pg_get_serial_sequence", "text,text -> text", _serial_sequence),
     catalog_function("to_regtype", "text -> regtype", _to_regtype),
@@ -456,5 +462,6 @@ def visible_catalog(state: ClusterState, user: str, *, is_dump: bool = False) ->
         tuple(visible.all_sequences()),
         tuple(kind.named for kind in visible.user_types() if kind.named),
         (*(known for known in visible.objects.values() if isinstance(known, ForeignTable | UserFunction)), *carriers),
+        {key: counter.last for key, counter in state.counters.items() if counter.is_taken},
     )
     return _CATALOG_CACHE.put((user, is_dump), made, state)

@@ -21,3 +21,5 @@ class CatalogFacts(msgspec.Struct, frozen=True):
     sequences: tuple[SequenceDefinition, ...] = ()
     types: tuple[NamedType, ...] = ()
     objects: tuple[ForeignTable | UserFunction, ...] = ()
+    #: The highest reserved number of each sequence that has been used, by its key.
+    last_values: dict[str, int] = {}

@@ -15,7 +15,7 @@ from cratepy.execution.results import Result
 from cratepy.model.catalog.names import CATALOG_NAME, quoted_name
 from cratepy.model.catalog.passwords import MECHANISM
 from cratepy.model.masking import mask_secrets
-from cratepy.model.settings.session_settings import TIME_ZONE
+from cratepy.model.settings.session_settings import COMPATIBILITY, POSTGRES, TIME_ZONE
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import (
@@ -182,6 +182,9 @@ def _apply_parameters(message: StartupMessage, session: Session) -> None:
     if database and database != CATALOG_NAME:
         session.settings.set("search_path", [quoted_name(database)])
     parameters.pop("replication", None)
+    if parameters.get("application_name") == "postgres_fdw":
+        # It sends parts of PostgreSQL's own queries, and does not check the rows that it gets.
+        session.change_setting(COMPATIBILITY, POSTGRES)
     _apply_options(parameters.pop("options", ""), session)
     # The time zone comes last, because it depends on the compatibility.
     for name, value in sorted(parameters.items(), key=lambda pair: pair[0].lower() == TIME_ZONE):
