@@ -38,7 +38,7 @@ def run() -> list[Claim]:
 def compare_loads() -> list[Claim]:
     rows, seconds, cpu_us = growth.ROWS[1], [], []
     for commit in (None, EARLIER):
-        with _start(commit, f"memory.limit={growth.LIMIT_MIB}mb") as (node, server):
+        with start_version(commit, f"memory.limit={growth.LIMIT_MIB}mb") as (node, server):
             node.sql(growth.TABLE)
             before_s = server.cpu_seconds()
             seconds.append(_time_s(partial(growth.load, node, 0, rows)))
@@ -50,7 +50,7 @@ def compare_loads() -> list[Claim]:
 
 
 def compare_reads() -> list[Claim]:
-    with _start(None) as (_, current), _start(EARLIER) as (_, earlier):
+    with start_version(None) as (_, current), start_version(EARLIER) as (_, earlier):
         servers = current, earlier
         for server in servers:
             point_read.fill(server)
@@ -88,7 +88,7 @@ def _read(statement: Prepared, keys: Sequence[bytes]) -> None:
 
 
 @contextlib.contextmanager
-def _start(commit: str | None, *settings: str) -> Iterator[tuple[Node, Server]]:
+def start_version(commit: str | None, *settings: str) -> Iterator[tuple[Node, Server]]:
     """Run an empty node of a commit, or of the working tree."""
     with tempfile.TemporaryDirectory(prefix="bench-") as directory:
         cluster = Cluster(Path(directory), size=1, settings=settings)
