@@ -16,7 +16,7 @@ SPHINX := $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: programs nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -63,7 +63,7 @@ nightly: $(COMPILED)  ## every long suite with fresh seeds, within two and a hal
 
 nightly-debs:  ## install the Debian packages that make nightly needs (root; Debian starts the servers among them)
 	apt-get install -y --no-install-recommends git curl openssl strace iproute2 iptables chromium \
-		postgresql postgresql-client sqlsmith prometheus prometheus-alertmanager victoria-metrics \
+		postgresql postgresql-client pgbouncer sqlsmith prometheus prometheus-alertmanager victoria-metrics \
 		default-jdk-headless maven $(if $(shell command -v npm),,npm)
 
 nightly-tools: drivers client-tools .drivers/kubernetes/bin/kube-apiserver  ## install its other tools into .drivers (needs nightly-debs, Go 1.26 and micromamba)
@@ -92,6 +92,9 @@ fuzz: $(COMPILED)  ## random queries compared with Debian's PostgreSQL and with 
 
 smith: $(COMPILED)  ## half an hour of SQLsmith's statements, none of which may end in an internal error (needs Debian's sqlsmith; ARGS=--help)
 	@$(BIN)/python -m tests.fuzz.smith $(ARGS)
+
+programs: $(COMPILED)  ## whole client programs by every way in, compared with PostgreSQL (needs Debian's postgresql and pgbouncer; PROGRAMS=2000 SEED=0 ARGS="--nodes 3")
+	@$(BIN)/python -m tests.programs --programs $(or $(PROGRAMS),2000) --seed $(or $(SEED),0) $(ARGS)
 
 privileges: $(COMPILED)  ## every kind of statement, run by random users who lack its privilege (USERS=200 SEED=0)
 	@$(BIN)/python -m tests.privileges --users $(or $(USERS),200) --seed $(or $(SEED),0) $(ARGS)

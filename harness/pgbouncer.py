@@ -17,10 +17,15 @@ from harness.processes import free_ports
 _START_S = 30
 
 
+def find_pgbouncer() -> str | None:
+    """Return the path of the program, which Debian keeps off the search path of ordinary users."""
+    return shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
+
+
 @contextlib.contextmanager
 def pgbouncer(server_port: int, users: Sequence[str], *, mode: str, pool_size: int) -> Iterator[int]:
     """Run a pool that uses its connections in turn, as a busy one does, and yield its port."""
-    program = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer")
+    program = find_pgbouncer()
     if program is None:
         raise SystemExit("PgBouncer is needed: apt-get install -y pgbouncer")
     (port,) = free_ports(1)

@@ -59,6 +59,8 @@ jobs:
           sudo systemctl stop prometheus prometheus-alertmanager victoria-metrics # The tests start their own servers.
       - if: startsWith(matrix.part, 'fuzz')
         run: sudo apt-get install -qy sqlsmith
+      - if: matrix.part == 'programs'
+        run: sudo apt-get install -qy pgbouncer
       # Network namespaces and small file systems need root. Docker's rules would drop the packets between the nodes.
       - run: |
           sudo iptables -P FORWARD ACCEPT

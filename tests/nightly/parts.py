@@ -20,6 +20,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from harness.pgbouncer import find_pgbouncer
 from tests.crash.killing import strace_refusal
 from tests.kubernetes import control_plane
 from tests.netns.network import unavailable
@@ -327,6 +328,8 @@ def _single_suites(run: Run) -> Iterator[Part]:
     yield run.pytest("costs", _COSTS, Minutes(share=8, ending=0.3, deep=6), cores=1)
     command = f"tests.privileges --users {run.count(200)}"
     yield run.program("privileges", command, Minutes(share=3.5, ending=0.2, deep=16), cores=1)
+    command, needs = f"tests.programs --programs {run.count(300)}", (_needs_postgres, _needs_pgbouncer)
+    yield run.program("programs", command, Minutes(share=2, ending=0.3, deep=6), cores=1, needs=needs)
     yield run.pytest("clients", _CLIENTS, Minutes(share=11, ending=0.5, deep=8), cores=1)
     packages = "tests/packages/installs.py tests/packages/upgrades.py"
     yield run.pytest("packages", packages, Minutes(share=12, ending=0.7, deep=8), cores=1, needs=(_needs_history,))
@@ -357,6 +360,10 @@ def _slice_names(run: Run, name: str, module: str, names: tuple[str, ...], minut
 
 def _needs_postgres() -> str | None:
     return None if glob.glob("/usr/lib/postgresql/*/bin/initdb") else "needs PostgreSQL: apt-get install -y postgresql"
+
+
+def _needs_pgbouncer() -> str | None:
+    return None if find_pgbouncer() else "needs PgBouncer: apt-get install -y pgbouncer"
 
 
 def _needs_sqlsmith() -> str | None:
