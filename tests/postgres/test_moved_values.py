@@ -6,6 +6,7 @@ import subprocess
 import psycopg
 import pytest
 
+from tests import effort
 from tests.postgres.extreme_values import FOREIGN, SHARED, UNUSUAL, USER_TYPES
 
 UNUSUAL_VALUES = [(kind, [value]) for kind, values in UNUSUAL.items() for value in values]
@@ -111,6 +112,18 @@ def test_extreme_values_and_arrays_of_them_arrive_unchanged(move, session, way):
     way(move)
     assert move.list_changed_types() == []
     assert not [warning for warning in session.told if "Declare it" in warning]
+
+
+@pytest.mark.usefixtures("move")
+def test_both_databases_have_the_same_checksum_for_random_values(postgres_database, import_postgres):
+    postgres_database.execute(f"""SELECT setseed(0.5); CREATE TABLE samples AS
+        SELECT x::float8 AS double, (x % 1e38)::real AS single, x::float8 / 3 AS third, x AS exact,
+            ARRAY[x::float8] AS doubles, (n / 1024.0 ^ (n % 4))::real AS fraction, to_jsonb(x) AS json,
+            to_timestamp((random() - 0.5) * 1e11) AS at, (random() * interval '1 day')::time AS time,
+            (random() - 0.5) * interval '3 years' - random() * interval '9 hours' AS span
+        FROM (SELECT n, ((random() - 0.5) * 10 ^ (n % 80 - 30))::numeric AS x
+            FROM generate_series(1, {effort.choose(short=2_000, long=50_000)}) n) AS numbers""")
+    assert import_postgres() == 0
 
 
 def test_the_command_keeps_even_the_values_that_their_types_here_would_not(move):

@@ -183,7 +183,7 @@ def decode_column(cells: list[bytes | None], oid: int, declared: DataType) -> pa
         if remote.kind in DATETIME_KINDS and not (finite := _infinity_replacements(remote)).keys().isdisjoint(cells):
             cells = [cell and finite.get(cell, cell) for cell in cells]
         values = column_decoder(remote, oid, is_binary=True)(cells)
-    if innermost(declared).has_micros and is_read_in_binary(oid):
+    if innermost(declared).has_micros and is_read_in_binary(oid) and remote != declared:
         values = [convert(value, remote, declared) for value in values]
     errors: dict[int, CrateError] = {}
     array = column_of_raw_values(values, declared, errors)

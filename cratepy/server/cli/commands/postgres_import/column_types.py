@@ -53,13 +53,14 @@ class ColumnType:
     unusual: tuple[str, ...] = ()
     #: True if 2.50 becomes 2.5.
     drops_zeros: bool = False
+    has_floats: bool = False
     #: What a domain adds. Its checks call the column VALUE.
     is_required: bool = False
     default: str | None = None
     checks: tuple[str, ...] = ()
 
     def as_text(self) -> ColumnType:
-        return replace(self, sql="text", is_substitute=True, unusual=(), drops_zeros=False)
+        return replace(self, sql="text", is_substitute=True, unusual=(), drops_zeros=False, has_floats=False)
 
 
 class TypeMapper:
@@ -99,6 +100,7 @@ class TypeMapper:
                 is_substitute=element.is_substitute,
                 unusual=(*element.unusual, _UNUSUAL_ARRAY),
                 drops_zeros=element.drops_zeros,
+                has_floats=element.has_floats,
             )
             return array.as_text() if element.sql.endswith("[]") or element.base == "box" else array
         if row["typtype"] == "e":
@@ -118,6 +120,7 @@ class TypeMapper:
             sql=name,
             base=name,
             unusual=tuple(pattern for part in parts.values() for pattern in part.unusual),
+            has_floats=any(part.has_floats for part in parts.values()),
             drops_zeros=any(part.drops_zeros for part in parts.values()),
         )
 
@@ -135,4 +138,10 @@ def _map_built_in(base: str, sql: str) -> ColumnType:
     elif base == "interval":
         sql = base
     unusual = (_SHARED[base],) if _SHARED[base] else ()
-    return ColumnType(sql=sql, base=base, unusual=unusual, drops_zeros=sql in ("numeric", "numrange"))
+    return ColumnType(
+        sql=sql,
+        base=base,
+        unusual=unusual,
+        drops_zeros=sql in ("numeric", "numrange"),
+        has_floats=base in ("float4", "float8"),
+    )

@@ -127,6 +127,8 @@ class _Import:
 
     def _import_table(self, table: Table) -> int:
         """Create, fill and complete a table, and return its number of rows."""
+        if not table.columns:
+            raise RequestFailed("it has no columns", HTTPStatus.BAD_REQUEST)
         generated = [column.name for column in table.columns if column.generated]
         try:
             target, count = self._fill_table(table)

@@ -25,6 +25,8 @@ from cratepy.server.monitoring.logs import escape_unprintable
 _CHECKSUM: Final = (
     "SELECT count(*), sum(translate(left(md5({}), 18), 'abcdef', '012345')::bigint)::text FROM {} WHERE {}"
 )
+#: A function of PostgreSQL takes 100 arguments, two of which separate the values.
+_ARGUMENTS_MAX: Final = 98
 
 
 class RowsDiffer(RequestFailed):
@@ -132,7 +134,9 @@ class TableRows:
 
 def _join_texts(texts: Sequence[str]) -> str:
     """Return SQL that joins texts by a control character, with another one for NULL."""
-    return f"array_to_string(ARRAY[{', '.join(texts)}], chr(31), chr(30))"
+    filled = [f"coalesce({text}, chr(30))" for text in texts]
+    groups = (filled[start : start + _ARGUMENTS_MAX] for start in range(0, len(filled), _ARGUMENTS_MAX))
+    return " || ".join(f"concat_ws(chr(31), '', {', '.join(group)})" for group in groups)
 
 
 def _format_value(column: Column, *, is_source: bool) -> str:
@@ -144,6 +148,15 @@ def _format_value(column: Column, *, is_source: bool) -> str:
         return f"ARRAY[{name}]::text"  # cratepy has no cast from a bit string to text.
     if column.type.sql == "numeric":
         return f"trim_scale({name})::text"
+    # The two databases spell some large floats differently, such as 1e+23 and 9.999999999999999e+22. Dividing by a
+    # power of two is exact, and moves them out of that range.
+    if column.type.base in ("float4", "float8"):
+        double = f"{name}::float8"
+        is_large = f"abs({double}) BETWEEN '1e15'::float8 AND '1e45'::float8"
+        return f"CASE WHEN {is_large} THEN '*' || ({double} / '{2**150}'::float8)::text ELSE {double}::text END"
+    text = f"{name}::text"
+    if column.type.has_floats:  # Inside an array or a composite value, such floats are only compared as being large.
+        text = rf"regexp_replace({text}, '[\d.]+e\+\d+', '*', 'g')"
     if column.type.drops_zeros:
-        return rf"regexp_replace({name}::text, '(\.\d*[1-9])0+(?!\d)|\.0+(?!\d)', '\1', 'g')"
-    return f"{name}::text"
+        text = rf"regexp_replace({text}, '(\.\d*[1-9])0+(?!\d)|\.0+(?!\d)', '\1', 'g')"
+    return text
