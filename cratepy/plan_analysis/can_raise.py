@@ -80,10 +80,10 @@ def _analyze_errors(expression: Expression, is_bad_constant: Callable[[Expressio
         depends_on_row |= part_depends
         if not part_depends and not isinstance(part, Literal):
             constants.append(part)
-    return depends_on_row, depends_on_row and (_node_can_raise(expression) or any(map(is_bad_constant, constants)))
+    return depends_on_row, depends_on_row and (node_can_raise(expression) or any(map(is_bad_constant, constants)))
 
 
-def _node_can_raise(expression: Expression) -> bool:
+def node_can_raise(expression: Expression) -> bool:
     """Return True if this node itself can raise, not counting errors in its arguments."""
     match expression:
         case Cast():

@@ -162,6 +162,8 @@ class AnalyzedExplain(msgspec.Struct, frozen=True, kw_only=True):
     is_verbose: bool = False
     is_analyze: bool = False
     shows_costs: bool = False
+    #: True if a view hides rows from the user, so that no figure may be shown which counts them.
+    has_hidden_rows: bool = False
     is_json: bool = False
 
 

@@ -102,6 +102,11 @@ FEATURES: Final = (
         Capability.MATERIALIZED_VIEWS, "materialized views", lambda state: has_materialized_views(state.tables)
     ),
     StateFeature(
+        Capability.VIEW_BARRIERS,
+        "views with security_barrier",
+        lambda state: any(view.is_barrier for view in state.views.values()),
+    ),
+    StateFeature(
         Capability.MORE_ROLLUPS,
         "rollups with joins, or with buckets of dates, integers or converted times",
         lambda state: any(not view.is_plain_rollup for _, view in list_materialized_views(state)),

@@ -34,6 +34,7 @@ from cratepy.model.plan.expressions import (
     Parameter,
     SortKey,
     Window,
+    conjuncts,
 )
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
@@ -303,9 +304,13 @@ def _rows_as_dicts(rows: Rows, columns: Sequence[OutputColumn]) -> Iterator[dict
 
 
 def _filter_rows(rows: Rows, condition: Expression, columns: Sequence[OutputColumn], context: StatementContext) -> Rows:
+    """Return the rows that pass. Unlike AND, a filter does not go on to the next condition after a NULL."""
     named = _rows_as_dicts(rows, columns)
+    parts = conjuncts(condition)
     return [
-        row for row, values in zip(rows, named, strict=True) if evaluate_expression(condition, values, context) is True
+        row
+        for row, values in zip(rows, named, strict=True)
+        if all(evaluate_expression(part, values, context) is True for part in parts)
     ]
 
 

@@ -19,7 +19,7 @@ from cratepy.errors import BadRequest
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.scan.index_scans import SCORE, ScanReader, build_scan_reader
-from cratepy.model.plan.expressions import conjuncts
+from cratepy.model.plan.expressions import Call, conjuncts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, NEAREST, Item, Scan, ScanColumn, TextMatch
 from cratepy.model.plan.walk import column_ids, conjunction
@@ -30,7 +30,7 @@ from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.read.vectors import find_nearest
 from cratepy.storage.shard import Shard
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import TEXT
+from cratepy.types.data_types import BOOLEAN, TEXT
 
 
 def build_knn_reader(
@@ -51,6 +51,8 @@ class _KnnSearch:
         self._scan, self._context, self._ranges, self._engine = scan, context, ranges, engine
         self._stored = {c.id: c.source for c in scan.columns if not c.source.startswith((MATCH_SOURCE_PREFIX, SCORE))}
         conditions = [conjunct for conjunct in conjuncts(scan.filter) if column_ids(conjunct) <= self._stored.keys()]
+        # As in any filter, a row for which one condition is NULL must not make the next one fail.
+        conditions = [Call("op_is_true", (condition,), BOOLEAN) for condition in conditions]
         self._condition = conjunction(conditions) if conditions else None
 
     def read_nearest(self, shard: Shard) -> list[pa.RecordBatch]:

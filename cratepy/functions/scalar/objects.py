@@ -16,6 +16,7 @@ from cratepy.functions.scalar.arrays.elements import element_at
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.stored_keys import find_stored_value, read_stored_value
+from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types.casts import cast_json_value, to_json_value
 from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind, innermost
 
@@ -68,6 +69,16 @@ def _subscript_arrow(arguments: tuple[DataType, ...], result: DataType) -> Calla
     )
 
 
+def _subscript_can_raise(call: Call) -> bool:
+    """Return True if the call converts the value of an undeclared key, as ``extra['n']::int`` does."""
+    base, key, *is_lenient = call.arguments
+    wanted = innermost(call.type)
+    if is_lenient or key.type.kind != TypeKind.TEXT or wanted.kind in (TypeKind.UNDEFINED, *JSON_TEXT_KINDS):
+        return False
+    declared = innermost(base.type).field(str(key.value)) if isinstance(key, Literal) else None
+    return declared is None or innermost(declared).kind != wanted.kind
+
+
 def _null_or_empty(value: Any) -> bool:
     return value is None or len(value) == 0
 
@@ -91,7 +102,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ),
         row_of=_subscript_row,
         arrow=_subscript_arrow,
-        can_raise=False,
+        can_raise=_subscript_can_raise,
     ),
     Declaration(name="object_keys", signatures=signatures("object -> text[]"), row=lambda value: list(value)),
     Declaration(

@@ -426,6 +426,8 @@ class ViewDefinition(msgspec.Struct, frozen=True, gc=False):
     comment: str = ""
     #: What the names in the query are bound to. It is empty in a view of an earlier version.
     sources: tuple[ViewSource, ...] = ()
+    #: The option ``security_barrier``: the view is a barrier even for a reader who may read its tables.
+    is_barrier: bool = False
 
 
 def primary_key_name(definition: TableDefinition) -> str:

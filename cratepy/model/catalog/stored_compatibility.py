@@ -12,6 +12,8 @@ read the text differently.
 A second comment, ``/* revised rules */``, marks SQL that relies on a rule which has changed since 0.3.0. Stored SQL
 without it goes on computing what it did (``Context.follows_revised_rule``).
 
+A third, ``/* error_on_unknown_object_key=false */``, marks a view that names a key which its object does not have yet.
+
 See docs/architecture/types.md#compatibility.
 """
 
@@ -27,6 +29,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 _FIRST_TOKEN: Final = re.compile(r"(?>\(\s*+)++|\w++|")
 _MARKED: Final = re.compile(rf"({_FIRST_TOKEN.pattern}) ?/\* compatibility=(cratedb|postgres) \*/ ?")
 _REVISED: Final = "/* revised rules */"
+_UNKNOWN_KEYS: Final = "/* error_on_unknown_object_key=false */"
 #: Matches what means the same to both: names, integers, strings without digits, and comparisons.
 _NEUTRAL: Final = re.compile(
     r"""(?>"[^"]*+"|'[^'\d]*+'(?:::text|::character varying)?|nextval\('[^']*+'(?:::regclass)?\)|[\s\d(),<>=!]"""
@@ -53,9 +56,23 @@ def mark_revised_expression(sql: str) -> str:
 
 def mark_revised_query(sql: str) -> str:
     """Return a query with the comment that selects the revised rules, after its first token and its compatibility."""
+    return _add_comment(sql, _REVISED)
+
+
+def allows_unknown_keys(sql: str) -> bool:
+    """Return True if a query is marked as reading the unknown keys of objects as NULL."""
+    return _UNKNOWN_KEYS in sql
+
+
+def mark_unknown_keys(sql: str) -> str:
+    """Return a query with the comment that lets every session read its unknown keys as NULL."""
+    return _add_comment(sql, _UNKNOWN_KEYS)
+
+
+def _add_comment(sql: str, comment: str) -> str:
     first = _MARKED.match(sql) or _FIRST_TOKEN.match(sql)
     assert first is not None
-    return sql if is_revised_sql(sql) else f"{first[0].rstrip(' ')} {_REVISED} {sql[first.end() :].lstrip(' ')}"
+    return sql if comment in sql else f"{first[0].rstrip(' ')} {comment} {sql[first.end() :].lstrip(' ')}"
 
 
 def find_mark_end(sql: str) -> int:

@@ -703,6 +703,8 @@ class ExplainPlan(msgspec.Struct, frozen=True, tag_field="$", tag="explain", kw_
     lines: tuple[tuple[str, ...], ...]
     analyze: QueryPlan | None = None
     text: str = ""
+    #: True if a view hides rows from the user, so that no figure may be shown which counts them.
+    has_hidden_rows: bool = False
 
 
 class NoOperationPlan(msgspec.Struct, frozen=True, tag_field="$", tag="noop", kw_only=True):

@@ -24,10 +24,10 @@ import msgspec
 
 from cratepy.model.catalog.full_text import IndexedSource
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.plan.expressions import Expression, SortKey
+from cratepy.model.plan.expressions import Expression, Literal, SortKey
 from cratepy.model.plan.external import FileTable, ForeignQuery
 from cratepy.model.plan.promql import Node
-from cratepy.types.data_types import BOOLEAN, DataType
+from cratepy.types.data_types import BIGINT, BOOLEAN, DataType
 
 #: The oid of a table or view, and the number of one of its columns in pg_attribute.
 ColumnOrigin = tuple[int, int]
@@ -346,6 +346,18 @@ class Limit(msgspec.Struct, frozen=True, tag_field="$", tag="lim", dict=True):
     child: Relation
     count: Expression | None
     offset: Expression | None = None
+
+
+#: The count of a limit that is never reached.
+ALL_ROWS: Final = Literal(2**62, BIGINT)
+
+
+class Barrier(Limit, frozen=True, tag="lim"):
+    """Passes on all rows of a view, and keeps its reader's expressions away from the rows that the view hides.
+
+    It is a limit that is never reached, because neither our rules nor the engine's move a condition or a join below a
+    limit. Code that does not know barriers is therefore safe, and other nodes receive one as a plain limit.
+    """
 
 
 class SetOperation(msgspec.Struct, frozen=True, tag_field="$", tag="set", kw_only=True, dict=True):

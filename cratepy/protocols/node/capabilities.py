@@ -92,6 +92,7 @@ class Capability(IntEnum):
     RULES = 18  # Knows groups of rules and receivers, evaluates its share of them, and keeps their state.
     COMPLETE_RESTORES = 19  # Restores sequences and schemas, and holds rules and settings back until a restore ends.
     DATA_AGE = 19  # Knows ``RecordDataAge``, and keeps its time in the cluster state.
+    VIEW_BARRIERS = 19  # Keeps and obeys the option ``security_barrier`` of views.
 
 
 #: The protocol level of this node.

@@ -43,6 +43,9 @@ async def run_explain(session: Session, compiled: CompiledStatement, parameters:
     took_ms, rowcount = (clock.monotonic() - started) * 1000, max(result.rowcount, 0)
     profile = await execution.collect_profile(context.job_id, query.plan)
     paths = [_describe_path(*key, work or PathWork()) for key, work in context.path_notes.copy().items()]
+    if plan.has_hidden_rows:
+        profile = ["The figures of phases and access paths are left out, because they count rows that a view hides"]
+        paths = []
     if columns[0].type == JSON:
         (document,) = msgspec.json.decode(plan.lines[0][0])
         document["Plan"]["Actual Rows"] = rowcount

@@ -298,6 +298,7 @@ def _analyze_explain(
         text=node.text,
         is_verbose=node.is_verbose,
         is_analyze=node.is_analyze,
-        shows_costs=node.shows_costs,
+        shows_costs=node.shows_costs and not context.has_hidden_rows,
+        has_hidden_rows=context.has_hidden_rows,
         is_json=node.is_json,
     )

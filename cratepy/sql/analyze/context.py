@@ -12,7 +12,7 @@ from cratepy.errors import SQLParseError, UnsupportedFeature, upgrade_needed
 from cratepy.functions import registry
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.catalog.stored_compatibility import is_postgres_sql, is_revised_sql
+from cratepy.model.catalog.stored_compatibility import allows_unknown_keys, is_postgres_sql, is_revised_sql
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.relations import ColumnOrigin, Relation
 from cratepy.model.settings.access_paths import PlanningScope
@@ -109,6 +109,13 @@ class Context:
         self.reads_rows = True
         #: The views whose queries are being analyzed, the outermost first.
         self.open_views: list[RelationName] = []
+        #: Every relation that has been named so far, also within views.
+        self.read_relations: list[RelationName] = []
+        #: True if a view leaves out rows that its reader is not allowed to see.
+        self.has_hidden_rows = False
+        #: True if a key that a dynamic object lacks is NULL and not an error, and True once that has mattered.
+        self.allows_unknown_keys = not session.fails_on_unknown_object_key
+        self.uses_unknown_keys = False
         #: True if the statement stores the rows that it reads. The types of files are then inferred from all their
         #: rows.
         self.stores_rows = False
@@ -187,6 +194,16 @@ class Context:
                 yield
         finally:
             self.stored, self.is_revised, self.uses_revised_rules = before
+
+    @contextmanager
+    def with_keys_of_view(self, sql: str) -> Iterator[None]:
+        """Allow unknown keys of objects in the query of a view that was created with that setting."""
+        before = self.allows_unknown_keys
+        self.allows_unknown_keys = before or allows_unknown_keys(sql)
+        try:
+            yield
+        finally:
+            self.allows_unknown_keys = before
 
     def begin_definition(self, stored: Stored, sql: str) -> None:
         """Choose the rules of a new definition: the revised ones, unless it is from a dump or a node lacks them."""

@@ -86,6 +86,7 @@ class CreateViewNode(msgspec.Struct, frozen=True, kw_only=True):
     query: Query
     text: str
     or_replace: bool = False
+    options: tuple[tuple[str, Node], ...] = ()
 
 
 class CreateMaterializedViewNode(msgspec.Struct, frozen=True, kw_only=True):

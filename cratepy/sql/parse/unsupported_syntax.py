@@ -74,7 +74,7 @@ _CONSTRUCTS: Final = (
     (r"^alter table .*(?:unique|key) §using index ", "A constraint USING INDEX"),
     (r"^(?:grant|revoke) .*§with (\w+) option ", "WITH {} OPTION"),
     (
-        r"^(?:grant|revoke) (?:\w+ , )*§?(select|update|delete|truncate|references|trigger|create"
+        r"^(?:grant|revoke) (?:\w+ , )*§?(update|delete|truncate|references|trigger|create"
         r"|(?:grant|admin) §?option) .*(?:to|from) ",
         "The privilege {} (the privileges are DQL, DML, DDL, INSERT and AL)",
     ),
@@ -83,7 +83,8 @@ _CONSTRUCTS: Final = (
         r"(database|function|procedure|routine|sequence|type|domain|language|tablespace|foreign|all) ",
         "A privilege ON {}",
     ),
-    (r"^(?:grant|revoke) .* on §NAME (?:to|from|,) ", "A privilege on a name without TABLE, VIEW or SCHEMA"),
+    (r"^(?:grant|revoke) (?:\w+ , )*(?:select|insert) §\( ", "A privilege on single columns"),
+    (r"^revoke .* from .*§(cascade|restrict) ", "REVOKE … {}"),
     # Tables and views
     (r"^create .*table NAME \( §\) ", "A table without columns"),
     (r"^create .*table .*§(partition by|partition of) ", "{} (use PARTITIONED BY)"),

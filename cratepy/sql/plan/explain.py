@@ -47,6 +47,7 @@ from cratepy.model.plan.relations import (
     ASOF,
     Aggregation,
     Apply,
+    Barrier,
     ExchangeInput,
     ExternalScan,
     Filter,
@@ -146,6 +147,8 @@ def operator_text(relation: Relation) -> str:
             return _apply_text(relation)
         case Sort():
             return f"OrderBy[{keys_text(relation.keys)}]"
+        case Barrier():
+            return "Barrier[]"
         case Limit():
             count = "ALL" if relation.count is None else expression_text(relation.count)
             return f"Limit[{count};{'0' if relation.offset is None else expression_text(relation.offset)}]"

@@ -30,6 +30,7 @@ from cratepy.sql.plan.rules.aggregates import (
     share_sums,
     split_distinct_aggregates,
 )
+from cratepy.sql.plan.rules.barriers import drop_needless_barriers, has_barrier
 from cratepy.sql.plan.rules.columns import merge_projects, prune_columns, remove_redundant_projects
 from cratepy.sql.plan.rules.constants import Fold, count_rows, fold_constants, simplify_booleans
 from cratepy.sql.plan.rules.disjunctions import split_disjunctions
@@ -52,6 +53,7 @@ RULES: Final[tuple[Rule, ...]] = (
     # Merge projections first, so that filters, limits and aggregations are next to the operators they can move into.
     merge_projects,
     push_filters_down,
+    drop_needless_barriers,
     # After filter pushdown, so that the filters are directly above the joins that they affect.
     narrow_outer_joins,
     order_joins,
@@ -112,7 +114,9 @@ def optimize(
     by_size = update_wrapper(partial(order_joins, estimates=estimates), order_joins)
     paths = paths or PlanningScope()
     bound: dict[Rule, Rule] = {rule: _as_path(rule, paths) for rule in _PATHS} | {order_joins: by_size}
-    rules = tuple([bound.get(rule, rule) for rule in RULES])
+    rules = [bound.get(rule, rule) for rule in RULES]
+    if not has_barrier(relation):
+        rules.remove(drop_needless_barriers)
     steps: list[Step] = []
     # A cast of a column to microseconds can fail, which would keep its condition above a join.
     relation = map_all_expressions(relation, lambda expression: round_time_bounds(balance_chains(expression)))

@@ -22,6 +22,7 @@ from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, So
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
+    Barrier,
     Filter,
     Item,
     Join,
@@ -128,7 +129,7 @@ def _drop_sort_of_matches(operator: Relation) -> Relation:
 
 
 def _order_limit(limit: Limit, orders: OrderColumns) -> Relation:
-    if isinstance(limit.child, Sort):
+    if isinstance(limit, Barrier) or isinstance(limit.child, Sort):
         return limit
     if not (outer_references(limit) or _loses_order(limit.child)):
         if (rows_of_union := _shorten_branches(limit.child, max_input_rows(limit), (), orders)) is None:

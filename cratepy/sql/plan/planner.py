@@ -478,9 +478,11 @@ def _plan_explain(statement: AnalyzedExplain, context: PlannerContext) -> Planne
             lambda operator: _estimate_rows(operator, estimates) if is_counted else None,
         )
         tree = tree if head is None else operator_node(head, [tree])
-        return _explain_as_json(tree, analyzed, statement.text)
+        return _explain_as_json(statement, tree, analyzed)
     note = _rows_note(context.estimates) if statement.shows_costs else no_note
-    phases = "\n".join(filter(None, (phases_text(planned.plan, context.state), row_by_row_text(planned.plan))))
+    # The phases name the partitions that a condition selects, which may hold nothing but hidden rows.
+    placement = "" if statement.has_hidden_rows else phases_text(planned.plan, context.state)
+    phases = "\n".join(filter(None, (placement, row_by_row_text(planned.plan))))
     text = "\n".join([logical_text(planned.plan, planned.optimized, note), *describe_reads(planned.plan)])
     if head is not None:
         text = "\n".join([head, *("  " + line if i else f"  └ {line}" for i, line in enumerate(text.split("\n")))])
@@ -492,16 +494,18 @@ def _plan_explain(statement: AnalyzedExplain, context: PlannerContext) -> Planne
     else:
         lines = (("\n".join(part for part in (text, phases) if part),),)
         columns = _COLUMNS
-    return PlannedStatement(ExplainPlan(lines=lines, analyze=analyzed, text=statement.text), columns)
+    plan = ExplainPlan(lines=lines, analyze=analyzed, text=statement.text, has_hidden_rows=statement.has_hidden_rows)
+    return PlannedStatement(plan, columns)
 
 
 _COLUMNS: Final = (OutputColumn(1, "QUERY PLAN", TEXT),)
 _VERBOSE_COLUMNS: Final = (OutputColumn(1, "STEP", TEXT), OutputColumn(2, "QUERY PLAN", TEXT))
 
 
-def _explain_as_json(tree: JsonPlan, analyzed: QueryPlan | None = None, text: str = "") -> PlannedStatement:
+def _explain_as_json(statement: AnalyzedExplain, tree: JsonPlan, analyzed: QueryPlan | None = None) -> PlannedStatement:
     """Return the result of EXPLAIN (FORMAT JSON), which is an array of one object, as in PostgreSQL."""
-    plan = ExplainPlan(lines=((msgspec.json.encode([{"Plan": tree}]).decode(),),), analyze=analyzed, text=text)
+    lines = ((msgspec.json.encode([{"Plan": tree}]).decode(),),)
+    plan = ExplainPlan(lines=lines, analyze=analyzed, text=statement.text, has_hidden_rows=statement.has_hidden_rows)
     return PlannedStatement(plan, (OutputColumn(1, "QUERY PLAN", JSON),))
 
 
@@ -510,7 +514,7 @@ def _explain_without_query(statement: AnalyzedExplain, kind: str, text: str) -> 
     if statement.is_analyze:
         raise UnsupportedFeature(f"EXPLAIN ANALYZE is not supported for {kind}")
     if statement.is_json:
-        return _explain_as_json(operator_node(text))
+        return _explain_as_json(statement, operator_node(text))
     if statement.is_verbose:
         return PlannedStatement(ExplainPlan(lines=(("Final logical plan", text),)), _VERBOSE_COLUMNS)
     return PlannedStatement(ExplainPlan(lines=((text,),)), _COLUMNS)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy.model.plan.expressions import Aggregate, Expression, Window
-from cratepy.model.plan.relations import ASOF, Join, Limit, Relation
+from cratepy.model.plan.relations import ASOF, Barrier, Join, Limit, Relation
 from cratepy.model.plan.walk import expressions_of, operators, subexpressions
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types.data_types import TypeKind
@@ -19,13 +19,17 @@ _ORDER_INSENSITIVE_AGGREGATES: Final = frozenset(
 def depends_on_row_order(relation: Relation) -> bool:
     """Return True if the result may change with the order in which rows arrive, which differs between executions."""
     return any(
-        isinstance(operator, Limit)
+        _chooses_rows(operator)
         or (isinstance(operator, Join) and operator.kind == ASOF)
         or any(
             _is_order_sensitive(node) for expression in expressions_of(operator) for node in subexpressions(expression)
         )
         for operator in operators(relation)
     )
+
+
+def _chooses_rows(operator: Relation) -> bool:
+    return isinstance(operator, Limit) and not isinstance(operator, Barrier)
 
 
 def _is_order_sensitive(node: Expression) -> bool:
@@ -51,6 +55,6 @@ def is_repeatable_relation(relation: Relation) -> bool:
     window functions that depend on the row order are not considered; see ``depends_on_row_order``.
     """
     return not any(
-        isinstance(operator, Limit) or any(is_volatile(expression) for expression in expressions_of(operator))
+        _chooses_rows(operator) or any(is_volatile(expression) for expression in expressions_of(operator))
         for operator in operators(relation)
     )

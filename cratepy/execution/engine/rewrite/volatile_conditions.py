@@ -13,12 +13,12 @@ unions of a tree with a volatile column therefore take no filter.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Final
 
 import msgspec
 
-from cratepy.model.plan.expressions import FALSE, TRUE, Branch, Call, Case, Expression, Literal, conjuncts
+from cratepy.model.plan.expressions import FALSE, TRUE, Branch, Call, Case, Expression, conjuncts
 from cratepy.model.plan.relations import (
+    ALL_ROWS,
     ASOF,
     ExchangeInput,
     Filter,
@@ -43,9 +43,7 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.types.data_types import BIGINT, BOOLEAN
-
-_ROWS_NEVER_REACHED: Final = 2**62
+from cratepy.types.data_types import BOOLEAN
 
 
 def pin_volatile_conditions(relation: Relation) -> Relation:
@@ -74,7 +72,7 @@ def pin_volatile_conditions(relation: Relation) -> Relation:
 
 def block_pushdown(relation: Relation) -> Relation:
     """Return the same rows below a limit, which the engine lets no filter pass."""
-    return Limit(relation, Literal(_ROWS_NEVER_REACHED, BIGINT))
+    return Limit(relation, ALL_ROWS)
 
 
 def _pin_filter(operator: Filter, ids: Iterator[int]) -> Relation:

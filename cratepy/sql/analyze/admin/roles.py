@@ -280,12 +280,14 @@ def _analyze_grant_or_revoke(context: Context, node: statement_tree.PrivilegesNo
     Raise MissingPrivilege for a privilege that the current user does not have.
     """
     grantor, is_revoked = context.session.user, node.verb == "revoke"
-    # If a role has the same name as a node permission or INSERT, the name means the role.
+    # If a role has the same name as a node permission, INSERT or SELECT, the name means the role.
     known = _PERMISSIONS | {
         p.lower(): p for p in NODE_PERMISSIONS if not node.kind and p.lower() not in context.catalog.state.roles
     }
     if node.kind or "insert" not in context.catalog.state.roles:
         known["insert"] = "INSERT"
+    if node.kind or "select" not in context.catalog.state.roles:
+        known["select"] = "DQL"
     if not node.kind and node.names and not known.keys() >= set(node.names):
         if node.verb == "deny":
             raise SQLParseError("Roles can be granted and revoked, not denied")
@@ -295,7 +297,7 @@ def _analyze_grant_or_revoke(context: Context, node: statement_tree.PrivilegesNo
         raise SQLParseError(f"The privilege {unknown[0].upper()} applies to the whole cluster, so it takes no ON")
     if unknown:
         raise SQLParseError(f"Unknown privilege type '{unknown[0]}'")
-    permissions = [known[name] for name in node.names] or [*PERMISSIONS]
+    permissions = list(dict.fromkeys(known[name] for name in node.names)) or [*PERMISSIONS]
     if is_revoked and not node.names and not node.kind:
         permissions += filter(context.catalog.access.may, NODE_PERMISSIONS)
     objects = [_resolve_securable(context, node, name) for name in node.objects] or [Securable()]
@@ -327,6 +329,8 @@ def _resolve_securable(context: Context, node: statement_tree.PrivilegesNode, na
         return Securable(missing.schema, missing.name, node.kind == "view")
     is_view = isinstance(found, ViewDefinition)
     is_either = isinstance(found, TableDefinition) and found.materialized is not None
+    # PostgreSQL writes GRANT SELECT ON TABLE for a view too.
+    is_either |= node.kind == "relation" or (node.kind == "table" and "select" in node.names)
     if is_view != (node.kind == "view") and not is_either:
         raise OperationOnInaccessibleRelation(
             f"Expected {found.name} to be a {node.kind.upper()} securable but got a relation of type "

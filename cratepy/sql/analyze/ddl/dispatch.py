@@ -25,7 +25,7 @@ from cratepy.errors import (
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS, RelationName, check_relation_name
 from cratepy.model.catalog.rollup_history import HISTORY_SUFFIX
 from cratepy.model.catalog.schema import ViewDefinition
-from cratepy.model.catalog.stored_compatibility import mark_revised_query
+from cratepy.model.catalog.stored_compatibility import mark_revised_query, mark_unknown_keys
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
 from cratepy.model.cluster.commands import (
     ChangeTable,
@@ -62,6 +62,7 @@ from cratepy.sql.analyze.ddl.sequences import analyze_sequence_ddl, drop_sequenc
 from cratepy.sql.analyze.ddl.user_functions import analyze_function_ddl
 from cratepy.sql.analyze.ddl.user_types import add_label, create_type, drop_types
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
+from cratepy.sql.analyze.ddl.view_options import alter_view_options, with_view_options
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.analyze.expression.stored_expressions import as_written, to_stored_query, unquote_widths
@@ -118,6 +119,10 @@ def analyze_ddl(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
             return _wrap_command(text_analyzers.drop_analyzer(context, node), "DROP")
         case statement_tree.AlterTableNode(action="owner"):
             return wrap_plan(change_owner(context, node), "ALTER")
+        case statement_tree.AlterTableNode(action="set" | "reset", is_view=True) if isinstance(
+            view := context.catalog.find(node.name), ViewDefinition
+        ):
+            return _wrap_command(alter_view_options(context, view, node), "ALTER")
         case statement_tree.AlterTableNode():
             materialized_views.check_alter(context, node)
             altered = alter_table(context, node)
@@ -213,9 +218,10 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
             schema for schema in context.catalog.search_path if is_temporary(name.schema) or not is_temporary(schema)
         ),
     )
+    view = with_view_options(context, view, node.options)
     refuse_view_cycle(context, view, replaces=name)
     # Analyze the query only to validate it. The view stores its SQL text.
-    with as_written(context, node.text, Stored.VIEW):
+    with as_written(context, node.text, Stored.VIEW), context.with_keys_of_view(node.text):
         result = analyze_query(context, node.query, parent=None, with_names={})
     names = [column.name for column in result.columns]
     for column in names:
@@ -231,6 +237,8 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
     view = replace(view, sql=unquote_widths(context, view.sql))
     if context.uses_revised_rules:
         view = replace(view, sql=mark_revised_query(view.sql))
+    if context.uses_unknown_keys:
+        view = replace(view, sql=mark_unknown_keys(view.sql))
     if context.all_nodes_have(Capability.BOUND_VIEWS):
         view = replace(view, sources=materialized_views.collect_sources(context))
     return CreateView(view=view, or_replace=node.or_replace)

@@ -243,9 +243,10 @@ def _declared_field_type(
     if object_type.has_untyped_keys:
         return UNDEFINED
     is_column = _is_column_or_subcolumn(base)
-    if object_type.policy == "dynamic" and (
-        not a.context.session.fails_on_unknown_object_key or not (is_column or object_type.fields)
-    ):
+    if object_type.policy == "dynamic" and not (is_column or object_type.fields):
+        return UNDEFINED
+    if object_type.policy == "dynamic" and a.context.allows_unknown_keys:
+        a.context.uses_unknown_keys = True
         return UNDEFINED
     if object_type.policy == "dynamic" and may_have_undeclared_keys(a, object_type):
         return undeclared_key_type(object_type)

@@ -37,11 +37,13 @@ from cratepy.model.plan.relations import (
     ProjectSet,
     RecursiveReference,
     Relation,
+    Scan,
     ScanColumn,
+    Sort,
     TableFunction,
     output_columns,
 )
-from cratepy.model.plan.walk import map_items, output_ids, transform
+from cratepy.model.plan.walk import map_items, operators, output_ids, transform
 from cratepy.model.settings.session_settings import DUMP, RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
@@ -76,6 +78,7 @@ from cratepy.sql.analyze.query.table_sizes import SIZES, built_in_views
 from cratepy.sql.analyze.view_binding import ViewBinding
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
+from cratepy.sql.plan.rules.barriers import add_barrier
 from cratepy.types.data_types import BIGINT, BOOLEAN, innermost
 from cratepy.work_budget import leave_event_loop
 
@@ -228,6 +231,7 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
     implicit_view = built_in_views()[SIZES] if is_sizes else sequence_view(context, table.parts)
     found = implicit_view or context.catalog.relation(table.parts)
     found = built_in_views().get(found.name, found)
+    context.read_relations.append(found.name)
     binding = context.catalog.binding
     # A materialized view calls a renamed table by its former name, which its columns may have with the schema.
     keeps_schema = table.alias is None or (binding is not None and binding.is_materialized)
@@ -345,14 +349,31 @@ def _expand_view(context: Context, view: ViewDefinition) -> tuple[Relation, tupl
         outside.access.is_superuser or outside.access.user == view.owner
     )
     context.open_views.append(view.name)
+    first_read = len(context.read_relations)
     try:
-        with context.in_stored_sql(Stored.VIEW, view.sql):
+        with context.in_stored_sql(Stored.VIEW, view.sql), context.with_keys_of_view(view.sql):
             result = analyze_query(context, parsed.tree, parent=None, with_names={})
     finally:
         context.catalog = outside
         context.open_views.pop()
     outside.reveal_types(column.type for column in result.columns)
-    return result.relation, result.columns
+    return _protect_hidden_rows(context, view, result.relation, context.read_relations[first_read:]), result.columns
+
+
+def _protect_hidden_rows(
+    context: Context, view: ViewDefinition, rows: Relation, beneath: Sequence[RelationName]
+) -> Relation:
+    """Give a view's rows a barrier if it asks for one, or if its reader may not read all relations ``beneath`` it.
+
+    Within another view there are two readers: that view's owner, and the user who sees the errors.
+    """
+    is_built_in = view.name.schema == BLOB_SCHEMA or view.name in built_in_views()
+    if is_built_in or all(isinstance(step, Scan | Project | Sort) for step in operators(rows)):
+        return rows
+    readers = (context.catalog.access, Access(context.catalog.state.roles, context.session.user))
+    is_restricted = not all(reader.may("DQL", name.schema, name.name) for reader in readers for name in set(beneath))
+    context.has_hidden_rows |= is_restricted
+    return add_barrier(rows) if is_restricted or view.is_barrier else rows
 
 
 def _analyze_with_reference(context: Context, table: tree.TableName, binding: WithBinding) -> Source:

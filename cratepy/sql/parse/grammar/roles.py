@@ -111,19 +111,24 @@ def parse_drop_token(cursor: Cursor) -> Statement:
 
 
 def parse_privileges(cursor: Cursor) -> Statement:
-    """Parse ``GRANT names [ON kind objects] TO roles``, or the corresponding DENY or REVOKE."""
+    """Parse ``GRANT names [ON [kind] objects] TO roles``, or the corresponding DENY or REVOKE."""
     verb = cursor.advance()
     names: tuple[str, ...] = ()
     if cursor.take("all"):
         cursor.take("privileges")
     else:
-        names = cursor.parse_list(lambda cursor: "insert" if cursor.take("insert") else cursor.name())
+        names = cursor.parse_list(
+            lambda cursor: cursor.advance() if cursor.key in ("insert", "select") else cursor.name()
+        )
     kind = ""
     objects: tuple[tuple[str, ...], ...] = ()
     if cursor.take("on"):
-        if cursor.key not in ("schema", "table", "view"):
+        if cursor.key in ("schema", "table", "view"):
+            kind = cursor.advance()
+        elif cursor.peek() in (".", ",", "to", "from"):
+            kind = "relation"  # As in PostgreSQL, a name alone is that of a table or a view.
+        else:
             raise cursor.error("expecting {'SCHEMA', 'TABLE', 'VIEW'}")
-        kind = cursor.advance()
         objects = cursor.parse_list(parse_qualified_name)
     cursor.expect("from" if verb == "revoke" else "to")
     return statement_tree.PrivilegesNode(

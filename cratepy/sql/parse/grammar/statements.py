@@ -86,6 +86,7 @@ from cratepy.sql.parse.grammar.snapshots import (
 from cratepy.sql.parse.grammar.table_elements import (
     open_hint,
     parse_like,
+    parse_setting_value,
     parse_settings,
     parse_table_elements,
     parse_table_layout,
@@ -147,8 +148,10 @@ def _parse_create(cursor: Cursor) -> Statement:
         return _parse_create_table(cursor, is_temporary=is_temporary)
     if (is_recursive := cursor.take_words("recursive", "view")) or cursor.take("view"):
         name = parse_new_name(cursor, is_temporary=is_temporary)
-        query, text = _parse_view_query(cursor, name[-1], is_recursive=is_recursive)
-        return statement_tree.CreateViewNode(name=name, query=query, text=text, or_replace=or_replace)
+        columns = parse_names(cursor) if cursor.key == "(" or is_recursive else ()
+        options = _parse_view_options(cursor) if cursor.take("with") else ()
+        query, text = _parse_view_query(cursor, name[-1], columns, is_recursive=is_recursive)
+        return statement_tree.CreateViewNode(name=name, query=query, text=text, or_replace=or_replace, options=options)
     if not or_replace and cursor.take_words("materialized", "view"):
         return parse_create_materialized_view(cursor)
     if not or_replace and cursor.take("schema"):
@@ -184,12 +187,26 @@ def _parse_create(cursor: Cursor) -> Statement:
     return _parse_no_op_or_fail(cursor, start)
 
 
-def _parse_view_query(cursor: Cursor, name: str, *, is_recursive: bool) -> tuple[tree.Query, str]:
-    """Parse ``[(columns)] AS query`` of CREATE VIEW, and return the query and its text.
+def _parse_view_options(cursor: Cursor) -> tuple[tuple[str, tree.Node], ...]:
+    """Parse ``(option [= value], …)`` after WITH. An option without a value is switched on."""
+
+    def parse_option(cursor: Cursor) -> tuple[str, tree.Node]:
+        name = cursor.any_word()
+        return name, parse_setting_value(cursor) if cursor.take("=") else tree.StringLiteral("true")
+
+    cursor.expect("(")
+    options = cursor.parse_list(parse_option)
+    cursor.expect(")")
+    return options
+
+
+def _parse_view_query(
+    cursor: Cursor, name: str, columns: tuple[str, ...], *, is_recursive: bool
+) -> tuple[tree.Query, str]:
+    """Parse ``AS query`` of CREATE VIEW, and return the query and its text.
 
     A view stores only its query, so a list of columns becomes a part of the query.
     """
-    columns = parse_names(cursor) if cursor.key == "(" or is_recursive else ()
     cursor.expect("as")
     start = cursor.start
     query = parse_query(cursor)

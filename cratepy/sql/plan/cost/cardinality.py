@@ -17,6 +17,7 @@ from cratepy.model.plan.relations import (
     ASOF,
     NEAREST,
     Aggregation,
+    Barrier,
     Filter,
     Join,
     Limit,
@@ -74,7 +75,7 @@ def estimate_cardinality(relation: Relation, estimates: Estimates) -> float | No
                 if below is None
                 else max(1.0, below * _selectivity(analyze_conjuncts(condition), child, estimates))
             )
-        case Project(child=child) | Sort(child=child):
+        case Project(child=child) | Sort(child=child) | Barrier(child=child):
             return estimate_cardinality(child, estimates)
         case Join():
             return _estimate_join(relation, estimates)

@@ -31,6 +31,7 @@ from cratepy.model.plan.plans import MATERIALIZED, Phase, QueryPlan, SubPlan, To
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
+    Barrier,
     ExchangeInput,
     ExternalScan,
     Filter,
@@ -159,7 +160,7 @@ def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:
             return Fragment(relation=relation, nodes=nodes, is_row_local=True)
         case Values() | TableFunction():
             return _pin_if_volatile(Fragment(relation=relation, nodes=()), relation, builder)
-        case Filter() | Project() | ProjectSet():
+        case Filter() | Project() | ProjectSet() | Barrier():
             child = _pin_if_volatile(distribute(relation.child, builder), relation, builder)
             return extend_fragment(child, with_children(relation, [child.relation]))
         case Aggregation():

@@ -34,6 +34,7 @@ from cratepy.model.plan.expressions import Aggregate, Column, Expression, Litera
 from cratepy.model.plan.plans import QueryPlan
 from cratepy.model.plan.relations import (
     Aggregation,
+    Barrier,
     Filter,
     Item,
     OutputColumn,
@@ -80,6 +81,7 @@ from cratepy.sql.plan.rollups.group_parts import GroupParts
 from cratepy.sql.plan.rollups.matching import GroupInputs, Match, match_rollup
 from cratepy.sql.plan.rollups.stored_rows import StoredRows, build_counted_condition
 from cratepy.sql.plan.rollups.system_columns import compute_system_columns, has_system_columns
+from cratepy.sql.plan.rules.barriers import add_barrier, has_barrier, has_leaking_filter, without_barriers
 from cratepy.sql.plan.rules.constants import Fold, fold_constants
 from cratepy.types.data_types import TypeKind
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, NULL_TIME, Spans, subtract, unite
@@ -184,7 +186,8 @@ class _Rewriter:
         if isinstance(relation, Scan):
             return self._expand(relation)
         if isinstance(relation, Aggregation) and (found := self._find_match(relation)):
-            return self._answer(*found)
+            answer = self._answer(*found)
+            return add_barrier(answer) if has_barrier(relation) else answer
         return with_children(relation, [self.rewrite(child) for child in children(relation)])
 
     # --- queries that name the view ----------------------------------------------------------------------------------
@@ -338,6 +341,11 @@ class _Rewriter:
             str(view.name) for view in views if self._catalog.access.sees(view.name.schema, view.name.name)
         )
         folded = fold_constants(aggregation, self._fold)
+        if has_barrier(folded):
+            # A rollup tests the conditions in other places and in another order.
+            if has_leaking_filter(folded):
+                return Declined("a condition on a view that hides rows can fail") if visible else None
+            folded = without_barriers(folded)
         query = as_grouped_scan(folded) if isinstance(folded, Aggregation) else None
         if query is None:
             reason = "the query reads a system column or a sub-column, or has a correlated, volatile or huge expression"
@@ -467,7 +475,7 @@ class _Rewriter:
 def _find_grouped_scan(aggregation: Aggregation) -> Scan | None:
     """Return the scan whose rows an aggregation groups, after filters and projections only, or None."""
     scan = aggregation.child
-    while isinstance(scan, Filter | Project):
+    while isinstance(scan, Filter | Project | Barrier):
         scan = scan.child
     return scan if isinstance(scan, Scan) else None
 

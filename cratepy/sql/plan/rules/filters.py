@@ -30,6 +30,7 @@ from cratepy.model.plan.relations import (
     ASOF,
     Aggregation,
     Apply,
+    Barrier,
     Filter,
     Item,
     Join,
@@ -57,10 +58,12 @@ from cratepy.model.plan.walk import (
     substitute,
 )
 from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.leaks import find_leaking_columns, list_preconditions
 from cratepy.plan_analysis.restrictions import INEQUALITIES, Term, analyze_condition
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.decorrelation import needs_outer_match
 from cratepy.sql.plan.predicates import is_false, merge_predicates
+from cratepy.sql.plan.rules.barriers import add_barrier, filters_only_in_scans, with_preconditions, without_barriers
 
 Predicates = Sequence[Expression]
 
@@ -113,6 +116,8 @@ def _push_predicates(relation: Relation, predicates: Predicates) -> Relation:
             return _push_join(relation, predicates)
         case SetOperation():
             return _push_set_operation(relation, predicates)
+        case Barrier():
+            return _push_barrier(relation, predicates)
         case _:
             return _add_filter(
                 with_children(relation, [_push_predicates(child, []) for child in children(relation)]), predicates
@@ -169,6 +174,24 @@ def _rewrite_over(predicate: Expression, values: Mapping[int, Expression]) -> Ex
     if computed and depth_of(moved) > limits.MERGED_EXPRESSION_DEPTH_MAX:
         return None
     return moved if _is_movable(moved) else None
+
+
+def _push_barrier(barrier: Barrier, predicates: Predicates) -> Relation:
+    """Push the predicates into a view that cannot reveal the rows that it hides, and keep the rest above it."""
+    # With "WHERE tenant = current_user", even "note::int > 0" may follow that condition in the filter of the scan.
+    merged = _push_predicates(without_barriers(barrier.child), predicates)
+    if filters_only_in_scans(merged):
+        return add_barrier(merged, barrier.count)
+    leaking_ids = find_leaking_columns(barrier.child)
+    harmless: list[Expression] = []
+    constants: list[Expression] = []
+    for predicate in predicates:
+        preconditions = list_preconditions(predicate, leaking_ids)
+        if preconditions is not None:
+            harmless.append(predicate)
+            constants += preconditions
+    rows = add_barrier(_push_predicates(barrier.child, harmless), with_preconditions(barrier, constants).count)
+    return _add_filter(rows, _without(predicates, harmless))
 
 
 def _push_window(window: WindowCalculation, predicates: Predicates) -> Relation:
@@ -377,7 +400,7 @@ def drop_constant_filters(relation: Relation) -> Relation:
             return empty_relation(relation)
         case Join(kind="anti") if is_empty_relation(relation.right):
             return relation.left
-        case Project() | ProjectSet() | WindowCalculation() | Sort() if is_empty_relation(relation.child):
+        case Project() | ProjectSet() | WindowCalculation() | Sort() | Barrier() if is_empty_relation(relation.child):
             return empty_relation(relation)
         case Filter() if is_empty_relation(relation.child):
             return empty_relation(relation)

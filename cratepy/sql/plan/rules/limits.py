@@ -14,6 +14,7 @@ import msgspec
 
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal, is_null_literal
 from cratepy.model.plan.relations import (
+    Barrier,
     ExternalScan,
     Limit,
     Project,
@@ -33,10 +34,10 @@ _BIGINT_MAX: Final = 2**63 - 1
 def max_input_rows(limit: Limit) -> Expression | None:
     """Return an expression for the most input rows that a limit reads: count + offset.
 
-    Returns None if there is no count, or if the sum exceeds the range of bigint.
+    Returns None for a barrier, if there is no count, or if the sum exceeds the range of bigint.
     """
     count, offset = limit.count, limit.offset
-    if count is None or is_null_literal(count):
+    if count is None or is_null_literal(count) or isinstance(limit, Barrier):
         return None
     if offset is None or (isinstance(offset, Literal) and not offset.value):
         return count

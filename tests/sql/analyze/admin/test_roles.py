@@ -103,9 +103,9 @@ def test_options_are_changed_and_removed() -> None:
         ("grant dql on schema a.b to u", "SQLParseException[A schema has one name, not 'a.b']"),
         ("deny r to u", "SQLParseException[Roles can be granted and revoked, not denied]"),
         (
-            "grant select on table t to u",
+            "grant update on table t to u",
             (
-                "UnsupportedFeatureException[The privilege SELECT (the privileges are DQL, DML, DDL, INSERT and AL) is "
+                "UnsupportedFeatureException[The privilege UPDATE (the privileges are DQL, DML, DDL, INSERT and AL) is "
                 "not supported]"
             ),
         ),
