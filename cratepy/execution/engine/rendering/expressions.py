@@ -287,9 +287,7 @@ def render_item(item: Item, ctx: RenderContext) -> str:
 def _render_node(expression: Expression, ctx: RenderContext) -> str:
     """Render an expression as SQL by dispatching on its kind, folding it first if it is constant."""
     if not isinstance(expression, Literal | Column) and is_constant(expression):
-        constant = _render_constant(expression, ctx)
-        if constant is not None:
-            return constant
+        return _render_constant(expression, ctx)
     match expression:
         case Literal():
             return render_literal(expression.value, expression.type, ctx)
@@ -346,18 +344,18 @@ def _render_case(expression: Case, ctx: RenderContext) -> str:
     return f"arrow_cast({sql}, 'Boolean')" if is_lazy_boolean else sql
 
 
-def _render_constant(expression: Expression, ctx: RenderContext) -> str | None:
+def _render_constant(expression: Expression, ctx: RenderContext) -> str:
     """Evaluate a constant expression and render it as a literal.
 
-    Return None if it fails, deferring the error to the rows that reach it. CircuitBreaking is not deferred, and is also
+    If it fails, the error is deferred to the rows that reach it. CircuitBreaking is not deferred, and is also
     raised if the constants rendered so far together exceed the size limit of a row.
     """
     try:
         value = evaluate_expression(expression, NO_COLUMNS, ctx.context)
     except CircuitBreaking:
         raise
-    except CrateError:
-        return None
+    except CrateError as error:
+        return _render_failure(error, expression.type, ctx)
     ctx.constant_bytes += value_bytes(value)
     if ctx.constant_bytes > row_bytes_max():
         raise CircuitBreaking(f"Constants take more than the limit of {row_bytes_max()} bytes")
@@ -365,6 +363,18 @@ def _render_constant(expression: Expression, ctx: RenderContext) -> str | None:
         ctx.literal_bytes += value_bytes(value)
         return _render_shared(encode_values([value], TEXT), ctx)
     return render_literal(value, expression.type, ctx)
+
+
+def _render_failure(error: CrateError, data_type: DataType, ctx: RenderContext) -> str:
+    """Render a UDF that raises the error for any row. The engine would compute a constant even for an empty input."""
+    result = arrow_type(data_type)
+
+    def fail(rows: pa.Array) -> pa.Array:
+        if len(rows):
+            raise error
+        return pa.nulls(0, result)
+
+    return f"{ctx.add_kernel(fail, lambda: fail, [pa.float64()], result, is_volatile=True)}({_ROW_COUNTER})"
 
 
 def _render_shared(row: Any, ctx: RenderContext) -> str:
