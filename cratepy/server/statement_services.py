@@ -142,7 +142,7 @@ class StatementServices:
             engine=self.engine,
             clock=clock,
             system_tables=SystemTables(
-                describe_views=self._describe_views,
+                describe_view=self._describe_view,
                 find_view_sources=find_view_sources,
                 show_current_types=partial(show_current_types, fold=fold),
                 may_differ_from_query=partial(may_differ_from_query, fold=fold),
@@ -292,18 +292,20 @@ class StatementServices:
             busy_nodes=self.row_counts.busy_nodes,
         )
 
-    def _describe_views(self, state: ClusterState) -> dict[RelationName, tuple[tuple[str, DataType], ...]]:
-        """Return the columns of every view, cached until the cluster state changes.
+    def _describe_view(self, view: ViewDefinition, state: ClusterState) -> tuple[tuple[str, DataType], ...]:
+        """Return the columns of a view, cached until the cluster state changes.
 
         A view whose tables are gone has none.
         """
         version, described = self._described
         if version != state.version:
-            described = {view.name: self._describe_view(view) for view in state.views.values()}
+            described = {}
             self._described = (state.version, described)
-        return described
+        if view.name not in described:
+            described[view.name] = self._compile_view_columns(view)
+        return described[view.name]
 
-    def _describe_view(self, view: ViewDefinition) -> tuple[tuple[str, DataType], ...]:
+    def _compile_view_columns(self, view: ViewDefinition) -> tuple[tuple[str, DataType], ...]:
         """Return the names and types of a view's columns, or none if it does not compile.
 
         The view's query runs as its owner, so ``SELECT *`` does not reveal the columns of a table that the owner may no

@@ -550,7 +550,7 @@ async def _start_server(
         outside=outside,
         engine=engine(option.data_path / "tmp"),
         clock=clock,
-        system_tables=SystemTables(describe_views=lambda state: {}),
+        system_tables=SystemTables(describe_view=lambda view, state: ()),
         spill_path=option.data_path / "tmp",
     )
     scope = trio.CancelScope()

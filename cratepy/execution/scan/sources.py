@@ -42,6 +42,7 @@ from cratepy.execution.scan.nearest import build_knn_reader
 from cratepy.execution.scan.programs import ScanProgram, bind_fragment
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.scan.reduction import choose_blocks, keep_leading_rows
+from cratepy.execution.system.name_filters import NameFilter
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.catalog.rollups import shard_key
 from cratepy.model.plan.plans import Phase, StatementContext
@@ -132,7 +133,8 @@ def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, 
         return sources.materialized[leaf.number].read(leaf)
     if isinstance(leaf, SystemScan):
         view = replace(sources.view(), is_only_node_queried=len(phase.nodes) == 1)
-        batch = sources.system_tables.read_table(leaf.table, leaf.columns, context, view)
+        names = NameFilter(leaf, phase.relation, context)
+        batch = sources.system_tables.read_table(leaf.table, leaf.columns, context, view, names.selects)
         return FragmentInput(output_columns(leaf), [[batch]])
     program = bind_fragment(phase.relation).get_scan(leaf)
     shards = local_shards(leaf, phase, sources)

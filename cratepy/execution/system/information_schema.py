@@ -106,7 +106,7 @@ def _schemata(view: SystemView) -> Iterable[Row]:
 
 def _tables(view: SystemView) -> Iterator[Row]:
     """Yield the rows of ``information_schema.tables``: user tables, views, foreign tables and system tables."""
-    for definition in user_tables(view.state):
+    for definition in view.list_selected_tables():
         yield {
             "table_catalog": CATALOG_NAME,
             "table_schema": definition.name.schema,
@@ -124,11 +124,11 @@ def _tables(view: SystemView) -> Iterator[Row]:
             "settings": _show_settings(definition),
             "version": {"created": "6.4.3", "upgraded": None},
         }
-    for definition_of_view in sorted(view.state.views.values(), key=lambda found: found.name):
+    for definition_of_view in view.list_selected_views():
         yield _unsharded_table_row(definition_of_view.name, "VIEW")
     for foreign in view.state.objects_of_kind(ForeignTable):
         yield _unsharded_table_row(foreign.name, "FOREIGN")
-    for name in sorted(system_tables()):
+    for name in view.list_selected_system_tables():
         yield _unsharded_table_row(name, "BASE TABLE")
 
 
@@ -227,7 +227,7 @@ def visible_columns(definition: TableDefinition) -> tuple[tuple[str, DataType], 
 def _columns(view: SystemView) -> Iterator[Row]:
     """Yield the rows of ``information_schema.columns``, including sub-columns."""
     naming = _TypeNaming(view.is_postgres, view.has_postgres_types)
-    for definition in map(view.show_table, user_tables(view.state)):
+    for definition in map(view.show_table, view.list_selected_tables()):
         by_name = {column.name: column for column in definition.columns}
         flat = flatten_columns(visible_columns(definition), wraps=False)
         places = {path: place for place, path in enumerate(definition.ordinals, start=1)}
@@ -239,21 +239,22 @@ def _columns(view: SystemView) -> Iterator[Row]:
         foreign_table.name: tuple((c.name, c.type) for c in foreign_table.columns)
         for foreign_table in view.state.objects_of_kind(ForeignTable)
     }
-    for name, columns in sorted({**view.describe_views(view.state), **foreign}.items()):
+    views = {found.name: view.list_view_columns(found) for found in view.list_selected_views()}
+    for name, columns in sorted({**views, **foreign}.items()):
         for ordinal, (printed, path, data_type) in enumerate(flatten_columns(columns), start=1):
             yield _column_row(naming, name, printed, path, data_type, ordinal, None, None)
-    yield from _list_system_columns(naming)
+    for name in view.list_selected_system_tables():
+        yield from _list_system_columns(naming, name)
 
 
 @cache
-def _list_system_columns(naming: _TypeNaming) -> tuple[Row, ...]:
-    """Return the rows for the columns of the system tables. They never change, and are usually most of the rows."""
+def _list_system_columns(naming: _TypeNaming, name: RelationName) -> tuple[Row, ...]:
+    """Return the rows for the columns of a system table. They never change, and are usually most of the rows."""
     rows: list[Row] = []
     required = required_system_columns()
-    for name, system_columns in sorted(system_tables().items()):
-        for ordinal, (printed, path, data_type) in enumerate(flatten_columns(system_columns), start=1):
-            row = _column_row(naming, name, printed, path, data_type, ordinal, None, None)
-            rows.append({**row, "is_nullable": "NO"} if printed in required[name] else row)
+    for ordinal, (printed, path, data_type) in enumerate(flatten_columns(system_tables()[name]), start=1):
+        row = _column_row(naming, name, printed, path, data_type, ordinal, None, None)
+        rows.append({**row, "is_nullable": "NO"} if printed in required[name] else row)
     return tuple(rows)
 
 
@@ -350,7 +351,7 @@ def type_name(data_type: DataType) -> str:
 
 def _views(view: SystemView) -> Iterator[Row]:
     """Yield the rows of ``information_schema.views``."""
-    for found in sorted(view.state.views.values(), key=lambda found: found.name):
+    for found in view.list_selected_views():
         yield {
             "table_catalog": CATALOG_NAME,
             "table_schema": found.name.schema,
@@ -364,7 +365,7 @@ def _views(view: SystemView) -> Iterator[Row]:
 
 def _table_constraints(view: SystemView) -> Iterator[Row]:
     """Yield a row for each primary key, check and NOT NULL constraint of the user tables."""
-    for definition in user_tables(view.state):
+    for definition in view.list_selected_tables():
         base = {
             "constraint_catalog": CATALOG_NAME,
             "constraint_schema": definition.name.schema,
@@ -386,7 +387,7 @@ def _table_constraints(view: SystemView) -> Iterator[Row]:
 
 def _key_column_usage(view: SystemView) -> Iterator[Row]:
     """Yield a row for each primary key column of the user tables."""
-    for definition in user_tables(view.state):
+    for definition in view.list_selected_tables():
         for position, column in enumerate(definition.primary_key, start=1):
             yield {
                 "constraint_catalog": CATALOG_NAME,

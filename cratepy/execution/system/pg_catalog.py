@@ -71,9 +71,14 @@ def _pg_database(view: SystemView) -> Iterable[Row]:
     )
 
 
-def _relations(view: SystemView) -> Iterator[tuple[int, RelationName, str, tuple[tuple[str, DataType], ...]]]:
-    """Yield (oid, name, relkind, columns) for every table, view and composite type."""
-    for definition in user_tables(view.state):
+def _relations(
+    view: SystemView, *, describes_views: bool = True
+) -> Iterator[tuple[int, RelationName, str, tuple[tuple[str, DataType], ...]]]:
+    """Yield (oid, name, relkind, columns) for the tables, views and composite types that the query may ask about.
+
+    Finding the columns of a view means compiling it, so they are left out unless ``describes_views`` is set.
+    """
+    for definition in view.list_selected_tables():
         yield (
             definition.oid,
             definition.name,
@@ -82,9 +87,8 @@ def _relations(view: SystemView) -> Iterator[tuple[int, RelationName, str, tuple
         )
     for foreign in view.state.objects_of_kind(ForeignTable):
         yield foreign.oid, foreign.name, "f", tuple((column.name, column.type) for column in foreign.columns)
-    described = view.describe_views(view.state)
-    for found in sorted(view.state.views.values(), key=lambda found: found.name):
-        yield found.oid, found.name, "v", described.get(found.name, ())
+    for found in view.list_selected_views():
+        yield found.oid, found.name, "v", view.list_view_columns(found) if describes_views else ()
     for of in view.state.user_types():
         if of.kind == TypeKind.COMPOSITE:
             yield (
@@ -94,30 +98,36 @@ def _relations(view: SystemView) -> Iterator[tuple[int, RelationName, str, tuple
                 tuple((field.name, field.type) for field in of.attributes),
             )
     oids = system_relation_oids()
-    for name, columns in sorted(system_tables().items()):
+    for name in view.list_selected_system_tables():
         kind = "v" if name.schema == "information_schema" else "r"
-        yield oids[name], name, kind, columns
+        yield oids[name], name, kind, system_tables()[name]
 
 
 def _pg_class(view: SystemView) -> Iterator[Row]:
-    tables = {definition.oid: definition for definition in user_tables(view.state)}
-    view_owners = {found.oid: found.owner for found in view.state.views.values()}
-    for oid, name, kind, columns in _relations(view):
+    tables = {definition.oid: definition for definition in view.list_selected_tables()}
+    views = {found.oid: found for found in view.state.views.values()}
+    for oid, name, kind, columns in _relations(view, describes_views="relnatts" in view.wanted_columns):
         table = tables.get(oid)
         row = _class_row(oid, name, kind, len(columns), has_index=table is not None and bool(table.primary_key))
         if table is not None and (stored := table.materialized) is not None:
             row |= {"relispopulated": stored.is_populated, "relowner": role_oid(stored.owner)}
-        elif oid in view_owners:
-            row["relowner"] = role_oid(view_owners[oid])
+        elif oid in views:
+            row["relowner"] = role_oid(views[oid].owner)
+            row["reloptions"] = ["security_barrier=true"] if views[oid].is_barrier else None
         yield row if table is None else row | {"relchecks": len(table.checks)}
     for sequence in view.state.all_sequences():
         yield _class_row(sequence.oid, sequence.name, "S", 0, has_index=False)
+    for oid, name, definition in _list_key_indexes(view):
+        yield _class_row(oid, name, "i", len(definition.primary_key), has_index=False)
+
+
+def _list_key_indexes(view: SystemView) -> Iterator[tuple[int, RelationName, TableDefinition]]:
+    """Yield the oid, the name and the table of each index of a primary key that the query may ask about."""
     for definition in user_tables(view.state):
-        if definition.primary_key:
-            index = RelationName(definition.name.schema, primary_key_name(definition))
-            yield _class_row(
-                definition.oid + PRIMARY_KEY_INDEX_OFFSET, index, "i", len(definition.primary_key), has_index=False
-            )
+        oid = definition.oid + PRIMARY_KEY_INDEX_OFFSET
+        name = RelationName(definition.name.schema, primary_key_name(definition))
+        if definition.primary_key and view.selects(oid, name):
+            yield oid, name, definition
 
 
 def _class_row(oid: int, name: RelationName, kind: str, columns: int, *, has_index: bool) -> dict[str, Any]:
@@ -163,7 +173,7 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
     defaulted: dict[int, frozenset[str]] = {}
     generated: dict[int, frozenset[str]] = {}
     identities: dict[tuple[int, str], str] = {}
-    for definition in user_tables(view.state):
+    for definition in view.list_selected_tables():
         columns = definition.columns
         required[definition.oid] = frozenset(c.name for c in columns if not c.is_nullable) | set(definition.primary_key)
         generated[definition.oid] = frozenset(c.name for c in columns if c.generated_sql is not None)
@@ -188,10 +198,9 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
                 is_generated=name in generated.get(oid, nothing),
                 identity=identities.get((oid, name), ""),
             )
-    for definition in user_tables(view.state):
+    for index_oid, _, definition in _list_key_indexes(view):
         for number, name in enumerate(definition.primary_key, start=1):
             column = get_key_column(definition, name)
-            index_oid = definition.oid + PRIMARY_KEY_INDEX_OFFSET
             yield attribute_row(
                 index_oid, number, name, column.type, is_required=True, has_default=False, is_generated=False
             )
@@ -238,7 +247,7 @@ def _attribute_row(
 
 
 def _pg_attrdef(view: SystemView) -> Iterator[Row]:
-    for definition in map(view.show_table, user_tables(view.state)):
+    for definition in map(view.show_table, view.list_selected_tables()):
         for number, column in enumerate(definition.columns, start=1):
             text = column.generated_sql or shown_default(definition, column)
             if text is not None:
@@ -263,7 +272,7 @@ def _pg_description(view: SystemView) -> Iterator[Row]:
 
 def _pg_index(view: SystemView) -> Iterator[Row]:
     """Yield a ``pg_index`` row for each table's primary key. Other indexes are not listed."""
-    for definition in user_tables(view.state):
+    for definition in view.list_selected_tables():
         if not definition.primary_key:
             continue
         keys = _column_numbers(definition, definition.primary_key)
@@ -311,7 +320,7 @@ def _pg_indexes(view: SystemView) -> Iterator[Row]:
 
 def _pg_constraint(view: SystemView) -> Iterator[Row]:
     """Yield a ``pg_constraint`` row for each primary key and check constraint of the user tables."""
-    for definition in map(view.show_table, user_tables(view.state)):
+    for definition in map(view.show_table, view.list_selected_tables()):
         if definition.primary_key:
             keys = _column_numbers(definition, definition.primary_key)
             yield _constraint_row(definition, primary_key_name(definition), "p", keys=keys)
@@ -356,7 +365,7 @@ def _constraint_row(
 
 
 def _pg_tables(view: SystemView) -> Iterator[Row]:
-    for _, name, kind, _ in _relations(view):
+    for _, name, kind, _ in _relations(view, describes_views=False):
         if kind == "r":
             yield {
                 "schemaname": name.schema,

@@ -42,12 +42,14 @@ from cratepy.execution.system import (
 from cratepy.execution.system.pg_dump import adapt_for_dump, add_history_tables, add_rule_carriers
 from cratepy.execution.system.roles import restrict_to_user
 from cratepy.execution.system.view import (
-    DescribeViews,
+    DescribeView,
     FindViewSources,
     MayDifferFromQuery,
     Provider,
+    SelectsRelation,
     SystemView,
     find_no_sources,
+    select_all,
 )
 from cratepy.functions.catalog.pg_functions import is_dumping
 from cratepy.model.catalog.names import RelationName
@@ -56,7 +58,6 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ScanColumn
 from cratepy.types.arrow import arrow_type, to_arrow
-from cratepy.types.data_types import DataType
 
 PROVIDERS: Final[Mapping[RelationName, Provider]] = {
     RelationName(schema, table): provider
@@ -102,7 +103,7 @@ class SystemTables:
     def __init__(
         self,
         *,
-        describe_views: DescribeViews,
+        describe_view: DescribeView,
         find_view_sources: FindViewSources = find_no_sources,
         show_current_types: Callable[[ClusterState], ClusterState] = lambda state: state,
         may_differ_from_query: MayDifferFromQuery | None = None,
@@ -110,22 +111,21 @@ class SystemTables:
         self._may_differ_from_query = may_differ_from_query
         self._show_current_types = show_current_types
         self._find_view_sources = find_view_sources
-        self._describe_views = describe_views
+        self._describe_view = describe_view
 
     def read_table(
-        self, table: RelationName, columns: Sequence[ScanColumn], context: StatementContext, local: LocalView
+        self,
+        table: RelationName,
+        columns: Sequence[ScanColumn],
+        context: StatementContext,
+        local: LocalView,
+        selects: SelectsRelation = select_all,
     ) -> pa.RecordBatch:
         """Return all rows of a system table that the user may see, with the requested columns as fields ``c<id>``.
 
-        The cost is linear in the table's rows.
+        The rows of relations that ``selects`` rejects may be missing. The cost is linear in the table's rows.
         """
         provider = PROVIDERS.get(table)
-
-        def describe_views(visible: ClusterState) -> dict[RelationName, tuple[tuple[str, DataType], ...]]:
-            # A visible view may read hidden tables, so all views are compiled against the whole state.
-            described = self._describe_views(local.state)
-            return {name: found for name, found in described.items() if str(name) in visible.views}
-
         shown = replace(local, state=self._show_current_types(local.state)) if table in _COLUMN_CATALOGS else local
         shown = restrict_to_user(context.user, shown)
         if is_dumping(context) and table.schema == "pg_catalog":
@@ -133,7 +133,15 @@ class SystemTables:
             if table.name == "pg_proc":
                 shown = replace(shown, state=add_rule_carriers(shown.state))
         view = SystemView(
-            shown, context, describe_views, local.state, self._find_view_sources, self._may_differ_from_query
+            shown,
+            context,
+            self._describe_view,
+            local.state,
+            self._find_view_sources,
+            self._may_differ_from_query,
+            # A dump changes and adds rows after they are built.
+            selects=select_all if is_dumping(context) else selects,
+            wanted_columns=frozenset(column.source for column in columns),
         )
         provided = () if provider is None else provider(view)
         rows = list(adapt_for_dump(table, view, provided) if is_dumping(context) else provided)

@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import field
+from operator import attrgetter
 from typing import Any
 
 from cratepy.execution.local_view import LocalView
 from cratepy.functions.catalog.pg_functions import shows_postgres_sql
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.catalog.oids import system_relation_oids
 from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.stored_compatibility import show_query, show_table
 from cratepy.model.catalog.stored_sql import print_stored_sql
+from cratepy.model.catalog.system_tables import system_tables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.session_settings import CATALOG_TYPES, COMPATIBILITY, POSTGRES
@@ -19,9 +22,11 @@ from cratepy.records import dataclass
 from cratepy.types.data_types import DataType
 
 Row = Mapping[str, Any]
-#: Returns the columns of every view in a cluster state. It is injected, because compiling a view needs ``sql``, which
+#: Returns the columns of a view in a cluster state. It is injected, because compiling a view needs ``sql``, which
 #: ``execution`` may not import.
-DescribeViews = Callable[[ClusterState], Mapping[RelationName, tuple[tuple[str, DataType], ...]]]
+DescribeView = Callable[[ViewDefinition, ClusterState], tuple[tuple[str, DataType], ...]]
+#: Returns False for the oid and the name of a relation whose rows a query would drop anyway.
+SelectsRelation = Callable[[int, RelationName], bool]
 #: Returns the names of the relations that a view reads directly. It is injected for the same reason.
 FindViewSources = Callable[[ViewDefinition, ClusterState], Iterable[RelationName]]
 #: Returns True for a rollup whose values can differ from those of its query. It is injected for the same reason.
@@ -33,17 +38,25 @@ def find_no_sources(_view: ViewDefinition, _state: ClusterState) -> Iterable[Rel
     return ()
 
 
+def select_all(_oid: int, _name: RelationName) -> bool:
+    """Select every relation, for a query that does not say which it wants."""
+    return True
+
+
 @dataclass(frozen=True, slots=True)
 class SystemView:
     """The cluster state and this node's local state, as one statement may see them."""
 
     local: LocalView
     context: StatementContext
-    describe_views: DescribeViews
+    describe_view: DescribeView
     #: The unfiltered cluster state, including what the user may not see and the hidden target tables of resizes.
     whole_state: ClusterState = field(default_factory=ClusterState)
     find_view_sources: FindViewSources = find_no_sources
     may_differ_from_query: MayDifferFromQuery | None = None
+    selects: SelectsRelation = select_all
+    #: The names of the columns that the query reads. A provider may leave out others that are costly.
+    wanted_columns: frozenset[str] = frozenset()
 
     @property
     def state(self) -> ClusterState:
@@ -58,6 +71,25 @@ class SystemView:
     def has_postgres_types(self) -> bool:
         """True if the session has asked for PostgreSQL's types in the catalogs."""
         return self.context.settings.get(CATALOG_TYPES) == POSTGRES
+
+    def list_selected_tables(self) -> list[TableDefinition]:
+        """Return the tables that the query may ask about, sorted by name and without their partitions."""
+        tables = (table.definition for table in self.state.tables.values() if table.definition.partition is None)
+        return sorted((table for table in tables if self.selects(table.oid, table.name)), key=attrgetter("name"))
+
+    def list_selected_views(self) -> list[ViewDefinition]:
+        """Return the views that the query may ask about, sorted by name."""
+        views = self.state.views.values()
+        return sorted((view for view in views if self.selects(view.oid, view.name)), key=attrgetter("name"))
+
+    def list_selected_system_tables(self) -> list[RelationName]:
+        """Return the sorted names of the system tables that the query may ask about."""
+        oids = system_relation_oids()
+        return sorted(name for name in system_tables() if self.selects(oids[name], name))
+
+    def list_view_columns(self, view: ViewDefinition) -> tuple[tuple[str, DataType], ...]:
+        """Return the names and types of a view's columns. Its query may read tables that the user cannot see."""
+        return self.describe_view(view, self.whole_state)
 
     def show_table(self, table: TableDefinition) -> TableDefinition:
         """Return a table with its SQL as the session would have to write it."""

@@ -25,7 +25,7 @@ from cratepy.types.data_types import INTEGER, TEXT, DataType
 from tests.execution.system.views import LOCAL, STATE
 
 CONTEXT = StatementContext(job_id="j", handler_id="n1", user="crate", text="", now_ms=1_700_000_000_000)
-TABLES = SystemTables(describe_views=lambda state: {RelationName("doc", "v"): (("1", INTEGER),)})
+TABLES = SystemTables(describe_view=lambda view, state: (("1", INTEGER),))
 
 
 def rows_of(schema: str, name: str, local: LocalView = LOCAL) -> list[dict[str, object]]:
