@@ -87,3 +87,18 @@ def list_history_tables(state: ClusterState, access: Access) -> list[TableDefini
         if is_readable and record.rollup is not None and record.rollup.has_expired_rows:
             tables.append(build_history_table(view, view.oid + HISTORY_TABLE_OFFSET))
     return [table for table in tables if relation_oid(state, table.name) is None]
+
+
+def may_read_sources(rollup: TableDefinition, state: ClusterState, access: Access) -> bool:
+    """Return True if the user may read all that a rollup reads, including the sources of the rollups below it."""
+    seen: set[str] = set()
+    level: TableDefinition | None = rollup
+    while not access.is_superuser and level is not None and level.rollup is not None and level.uuid not in seen:
+        assert level.materialized is not None
+        seen.add(level.uuid)
+        names = [source.name for source in level.materialized.sources]
+        if not all(access.may("DQL", name.schema, name.name) for name in names):
+            return False
+        below = state.table(names[0])
+        level = None if below is None else below.definition
+    return True

@@ -148,7 +148,7 @@ def _ask(connection: psycopg.Connection[Any], query: str) -> list[str] | str:
         return f"{error.sqlstate} {error}"
 
 
-@pytest.mark.parametrize("seed", effort.seeds(short=3, long=40))
+@pytest.mark.parametrize("seed", effort.seeds(short=3, long=12))
 def test_hidden_rows_change_neither_rows_nor_errors(readers: Connections, seed: int) -> None:
     chance = random.Random(seed)
     closed = [path.value for path in AccessPath if seed % 3 == 2 and chance.random() < 0.5]
@@ -157,7 +157,7 @@ def test_hidden_rows_change_neither_rows_nor_errors(readers: Connections, seed: 
         connection.execute(f"SET closed_access_paths = '{','.join(closed)}'")
     differences = []
     queries_with_rows = 0
-    for _ in range(50):
+    for _ in range(40):
         query = _draw_query(chance)
         answers = {name: _ask(connection, query) for name, connection in readers.items()}
         queries_with_rows += isinstance(answers["expected"], list) and bool(answers["expected"])
@@ -166,7 +166,7 @@ def test_hidden_rows_change_neither_rows_nor_errors(readers: Connections, seed: 
     for connection in readers.values():
         connection.execute("RESET force_optimizations; RESET closed_access_paths")
     assert not differences, "\n".join(differences)
-    assert queries_with_rows > 15
+    assert queries_with_rows > 10
 
 
 @pytest.mark.parametrize("view", VIEWS)

@@ -25,6 +25,7 @@ from cratepy.model.catalog.roles import Access, require_owner
 from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.table_blocks import check_blocks
+from cratepy.model.cluster.rollup_sources import may_read_sources
 from cratepy.model.plan.expressions import TRUE, Column, Expression, Literal
 from cratepy.model.plan.external import ForeignQuery
 from cratepy.model.plan.relations import (
@@ -257,6 +258,8 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
                 with_current_types,
             )
 
+            reader = Access(context.catalog.state.roles, context.session.user)
+            context.has_hidden_rows |= not may_read_sources(found, context.catalog.state, reader)
             found = with_current_types(found, context.catalog.state, context.fold)
             context.tables_with_conflicts |= list_tables_with_conflicts(found, context.catalog.state)
     source = TableSource(context, found, table.alias if table.alias is not None else found.name.name, schema)

@@ -29,6 +29,7 @@ from cratepy.model.catalog.rollups import table_of_shard
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import tables_with_shards
+from cratepy.model.cluster.rollup_sources import may_read_sources
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Aggregate, Column, Expression, Literal
 from cratepy.model.plan.plans import QueryPlan
@@ -184,13 +185,22 @@ class _Rewriter:
     def rewrite(self, relation: Relation) -> Relation:
         """Replace the scans of rollups in a tree, and the aggregations that a rollup can answer."""
         if isinstance(relation, Scan):
-            return self._expand(relation)
+            rows = self._expand(relation)
+            return add_barrier(rows) if rows is not relation and self._hides_rows(relation) else rows
         if isinstance(relation, Aggregation) and (found := self._find_match(relation)):
             answer = self._answer(*found)
             return add_barrier(answer) if has_barrier(relation) else answer
         return with_children(relation, [self.rewrite(child) for child in children(relation)])
 
     # --- queries that name the view ----------------------------------------------------------------------------------
+
+    def _hides_rows(self, scan: Scan) -> bool:
+        """Return True if the scanned rollup leaves out rows or groups of sources that the user may not read."""
+        view = self._state.tables[scan.table_uuid].definition
+        if self._catalog.maintained_uuid or may_read_sources(view, self._state, self._catalog.access):
+            return False
+        levels = self._catalog.describe(view).levels
+        return any(level.groups.conditions or level.having or level.join is not None for level in levels)
 
     def _expand(self, scan: Scan, reader: int | None = None) -> Relation:
         """Return the rows of a rollup for a scan of its table. Any other scan is returned as it is.
