@@ -12,7 +12,7 @@ read the text differently.
 A second comment, ``/* revised rules */``, marks SQL that relies on a rule which has changed since 0.3.0. Stored SQL
 without it goes on computing what it did (``Context.follows_revised_rule``).
 
-A third, ``/* error_on_unknown_object_key=false */``, marks a view that names a key which its object does not have yet.
+A third, ``/* unknown keys are null */``, marks a view that names a key which its object does not have yet.
 
 See docs/architecture/types.md#compatibility.
 """
@@ -29,7 +29,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 _FIRST_TOKEN: Final = re.compile(r"(?>\(\s*+)++|\w++|")
 _MARKED: Final = re.compile(rf"({_FIRST_TOKEN.pattern}) ?/\* compatibility=(cratedb|postgres) \*/ ?")
 _REVISED: Final = "/* revised rules */"
-_UNKNOWN_KEYS: Final = "/* error_on_unknown_object_key=false */"
+_UNKNOWN_KEYS: Final = "/* unknown keys are null */"
 #: Matches what means the same to both: names, integers, strings without digits, and comparisons.
 _NEUTRAL: Final = re.compile(
     r"""(?>"[^"]*+"|'[^'\d]*+'(?:::text|::character varying)?|nextval\('[^']*+'(?:::regclass)?\)|[\s\d(),<>=!]"""

@@ -6,7 +6,7 @@ import random
 from unittest import mock
 
 from cratepy.execution.system.name_filters import NameFilter
-from cratepy.execution.system.view import SystemView
+from cratepy.execution.system.view import SystemView, select_all
 from cratepy.model.catalog.schema import ViewDefinition
 from tests import effort
 from tests.privileges.node import start_node
@@ -74,5 +74,5 @@ async def test_random_joins_of_catalogs_lose_no_row() -> None:
                 f" {second} JOIN {partner} p ON p.{column} = {equal} AND {on_second} WHERE {where}"
             )
             rows = await node.run(query)
-            with mock.patch.object(NameFilter, "selects", lambda *_: True):
+            with mock.patch.object(NameFilter, "selects", staticmethod(select_all)):
                 assert sorted(rows, key=str) == sorted(await node.run(query), key=str), query

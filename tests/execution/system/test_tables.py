@@ -48,7 +48,7 @@ def test_every_provider_belongs_to_an_existing_table() -> None:
 
 
 def test_no_provider_names_a_column_its_table_lacks() -> None:
-    view = SystemView(LOCAL, CONTEXT, lambda state: {})
+    view = SystemView(LOCAL, CONTEXT, lambda view, state: ())
     for table, provider in PROVIDERS.items():
         known = {name for name, _ in system_tables()[table]}
         for row in provider(view):
@@ -143,7 +143,7 @@ def _leaves(kind: DataType, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[
 def test_cluster_settings_have_the_types_of_their_columns(given: dict[str, SettingValue]) -> None:
     state = msgspec.structs.replace(STATE, settings_persistent=given)
     (row,) = PROVIDERS[RelationName("sys", "cluster")](
-        SystemView(dataclasses.replace(LOCAL, state=state), CONTEXT, lambda _: {})
+        SystemView(dataclasses.replace(LOCAL, state=state), CONTEXT, lambda view, state: ())
     )
     types = {"text": str, "integer": int, "bigint": int, "boolean": bool, "real": float, "array": list}
     seen = 0

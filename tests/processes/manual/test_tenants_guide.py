@@ -3,22 +3,21 @@
 from __future__ import annotations
 
 import json
-import os
 import shutil
-import subprocess
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 
 import psycopg
 import pytest
 
-from harness.processes import START_TIMEOUT_S, Cluster, Node, free_ports, polls
+from harness.pgbouncer import find_pgbouncer, pgbouncer
+from harness.processes import Cluster, Node
 from tests.processes.guides import blocks, run_shell, sql_blocks
 
 PAGE = "guides/tenants.md"
 TABLE, (SEARCH,), MEMBERS, POOL_USER, REQUEST, SAMPLES = sql_blocks(PAGE)
 POOL_PASSWORD = "the phrase of the pool"
-PGBOUNCER = shutil.which("pgbouncer", path=f"{os.environ['PATH']}:/usr/sbin")
 
 
 def search_as(node: Node, user: str) -> list[tuple[str]]:
@@ -28,7 +27,8 @@ def search_as(node: Node, user: str) -> list[tuple[str]]:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    with Cluster(tmp_path_factory.mktemp("tenants"), size=1) as cluster:
+    trusts_all = ("auth.host_based.enabled=true", "auth.host_based.config.0.method=trust")  # The pool has no passwords.
+    with Cluster(tmp_path_factory.mktemp("tenants"), 1, trusts_all) as cluster:
         (node,) = cluster.nodes
         for block in (TABLE, MEMBERS, POOL_USER, SAMPLES):
             for statement in block:
@@ -66,28 +66,9 @@ def test_the_role_of_a_request_ends_with_it(node: Node) -> None:
         check_requests(pooled, pooled)
 
 
-@pytest.mark.skipif(PGBOUNCER is None, reason="PgBouncer is not installed")
-def test_two_clients_share_one_connection_of_pgbouncer(node: Node, tmp_path: Path) -> None:
-    (port,) = free_ports(1)
-    settings = tmp_path / "pgbouncer.ini"
-    settings.write_text(
-        f"[databases]\ndoc = host=127.0.0.1 port={node.psql_port} user=pool password='{POOL_PASSWORD}'\n"
-        f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\nauth_type = any\n"
-        "pool_mode = transaction\ndefault_pool_size = 1\n"
-    )
-    as_other_user = ["--user", "nobody"] if os.geteuid() == 0 else []  # It refuses to run as root.
-
-    def connect() -> psycopg.Connection:
-        for _ in polls(START_TIMEOUT_S):
-            try:
-                return psycopg.connect(node.dsn, port=port, autocommit=True, prepare_threshold=None)
-            except psycopg.OperationalError:
-                assert process.poll() is None
-        raise AssertionError("PgBouncer accepts no connection")
-
-    with subprocess.Popen([str(PGBOUNCER), *as_other_user, settings]) as process:
-        try:
-            with connect() as first, connect() as second:
-                check_requests(first, second)
-        finally:
-            process.kill()
+@pytest.mark.skipif(find_pgbouncer() is None, reason="PgBouncer is not installed")
+def test_two_clients_share_one_connection_of_pgbouncer(node: Node) -> None:
+    with pgbouncer(node.psql_port, ["pool"], mode="transaction", pool_size=1) as port:
+        connect = partial(psycopg.connect, node.dsn, port=port, user="pool", autocommit=True, prepare_threshold=None)
+        with connect() as first, connect() as second:
+            check_requests(first, second)
