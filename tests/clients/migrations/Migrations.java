@@ -28,9 +28,9 @@ public class Migrations {
     static void editRow(String url) throws Exception {
         try (var connection = DriverManager.getConnection(url, "crate", "")) {
             var statement = connection.createStatement(ResultSet.TYPE_FORWARD_ONLY, ResultSet.CONCUR_UPDATABLE);
-            var rows = statement.executeQuery("SELECT id, name AS called FROM flown.people WHERE id = 1");
+            var rows = statement.executeQuery("SELECT id, name FROM flown.people WHERE id = 1");
             rows.next();
-            rows.updateString("called", "Anna");
+            rows.updateString("name", "Anna");
             rows.updateRow();
         }
     }
