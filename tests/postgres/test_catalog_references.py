@@ -93,6 +93,19 @@ def test_oidvectortypes_names_the_arguments_of_a_function(connect):
     assert connect().execute(query).fetchall() == [("integer, text[]",)]
 
 
+def test_sequences_are_described_as_in_postgres(connect, postgres_database):
+    query = """SELECT *, pg_sequence_last_value(('counted.' || sequence_name)::regclass)
+        FROM information_schema.sequences WHERE sequence_schema = 'counted' ORDER BY sequence_name"""
+    answers = []
+    for session in (connect(), postgres_database):
+        session.execute("""CREATE SCHEMA counted; CREATE SEQUENCE counted.down AS smallint INCREMENT -2;
+            CREATE TABLE counted.things (a serial, b int GENERATED ALWAYS AS IDENTITY);
+            SELECT setval('counted.down', -7)""")
+        answers.append([row[1:] for row in session.execute(query)])
+        session.execute("DROP SCHEMA counted CASCADE")
+    assert answers[0] == answers[1]
+
+
 def test_xmin_is_hidden_and_grows_when_a_definition_changes(connect):
     session = connect()
     assert "xmin" not in [column.name for column in session.execute("SELECT * FROM pg_class LIMIT 0").description]

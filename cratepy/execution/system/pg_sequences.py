@@ -1,4 +1,4 @@
-"""Provides pg_sequence, pg_sequences, and pg_depend, which ties a sequence to its column."""
+"""Provides the catalogs of sequences, and pg_depend, which ties a sequence to its column."""
 
 from __future__ import annotations
 
@@ -7,9 +7,9 @@ from typing import Final
 
 from cratepy.execution.system.information_schema import user_tables
 from cratepy.execution.system.view import Provider, Row, SystemView
-from cratepy.model.catalog.names import SUPERUSER
+from cratepy.model.catalog.names import CATALOG_NAME, SUPERUSER
 from cratepy.model.catalog.sequences import own_sequence
-from cratepy.types.registry import type_oid
+from cratepy.types.registry import definition_of, type_oid
 from cratepy.types.system_relations import PG_CATALOG_OIDS
 
 
@@ -46,6 +46,28 @@ def _pg_sequences(view: SystemView) -> Iterator[Row]:
         }
 
 
+def _sequences(view: SystemView) -> Iterator[Row]:
+    """Yield the rows of ``information_schema.sequences``, which leaves out the sequences of identity columns."""
+    identities = {row["objid"] for row in _pg_depend(view) if row["deptype"] == "i"}
+    for sequence in view.state.all_sequences():
+        if sequence.oid not in identities:
+            options = sequence.options
+            yield {
+                "sequence_catalog": CATALOG_NAME,
+                "sequence_schema": sequence.name.schema,
+                "sequence_name": sequence.name.name,
+                "data_type": options.type.name,
+                "numeric_precision": 8 * definition_of(options.type).postgres.length,
+                "numeric_precision_radix": 2,
+                "numeric_scale": 0,
+                "start_value": str(options.start),
+                "minimum_value": str(options.minimum),
+                "maximum_value": str(options.maximum),
+                "increment": str(options.increment),
+                "cycle_option": "NO",
+            }
+
+
 def _pg_depend(view: SystemView) -> Iterator[Row]:
     """Yield a ``pg_depend`` row that ties each serial or identity column to its sequence."""
     of_relations = dict.fromkeys(("classid", "refclassid"), PG_CATALOG_OIDS["pg_class"])
@@ -67,3 +89,4 @@ PROVIDERS: Final[Mapping[str, Provider]] = {
     "pg_sequences": _pg_sequences,
     "pg_depend": _pg_depend,
 }
+INFORMATION_SCHEMA: Final[Mapping[str, Provider]] = {"sequences": _sequences}

@@ -64,6 +64,7 @@ PROVIDERS: Final[Mapping[RelationName, Provider]] = {
     for schema, providers in (
         ("information_schema", information_schema.PROVIDERS),
         ("information_schema", roles.INFORMATION_SCHEMA),
+        ("information_schema", pg_sequences.INFORMATION_SCHEMA),
         ("information_schema", foreign.PROVIDERS),
         ("pg_catalog", pg_catalog.PROVIDERS),
         ("pg_catalog", pg_session.PROVIDERS),
