@@ -11,9 +11,14 @@ from cratepy import limits
 from cratepy.errors import DiskFull
 from cratepy.model.cluster.commands import DiskFilled
 from cratepy.model.cluster.table_health import table_health
+from tests.simulation.database.cluster import Cluster
+from tests.simulation.database.layouts import DAY_MS
 from tests.simulation.nodes.node import Process
+from tests.simulation.nodes.protocol_clients import Refused
 from tests.simulation.nodes.scenarios import find_table, run_scenario, wait_all_started, wait_members, wait_until
-from tests.simulation.nodes.world import World
+from tests.simulation.nodes.world import FIRST_WALL_MS, World
+from tests.simulation.test_grouped_targets import ask, encode_scrape, write
+from tests.simulation.test_repeated_requests import run
 
 COUNT = "SELECT count(*) FROM t"
 
@@ -89,6 +94,28 @@ def test_queries_keep_seeing_new_rows_while_no_segment_can_be_written(replicas: 
                 assert await node.sql("SELECT count(*), max(id) FROM t") == [(count, count)]
 
     run_scenario(script)
+
+
+def test_promql_and_rollups_see_the_samples_of_a_head_that_cannot_be_written() -> None:
+    midnight_ms = FIRST_WALL_MS // DAY_MS * DAY_MS
+
+    async def script(cluster: Cluster) -> None:
+        await write(cluster, encode_scrape(["host1"], 200, midnight_ms))
+        await cluster.sql(
+            "CREATE MATERIALIZED VIEW daily AS "
+            "SELECT date_trunc('day', time) AS day, count(*) AS samples FROM prometheus.samples GROUP BY 1"
+        )
+        await trio.sleep(limits.SEARCH_IDLE_S + 5)
+        _fill_disk(cluster.processes[0])
+        for hosts in (2, 3):
+            await write(cluster, encode_scrape([f"host{hosts}"], 200, midnight_ms))
+            with pytest.raises(Refused, match="disk full"):
+                await cluster.sql("OPTIMIZE TABLE prometheus.samples")
+            await trio.sleep(3)
+            assert len(await ask(cluster, "cpu_0")) == 100 * hosts
+            assert await cluster.sql("SELECT samples FROM daily") == [[200 * hosts]]
+
+    run(script)
 
 
 def test_a_refresh_of_a_few_rows_needs_no_disk_space() -> None:

@@ -23,6 +23,7 @@ from cratepy.shards.snapshots.cold_damage import ColdDamage
 from cratepy.shards.snapshots.identities import RepositoryIdentities
 from cratepy.shards.snapshots.restored_placement import _Trial
 from cratepy.storage.segment import blocks
+from cratepy.storage.shard import Shard
 from tests.simulation.database.generator import STEPS, draw_setup
 from tests.simulation.database.history import History, explore, replay
 
@@ -71,6 +72,7 @@ MUTANTS: Final[dict[str, tuple[tuple[Any, str, Any], ...]]] = {
     "retention by size takes the newest partition": (
         (size_limits, "_count_candidates", lambda periods, with_rows: len(periods)),
     ),
+    "retention by size counts unmerged segments": ((Shard, "is_fully_merged", lambda self, segment_number: True),),
 }
 
 

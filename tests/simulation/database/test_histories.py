@@ -25,7 +25,7 @@ _SCRIPT_NAMES = (
     *("dropped_wide_column", "locked_out_owner"),
     *("numbers_after_disaster", "numbers_after_disaster", "zones_after_disaster", "zones_after_disaster"),
     *("handover_on_full_disk", "empty_repository", "forgotten_deletions"),
-    *("damaged_cold_file", "cache_above_watermarks", "mapped_in_cycle", "newest_partition"),
+    *("damaged_cold_file", "cache_above_watermarks", "mapped_in_cycle", "newest_partition", "passing_size"),
 )
 MUTANT_SCRIPTS = dict(zip(MUTANTS, _SCRIPT_NAMES, strict=True))
 
@@ -59,7 +59,9 @@ def test_the_checks_detect_a_mutant(mutant: str) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("mutant", [name for name in MUTANTS if "repository" in name or "watermarks" in name])
+@pytest.mark.parametrize(
+    "mutant", [name for name in MUTANTS if "repository" in name or "watermarks" in name or "unmerged" in name]
+)
 def test_random_histories_find_a_mutant(mutant: str) -> None:
     assert find_mutant(mutant, range(200)) is not None
 

@@ -14,6 +14,7 @@ from tests.simulation.database.steps import (
     faults,
     maintenance,
     overlaps,
+    passing_sizes,
     repositories,
     retention,
     retries,
@@ -40,7 +41,7 @@ SUBJECTS: Final[dict[str, tuple[type[Step], ...]]] = {
     "tables": (tables.CreateTable, tables.DropTable, tables.AddPrimaryKey, maintenance.SetSortKey, maintenance.Resize),
     "storage": (maintenance.Refresh, maintenance.Flush, maintenance.Optimize, maintenance.Idle),
     "retention": (retention.SetRetention, retention.PassDays, retention.Expire),
-    "sizes": (size_limits.ExpireBySize, size_limits.MoveBySize),
+    "sizes": (size_limits.ExpireBySize, size_limits.MoveBySize, passing_sizes.ChangeUnderSizeLimit),
     "rollups": (
         rollups.CreateRollup,
         rollups.StackRollup,
