@@ -7,7 +7,7 @@ import shutil
 import psycopg
 import pytest
 
-from cratepy.errors import CLIENT_ERRORS
+from cratepy.errors import CLIENT_ERRORS, Fault, SQLParseError
 from cratepy.functions.analysis.analyzers import (
     BUILTIN_ANALYZERS,
     CHAR_FILTER_NAMES,
@@ -124,7 +124,8 @@ def test_the_differences_from_postgres_are_as_listed(request, server, column):
 
 def test_every_error_code_is_listed_once_with_each_of_its_sqlstates():
     listed = [(int(code), sqlstate) for code, sqlstate, _ in table_rows("docs/reference/errors.md", "Code | SQLSTATE")]
-    assert sorted(listed) == sorted({(error.code, error.sqlstate) for error in CLIENT_ERRORS.values()})
+    errors = [*CLIENT_ERRORS.values(), *(SQLParseError("", fault=fault) for fault in Fault)]
+    assert sorted(listed) == sorted({(error.code, error.sqlstate) for error in errors})
 
 
 @pytest.mark.parametrize(
