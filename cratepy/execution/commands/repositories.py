@@ -18,11 +18,13 @@ from cratepy.cluster.metadata.snapshots import check_no_cold_partitions
 from cratepy.errors import CrateError, RepositoryAlreadyExists, RequestTimeout
 from cratepy.execution.results import Result
 from cratepy.model.cluster.commands import DropRepository, ForgetDeletions, PutRepository
+from cratepy.model.cluster.partitions import typed_values
 from cratepy.model.cluster.repositories import REPOSITORY_TYPES
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import PutRepositoryPlan, ReleaseLostClusterPlan
 from cratepy.shards.cold.lost_clusters import release_lost_cluster
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
+from cratepy.storage.repository.cold_inventory import StoredPartition
 from cratepy.storage.repository.owners import list_owners
 
 if TYPE_CHECKING:
@@ -97,11 +99,26 @@ class RepositoryStatements:
         return Result(rowcount=1)
 
     async def release_lost_cluster(self, plan: ReleaseLostClusterPlan) -> Result:
-        """Execute RELEASE LOST CLUSTER, whose row count is the number of partitions that it has released."""
+        """Execute RELEASE LOST CLUSTER, whose row count is the number of partitions that it has released.
+
+        A dry run instead returns a row for each partition whose files would be deleted.
+        """
         result = await release_lost_cluster(
-            plan.repository, plan.owner_ids, cluster=self._cluster, snapshots=self._snapshots, clock=self._clock
+            plan.repository,
+            plan.owner_ids,
+            is_dry_run=plan.is_dry_run,
+            cluster=self._cluster,
+            snapshots=self._snapshots,
+            clock=self._clock,
         )
-        return Result(rowcount=result.partitions, warnings=result.warnings)
+        deleted = sorted(result.deleted, key=_name_partition)
+        if plan.is_dry_run:
+            return Result(columns=plan.columns, rows=list(map(_make_row, deleted)), warnings=result.warnings)
+        warnings = [
+            f"The files of {_name_partition(partition)} are deleted, because no snapshot and no other cluster uses them"
+            for partition in deleted
+        ]
+        return Result(rowcount=result.partitions, warnings=(*warnings, *result.warnings))
 
     async def _wait_for_releases(self, name: str) -> None:
         """Give the master some time to delete the files of dropped partitions, before it loses the way to them."""
@@ -119,6 +136,22 @@ class RepositoryStatements:
             wait_s += (limits.COLD_COPY_CHECKS + 1) * read_check_interval_s(state)
         with contextlib.suppress(RequestTimeout):
             await self._cluster.wait_for(is_done, timeout_s=wait_s)
+
+
+def _name_partition(partition: StoredPartition) -> str:
+    table = partition.definition
+    if table is None:
+        return f"an unknown partition in {partition.folder}"
+    return f"partition {dict(typed_values(table, table))} of {table.name} ({partition.rows} rows)"
+
+
+def _make_row(partition: StoredPartition) -> tuple[object, ...]:
+    """Return the row of a dry run of RELEASE LOST CLUSTER."""
+    table = partition.definition
+    files = (partition.rows, partition.size_bytes, partition.folder)
+    if table is None:
+        return (None, None, None, *files)
+    return (table.name.schema, table.name.name, dict(typed_values(table, table)), *files)
 
 
 def _describe_pending(name: str, before: ClusterState, after: ClusterState) -> tuple[str, ...]:

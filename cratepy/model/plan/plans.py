@@ -542,6 +542,9 @@ class ReleaseLostClusterPlan(msgspec.Struct, frozen=True, tag_field="$", tag="re
 
     repository: str
     owner_ids: tuple[str, ...] = ()
+    is_dry_run: bool = False
+    #: The columns in which a dry run lists the partitions that would be deleted.
+    columns: tuple[OutputColumn, ...] | None = None
 
 
 class CreateSnapshotPlan(msgspec.Struct, frozen=True, tag_field="$", tag="create_snapshot", kw_only=True):

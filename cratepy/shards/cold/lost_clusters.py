@@ -2,7 +2,8 @@
 
 Only a holder's own cluster releases it, so after a disaster the lost cluster would keep its files for ever. Here an
 operator vouches for the loss, and this cluster releases the holders of the lost one's roster. The usual cleanup then
-deletes what no other partition and no snapshot uses.
+deletes what no other partition and no snapshot uses. That can be the only copy of a partition, so the result names
+what goes, and a dry run lists it beforehand.
 
 Files that no roster names, such as those of version 0.3.0, are released only if no other cluster is left to own them.
 """
@@ -27,6 +28,7 @@ from cratepy.records import dataclass
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
 from cratepy.storage.repository import cold_files, owners
 from cratepy.storage.repository.claims import Claim
+from cratepy.storage.repository.cold_inventory import StoredPartition, describe_partition, list_freed_ids
 from cratepy.storage.repository.object_store import ObjectStore
 from cratepy.storage.repository.owners import Roster
 
@@ -39,6 +41,8 @@ class ReleaseResult:
     """The number of partitions that were released, and what the operator should know about the rest."""
 
     partitions: int
+    #: Those whose files are deleted, because nothing else uses them.
+    deleted: tuple[StoredPartition, ...]
     warnings: tuple[str, ...]
 
 
@@ -56,16 +60,25 @@ class _OtherCluster:
 
 
 async def release_lost_cluster(
-    name: str, owner_ids: Collection[str], *, cluster: ClusterService, snapshots: SnapshotService, clock: Clock
+    name: str,
+    owner_ids: Collection[str],
+    *,
+    is_dry_run: bool,
+    cluster: ClusterService,
+    snapshots: SnapshotService,
+    clock: Clock,
 ) -> ReleaseResult:
     """Release the holders of the clusters with these owner ids, or without ids of the only one that can be meant.
+
+    A dry run has the same result, but releases nothing, and so need not wait until the clusters count as lost.
 
     Raises RepositoryInUse if a cluster may be alive or several could be meant, ResourceUnknown and RepositoryFailed.
     """
     if get_repository(cluster.state, name).is_read_only:
         raise RepositoryFailed(f"[{name}] cannot delete files from a readonly repository")
     read, write = snapshots.repositories.run_read, snapshots.repositories.run_in_thread
-    store = (await snapshots.identities.open(name)).store
+    library = await snapshots.identities.open(name)
+    store = library.store
     await _wait_until_settled(name, cluster)
     now_s = await write(_read_store_time_s, store, clock)
     # The files are listed before their owners, so a cluster that appears in between is not missed.
@@ -80,6 +93,8 @@ async def release_lost_cluster(
     ]
     predecessors = {earlier for owner in _find_owners(cluster.state, name).values() for earlier in owner.predecessors}
     lost = _choose_lost(name, others, owner_ids, predecessors)
+    if not is_dry_run:
+        _check_silent(name, lost)
     remaining = [other for other in others if other not in lost]
     released = _merge_rosters(lost)
     in_use = {*_list_holders(cluster.state), *_merge_rosters(remaining)}
@@ -88,19 +103,24 @@ async def release_lost_cluster(
         oldest_s = now_s - limits.COLD_UNCLAIMED_AGE_S
         released |= {holder: held.cold_id for holder, held in unclaimed.items() if held.written_s < oldest_s}
     released = {holder: cold_id for holder, cold_id in released.items() if holder not in in_use}
+    warnings = []
+    if left := len(unclaimed.keys() - released.keys()):
+        reason = "another cluster uses the repository" if remaining else "they are recent. Repeat this in ten minutes"
+        warnings.append(f"The files of {left} partitions of an unknown cluster stay, because {reason}")
+    freed_ids = await read(list_freed_ids, library, holdings, released)
+    deleted = tuple([await read(describe_partition, library, cold_id) for cold_id in freed_ids])
+    if is_dry_run:
+        await snapshots.identities.open(name)  # A share that has gone meanwhile would seem to have nothing to lose.
+        return ReleaseResult(len(released), deleted, tuple(warnings))
     for holder, cold_id in released.items():
         await write(cold_files.release, store, cold_id, holder)
     await snapshots.identities.open(name)
     for other in lost:  # This comes last, so a statement that was interrupted can be repeated.
         await write(owners.remove_owner, store, other.owner_id)
     await _forget_predecessors(name, {other.owner_id for other in lost}, cluster)
-    warnings = []
-    if left := len(unclaimed.keys() - released.keys()):
-        reason = "another cluster uses the repository" if remaining else "they are recent. Repeat this in ten minutes"
-        warnings.append(f"The files of {left} partitions of an unknown cluster stay, because {reason}")
     if postponed := await snapshots.cleaner.clean(name):
         warnings.append(f"The files will be deleted later: {postponed}")
-    return ReleaseResult(len(released), tuple(warnings))
+    return ReleaseResult(len(released), deleted, tuple(warnings))
 
 
 def _choose_lost(
@@ -125,6 +145,11 @@ def _choose_lost(
             f"Several other clusters have cold files in repository [{name}]: {describe(lost)}. Name those that are "
             "lost, as in RELEASE LOST CLUSTER 'id', 'id'"
         )
+    return lost
+
+
+def _check_silent(name: str, lost: list[_OtherCluster]) -> None:
+    """Raise RepositoryInUse if one of the clusters has given a sign of life too recently."""
     for other in lost:
         interval_ms = limits.COLD_COPY_CHECK_MS if other.roster is None else other.roster.interval_ms
         if other.silent_s < (needed_s := limits.COLD_COPY_CHECKS * interval_ms / 1000):
@@ -132,7 +157,6 @@ def _choose_lost(
                 f"{other.describe()} may still use repository [{name}]. A cluster counts as lost only after it has "
                 f"been silent for {needed_s:g} s"
             )
-    return lost
 
 
 def _merge_rosters(clusters: Collection[_OtherCluster]) -> dict[str, str]:

@@ -14,7 +14,7 @@ SEND = """curl -fsS http://127.0.0.1:4200/jsonlines -d '{"ts": "2026-03-05T09:00
 
 def test_a_partition_moves_both_ways_and_stays_cold_in_a_new_cluster(tmp_path: Path) -> None:
     page = sql_blocks("operations/cold-partitions.md")
-    policy, defaults, (listing,), (move_out,), (move_back,), cache, snapshot, (*restore, release), damage, _ = page
+    policy, defaults, (listing,), (move_out,), (move_back,), cache, snapshot, restore, (release,), damage, _ = page
     settings = (f"path.repo={tmp_path / 'backups'}",)
     with Cluster(tmp_path / "old", size=1, settings=settings) as old:
         node = old.nodes[0]
@@ -26,10 +26,12 @@ def test_a_partition_moves_both_ways_and_stays_cold_in_a_new_cluster(tmp_path: P
             assert [row[1] for row in node.sql(listing)["rows"]] == [tier]
         for statement in (*cache, *snapshot, *damage):
             node.sql(statement)
+        for move in (move_back, move_out):  # The snapshot does not have the files of this move.
+            node.sql(move)
     with Cluster(tmp_path / "new", size=1, settings=settings) as new:
         node = new.nodes[0]
-        for statement in restore:
-            node.sql(statement)
+        *_, dry_run = [node.sql(statement) for statement in restore]
+        assert [row[:4] for row in dry_run["rows"]] == [["otel", "logs", {"time_partition": 1772323200000}, 1]]
         assert [row[1] for row in node.sql(listing)["rows"]] == ["COLD"]
         assert node.sql("SELECT body FROM otel.logs")["rows"] == [["old"]]
         with pytest.raises(SqlError, match="silent for 180 s"):

@@ -10,7 +10,7 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.errors import RepositoryInUse, RepositoryUnknown, ResourceUnknown
+from cratepy.errors import RepositoryInUse, RepositoryUnknown, ResourceUnknown, SQLParseError
 from cratepy.model.cluster.commands import UpdateColdOwner
 from tests.simulation.cold.archive import CREATE_REPOSITORY, ROOT, TOTAL, WAIT, Archive, run, until
 from tests.simulation.nodes.node import Process
@@ -183,6 +183,38 @@ def test_after_a_disaster_one_statement_releases_the_files_of_the_lost_cluster(h
         assert await archive.total() == TOTAL
         await archive.sql("DROP TABLE t")
         await _wait_until_clean(archive)
+
+    run(script)
+
+
+@pytest.mark.parametrize("keeper", ["a snapshot", "a restored partition"])
+def test_a_release_names_the_partitions_that_nothing_keeps_and_a_dry_run_only_lists_them(keeper: str) -> None:
+    dry_run = f"{RELEASE} WITH (dry_run = true)"
+
+    async def script(archive: Archive) -> None:
+        await archive.sql(f"CREATE SNAPSHOT r.s ALL {WAIT}", "INSERT INTO t VALUES (3, 1), (3, 2)")
+        await archive.move(3)
+        await trio.sleep(1)
+        archive.stop()
+        await trio.sleep(SILENCE_S)
+        await archive.start({}, place="new machine:boot")
+        await archive.sql(CREATE_REPOSITORY)
+        if keeper == "a restored partition":
+            await archive.sql(RESTORE, "DROP SNAPSHOT r.s")
+        before = archive.files("cold")
+        with pytest.raises(SQLParseError, match="dryrun"):
+            await archive.sql(f"{RELEASE} WITH (dryrun = true)")
+        with pytest.raises(SQLParseError):
+            await archive.sql(f"{RELEASE} WITH (dry_run = NULL)")
+        ((*partition, size_bytes, folder),) = await archive.sql(dry_run)
+        assert (partition, size_bytes > 0) == (["doc", "t", {"day": 3}, 2], True)
+        assert (archive.files("cold"), archive.files("released")) == (before, [])
+        listed = archive.files(folder)
+        warnings = await archive.warnings(RELEASE)
+        assert "partition {'day': 3} of doc.t (2 rows) are deleted" in warnings
+        assert "{'day': 1}" not in warnings
+        assert set(before) - set(archive.files("cold")) == set(listed) != set()
+        assert await archive.sql(dry_run) == []
 
     run(script)
 

@@ -45,6 +45,7 @@ from cratepy.model.plan.plans import (
     RestoreSnapshotPlan,
     VerifySnapshotPlan,
 )
+from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.settings.values import boolean_value, text_value
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
@@ -54,6 +55,7 @@ from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
+from cratepy.types.data_types import BIGINT, OBJECT, TEXT
 
 _Node = (
     statement_tree.CreateRepositoryNode
@@ -67,6 +69,14 @@ _Node = (
 #: It is reset like a setting, but cannot be set.
 _IDENTITY = "identity"
 _CREATE_OPTIONS = frozenset({"wait_for_completion", "ignore_unavailable"})
+_DRY_RUN_COLUMNS = (
+    OutputColumn(0, "table_schema", TEXT),
+    OutputColumn(1, "table_name", TEXT),
+    OutputColumn(2, "values", OBJECT),
+    OutputColumn(3, "num_docs", BIGINT),
+    OutputColumn(4, "size", BIGINT),
+    OutputColumn(5, "folder", TEXT),
+)
 _RENAMINGS = ("schema_rename_pattern", "schema_rename_replacement", "table_rename_pattern", "table_rename_replacement")
 
 
@@ -74,7 +84,8 @@ def analyze_snapshot_statement(context: Context, node: _Node) -> tuple[AnalyzedS
     """Analyze a statement on a repository or snapshot, and return it with its command tag."""
     context.is_cacheable = False
     plan, tag = _build_plan(context, node)
-    return AnalyzedDirect(plan=plan, columns=None, tag=tag), tag
+    columns = plan.columns if isinstance(plan, ReleaseLostClusterPlan) else None
+    return AnalyzedDirect(plan=plan, columns=columns, tag=tag), tag
 
 
 def _build_plan(context: Context, node: _Node) -> tuple[Plan, str]:
@@ -86,9 +97,7 @@ def _build_plan(context: Context, node: _Node) -> tuple[Plan, str]:
             context.require(Capability.REPOSITORY_IDENTITIES, "FORGET DELETIONS")
             return CommandPlan(command=ForgetDeletions(node.name)), "ALTER"
         case statement_tree.AlterRepositoryNode(action="release lost cluster"):
-            _get_repository(context, node.name)
-            context.require(Capability.REPOSITORY_IDENTITIES, "RELEASE LOST CLUSTER")
-            return ReleaseLostClusterPlan(repository=node.name, owner_ids=node.owner_ids), "ALTER"
+            return _release_lost_cluster(context, node), "ALTER"
         case statement_tree.AlterRepositoryNode():
             return _alter_repository(context, node), "ALTER"
         case statement_tree.DropRepositoryNode(name):
@@ -118,6 +127,22 @@ def _create_repository(context: Context, node: statement_tree.CreateRepositoryNo
     settings = _parse_repository_settings(context, node.type, node.settings)
     repository = Repository(name=node.name, type=node.type, settings=settings, named_by=_authority(context))
     return PutRepositoryPlan(repository=_check_required_settings(repository))
+
+
+def _release_lost_cluster(context: Context, node: statement_tree.AlterRepositoryNode) -> ReleaseLostClusterPlan:
+    _get_repository(context, node.name)
+    context.require(Capability.REPOSITORY_IDENTITIES, "RELEASE LOST CLUSTER")
+    is_dry_run = False
+    for name, value in node.settings:
+        if name != "dry_run":
+            raise SQLParseError(f"Setting '{name}' is not supported")
+        is_dry_run = boolean_value(evaluate_constant(context, value))
+    return ReleaseLostClusterPlan(
+        repository=node.name,
+        owner_ids=node.owner_ids,
+        is_dry_run=is_dry_run,
+        columns=_DRY_RUN_COLUMNS if is_dry_run else None,
+    )
 
 
 def _alter_repository(context: Context, node: statement_tree.AlterRepositoryNode) -> PutRepositoryPlan:

@@ -23,7 +23,8 @@ def parse_create_repository(cursor: Cursor) -> statement_tree.CreateRepositoryNo
 def parse_alter_repository(cursor: Cursor) -> statement_tree.AlterRepositoryNode:
     """Parse ``name SET (…)``, ``name RESET setting`` or ``name RESET (setting, …)`` after ALTER REPOSITORY.
 
-    CrateDB does not have the other two forms, ``name FORGET DELETIONS`` and ``name RELEASE LOST CLUSTER ['id', …]``.
+    CrateDB does not have the other two forms, ``name FORGET DELETIONS`` and
+    ``name RELEASE LOST CLUSTER ['id', …] [WITH (…)]``.
     """
     name = cursor.name()
     if cursor.take("forget"):
@@ -33,7 +34,9 @@ def parse_alter_repository(cursor: Cursor) -> statement_tree.AlterRepositoryNode
         cursor.expect("lost")
         cursor.expect("cluster")
         owner_ids = cursor.parse_list(Cursor.string) if cursor.key == STRING else ()
-        return statement_tree.AlterRepositoryNode(name=name, action="release lost cluster", owner_ids=owner_ids)
+        return statement_tree.AlterRepositoryNode(
+            name=name, action="release lost cluster", owner_ids=owner_ids, settings=_parse_options(cursor)
+        )
     if cursor.take("set"):
         return statement_tree.AlterRepositoryNode(name=name, settings=parse_settings(cursor))
     if not cursor.take("reset"):
