@@ -56,7 +56,7 @@ from cratepy.model.cluster.partitions import (
 )
 from cratepy.model.cluster.routing import key_text, shards_of
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.plans import DeletePlan, StatementContext, UpdatePlan, key_read
+from cratepy.model.plan.plans import DeletePlan, QueryPlan, StatementContext, UpdatePlan, key_read
 from cratepy.model.plan.relations import Scan
 from cratepy.plan_analysis.partition_pruning import whole_partitions
 from cratepy.storage.segment.shredding import shred
@@ -185,14 +185,29 @@ class UpdateDeleteExecutor:
 
         Raises OperationOnInaccessibleRelation if a partition has a table block.
         """
-        scan, state = plan.find.phases[0].relation, self._cluster.state
-        assert isinstance(scan, Scan)
-        found = whole_partitions(state, scan, context)
+        found = await self._find_partitions(plan.find, context)
+        state = self._cluster.state
         for uuid in found:
+            if uuid not in state.tables:
+                raise StaleRouting("A partition has been replaced or dropped since the statement was compiled")
             check_blocks(state.tables[uuid].definition, "DROP")
         if found:
             await self._cluster.submit(DropPartitions(table_uuid=plan.table_uuid, partitions=tuple(found)))
         return Result(rowcount=UNKNOWN_ROWS)
+
+    async def _find_partitions(self, find: QueryPlan, context: StatementContext) -> list[str]:
+        """Return the uuids of the partitions that a DELETE drops. ``find`` is a bare scan, or a query of the uuids."""
+        last = find.phases[-1].relation
+        if isinstance(last, Scan):
+            return whole_partitions(self._cluster.state, last, context)
+        uuids: list[str] = []
+        batches = await self._run_query(find, context)
+        try:
+            while (batch := await batches.receive()) is not None:
+                uuids += batch.column(0).to_pylist()
+        finally:
+            await batches.aclose()
+        return uuids
 
     async def _delete(self, candidates: Candidates, context: StatementContext, *, is_by_key: bool) -> UpdateOutcome:
         """Delete the candidate rows, rechecking the WHERE for any that changed since the search saw them.

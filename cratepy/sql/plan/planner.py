@@ -87,6 +87,7 @@ from cratepy.sql.plan.explain import (
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.materialized import Definition, list_in_reading_order, plan_materialized, put_key_conditions_first
 from cratepy.sql.plan.optimizer import Optimized, Step, optimize
+from cratepy.sql.plan.partition_deletes import build_partition_query
 from cratepy.sql.plan.repeated_sums import share_repeated_sums
 from cratepy.sql.plan.rollups.reading import RollupCatalog, attach_reads, describe_reads, read_rollups
 from cratepy.sql.plan.rules.constants import Fold
@@ -395,13 +396,12 @@ def _plan_key_update(statement: AnalyzedUpdate, change: RowUpdate, context: Plan
 
 def _plan_delete(statement: AnalyzedDelete, context: PlannerContext) -> DeletePlan:
     """Plan a DELETE, as a drop of whole partitions if possible and otherwise row by row."""
-    dropped = _find_partition_drop(statement, context)
+    dropped = _plan_partition_drop(statement, context)
     if dropped is not None:
-        phase = Phase(id=0, nodes=(context.handler_id,), relation=dropped, output=None)
         return DeletePlan(
             table_uuid=statement.table_uuid,
             table=statement.table,
-            find=QueryPlan(phases=(phase,), columns=output_columns(dropped)),
+            find=dropped,
             refreshes=statement.refreshes,
             drops_partitions=True,
         )
@@ -426,22 +426,28 @@ def _plan_history_change(statement: AnalyzedHistoryChange, context: PlannerConte
     )
 
 
-def _find_partition_drop(statement: AnalyzedDelete, context: PlannerContext) -> Scan | None:
-    """Return the scan of a DELETE that can drop whole partitions, or None if it must delete row by row.
+def _plan_partition_drop(statement: AnalyzedDelete, context: PlannerContext) -> QueryPlan | None:
+    """Return ``DeletePlan.find`` for a DELETE that can drop whole partitions, or None if it must delete row by row.
 
-    The table must be partitioned, and WHERE may refer only to partition columns. RETURNING, a version check or a
-    subquery rules it out.
+    The table must be partitioned, and of its columns WHERE may refer only to partition columns. RETURNING or a version
+    check rules it out.
     """
     table = context.state.tables.get(statement.table_uuid)
     if table is None or not table.definition.partitioned_by or statement.returning or statement.expects_version:
         return None
+    query = None if context.is_step else build_partition_query(statement.find, context.state)
+    if query is not None:
+        plan = plan_analyzed_query(query, context, may_be_direct=False).plan
+        # A partition goes with its newest rows, so the subqueries that decide on it have to see the newest rows too.
+        return msgspec.structs.replace(plan, tables_to_refresh=query.tables)
     optimized = context.optimize(statement.find.relation)
     scan = optimized.relation
     while isinstance(scan, Project):
         scan = scan.child
     if optimized.subqueries or not isinstance(scan, Scan) or scan.matches or not filters_whole_partitions(scan):
         return None
-    return scan
+    phase = Phase(id=0, nodes=(context.handler_id,), relation=scan, output=None)
+    return QueryPlan(phases=(phase,), columns=output_columns(scan))
 
 
 # --- EXPLAIN ---------------------------------------------------------------------------------------------------------

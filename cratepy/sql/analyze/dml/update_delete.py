@@ -12,7 +12,7 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
-from cratepy.model.plan.expressions import Call, Column, Expression, conjuncts, strip_casts
+from cratepy.model.plan.expressions import Call, Column, Expression, strip_casts
 from cratepy.model.plan.relations import Filter, Item, OutputColumn, Project, WindowCalculation, output_columns
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.sql.analyze.context import Context
@@ -173,16 +173,23 @@ def _expects_version(where: Expression | None) -> bool:
             '"_version" column cannot be used together with "_seq_no" and "_primary_term" columns for optimistic '
             "concurrency control"
         )
-    pinned: set[str] = set()
-    for part in conjuncts(where):
-        if isinstance(part, Call) and part.function == "op_=":
-            for side, other in (part.arguments, part.arguments[::-1]):
-                if not column_ids(other):
-                    pinned |= {_column_name_under_casts(side)} & _VERSIONING
     wanted = {"_version"} if "_version" in named else _VERSIONING - {"_version"}
-    if pinned != wanted:
+    if _find_pinned_versions(where) != wanted:
         raise VersioningValidation(VERSION_USAGE if "_version" in named else SEQ_NO_USAGE)
     return True
+
+
+def _find_pinned_versions(condition: Expression) -> set[str]:
+    """Return the version columns that a condition makes equal to a constant, in every branch of an OR."""
+    match condition:
+        case Call("op_and", parts):
+            return set.union(*map(_find_pinned_versions, parts))
+        case Call("op_or", parts):
+            return set.intersection(*map(_find_pinned_versions, parts))
+        case Call("op_=", (left, right)) if not column_ids(left) or not column_ids(right):
+            return {_column_name_under_casts(left), _column_name_under_casts(right)} & _VERSIONING
+        case _:
+            return set()
 
 
 def _column_name_under_casts(expression: Expression) -> str:

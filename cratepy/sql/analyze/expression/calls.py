@@ -42,7 +42,7 @@ from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.bucket_calls import BUCKET_CALLS, analyze_bucket_call
 from cratepy.sql.analyze.expression.casts import boolean_to_integer
-from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, resolve_overload
+from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, read_key_as_array, resolve_overload
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.hypothetical_sets import HYPOTHETICAL_SETS, rewrite_hypothetical_set
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, order_json_options, rewrite_json_call
@@ -544,6 +544,8 @@ def analyze_table_arguments(a: ExpressionAnalyzer, name: str, node: tree.Functio
     """Analyze the arguments of a table function, and adapt them to the session's time zone and compatibility."""
     written = order_json_options(node).arguments
     arguments = adapt_table_call(a.context, name, [a.analyze(argument) for argument in written])
+    if name.removeprefix("pg_catalog.") == "unnest":
+        arguments = [read_key_as_array(a.context, argument) for argument in arguments]
     if name.removeprefix("pg_catalog.") == "generate_series":
         return adapt_series_arguments(a.context, arguments, lambda function, given: a.call(function, given, node))
     return adapt_table_arguments(a.context, name, arguments) if a.context.is_postgres else arguments

@@ -245,6 +245,16 @@ def default_to_any_json(expression: Expression) -> Expression:
     return expression
 
 
+def read_key_as_array(context: Context, expression: Expression) -> Expression:
+    """Read an undeclared key as an array whose elements have no type either. Return other expressions unchanged."""
+    if default_to_any_json(expression).type == ANY_JSON:
+        return cast_to(context, expression, array_of(ANY_JSON))
+    if isinstance(expression, Call) and expression.function == "subscript" and innermost(expression.type) == UNDEFINED:
+        # The key is one of the objects in an array.
+        return Call("subscript", expression.arguments, with_element(expression.type, ANY_JSON))
+    return expression
+
+
 def _read_as(expression: Expression, target: DataType) -> Expression:
     """Convert an ANY_JSON value from a subquery or view to ``target``, by the rules for reading an undeclared key."""
     name = Literal("value", TEXT)

@@ -22,6 +22,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Set
 from dataclasses import field, replace
+from functools import partial
 
 import msgspec
 
@@ -45,10 +46,12 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import (
     column_ids,
     expression_key,
+    has_columns,
     item_reference,
     map_child_expressions,
     outer_columns,
     output_ids,
+    referenced_columns,
     replace_subexpressions,
     subexpressions,
     with_items,
@@ -62,6 +65,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, Pendi
 from cratepy.sql.analyze.expression.key_numbers import is_key_number
 from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name, output_name
 from cratepy.sql.analyze.expression.ordered_types import UNORDERED_KINDS
+from cratepy.sql.analyze.expression.stored_expressions import column_references
 from cratepy.sql.analyze.expression.subscripts import expand_fields
 from cratepy.sql.analyze.expression.time_comparisons import note_milliseconds
 from cratepy.sql.analyze.expression.whole_rows import find_whole_row
@@ -69,6 +73,7 @@ from cratepy.sql.analyze.query.applies import filter_with_applies, read_ids, wit
 from cratepy.sql.analyze.query.from_clause import FromClause, analyze_from
 from cratepy.sql.analyze.query.gap_filling import GapFiller, find_gap_filler
 from cratepy.sql.analyze.query.grouping_sets import GroupingSets, list_grouping_sets
+from cratepy.sql.analyze.query.output_names import means_input
 from cratepy.sql.analyze.query.queries import QueryRelation, ordinal, sort_key
 from cratepy.sql.analyze.query.scope import NameTrace, Scope, TableSource, WithBinding
 from cratepy.sql.parse import tree
@@ -76,6 +81,8 @@ from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TypeKind
 from cratepy.work_budget import spend_steps
 
 _ALL_FUNCTION_KINDS = frozenset({"aggregate", "window", "set"})
+#: The types without an order that DISTINCT can compare all the same.
+_DISTINCT_KINDS = frozenset({TypeKind.OBJECT, TypeKind.GEO_POINT, TypeKind.GEO_SHAPE, TypeKind.FLOAT_VECTOR})
 
 
 @dataclass(slots=True)
@@ -96,6 +103,8 @@ class Clauses:
     source: FromClause
     outputs: list[Output] = field(default_factory=list)
     sort: list[tuple[Expression, tree.SortItem]] = field(default_factory=list)
+    #: The ORDER BY items that compute with the names of output columns.
+    sorts_over_outputs: list[tree.SortItem] = field(default_factory=list)
     applies: list[PendingApply] = field(default_factory=list)
     sets: list[Item] = field(default_factory=list)
     group_keys: list[tuple[Expression, str]] = field(default_factory=list)
@@ -345,6 +354,10 @@ def _analyze_order_by(
         a = ExpressionAnalyzer(
             clauses.context, clauses.source.scope, clause="ORDER BY", allows=_ALL_FUNCTION_KINDS, windows=windows
         )
+        # Aggregates, windows and subqueries have analyzers of their own, so their arguments stay input columns.
+        a.analyzed = _resolve_output_names(clauses, item.expression)
+        if a.analyzed:
+            clauses.sorts_over_outputs.append(item)
         key = default_to_any_json(a.analyze(item.expression))
         if is_volatile(key):
             key = next((output.expression for output in clauses.outputs if output.expression == key), key)
@@ -352,6 +365,22 @@ def _analyze_order_by(
         _collect(clauses, a)
         if a.has_aggregate:
             clauses.is_grouped = True
+
+
+def _resolve_output_names(clauses: Clauses, key: tree.Node) -> dict[int, Expression]:
+    """Return the output columns that an ORDER BY expression names, by the ids of the syntax nodes."""
+    resolved: dict[int, Expression] = {}
+    for name in column_references(key):
+        output = _named_output(clauses, name)
+        if output is not None and not means_input(name, clauses.source.scope, partial(_is_readable, clauses)):
+            resolved[id(name)] = output.expression
+    return resolved
+
+
+def _is_readable(clauses: Clauses, column: Column) -> bool:
+    """Return False if the grouping of the query surely forbids reading an input column outside of an aggregate."""
+    grouped = set(column_ids(*(key for key, _ in clauses.group_keys)))
+    return not clauses.is_grouped or column.id in grouped or column.id in _dependent_columns(clauses, grouped)
 
 
 def _analyze_qualify(clauses: Clauses, condition: tree.Node, windows: dict[str, tree.WindowDef]) -> None:
@@ -648,6 +677,15 @@ def _add_projection(clauses: Clauses, relation: Relation, *, is_distinct: bool) 
     hidden: list[Item] = []
     for expression, written in clauses.sort:
         column = _find_sorted_output(by_key, expression)
+        if column is None and is_volatile(expression) and written in clauses.sorts_over_outputs:
+            # "SELECT random() AS r … ORDER BY -r" has to sort by the value that it returns.
+            key = _read_from_outputs(by_key, expression)
+            for other in referenced_columns([Item(0, "", key)]).values():
+                if other.id not in taken:
+                    taken.add(other.id)
+                    hidden.append(Item(other.id, other.name, other))
+            keys.append(sort_key(context, key, written))
+            continue
         if column is None:
             hidden_id = (
                 expression.id if isinstance(expression, Column) and expression.id not in taken else context.next_id()
@@ -670,6 +708,15 @@ def _find_sorted_output(by_key: dict[bytes | int, Column], key: Expression) -> C
     return (by_key.get(id(key)) if is_volatile(key) else None) or by_key.get(expression_key(key))
 
 
+def _read_from_outputs(by_key: dict[bytes | int, Column], key: Expression) -> Expression:
+    """Return a sort key that reads the output columns in it, instead of computing them again."""
+
+    def find_output(part: Expression) -> Expression | None:
+        return _find_sorted_output(by_key, part) if has_columns(part) or is_volatile(part) else part
+
+    return replace_subexpressions(key, find_output)
+
+
 def _add_distinct(
     clauses: Clauses,
     relation: Relation,
@@ -681,13 +728,15 @@ def _add_distinct(
     result: Relation = Project(relation, tuple(items))
     passed = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns)
     for column in columns:
-        if column.type.kind in UNORDERED_KINDS - {TypeKind.OBJECT}:
+        if column.type.kind in UNORDERED_KINDS - _DISTINCT_KINDS:
             raise UnsupportedFeature(f"Cannot use DISTINCT on column '{column.name}' of type {column.type.name}")
     result = Aggregation(result, passed, ())
     keys: list[SortKey] = []
     for expression, written in clauses.sort:
-        found = _find_sorted_output(by_key, expression)
-        if found is None:
+        found: Expression | None = _find_sorted_output(by_key, expression)
+        if found is None and written in clauses.sorts_over_outputs:
+            found = _read_from_outputs(by_key, expression)
+        if found is None or not column_ids(found) <= output_ids(result):
             raise SQLParseError(
                 f"ORDER BY '{format_syntax_node(written.expression)}' must appear in the select list of SELECT DISTINCT"
             )

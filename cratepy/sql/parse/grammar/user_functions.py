@@ -39,5 +39,7 @@ def parse_function_statement(cursor: Cursor, *, is_drop: bool, or_replace: bool 
 
 def _parse_parameter(cursor: Cursor) -> TypeName:
     """Parse a parameter, a type with an optional name before it, and return the type."""
+    if cursor.peek() == "array" and cursor.peek(2) == "(":
+        cursor.any_word()  # As a type, "xs array" would be the standard's spelling of xs[].
     first = parse_type(cursor)
     return first if cursor.key in (",", ")") else parse_type(cursor)

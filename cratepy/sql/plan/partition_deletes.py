@@ -1,0 +1,67 @@
+"""Turns a DELETE whose WHERE has only partition columns and subqueries into a query of the partitions to drop.
+
+The scan is replaced by one row for each partition, so that any kind of subquery works::
+
+    DELETE FROM loads WHERE batch IN (SELECT …)
+    SELECT uuid FROM (VALUES ('3f…', 10), ('a1…', 20)) AS loads (uuid, batch) WHERE batch IN (SELECT …)
+"""
+
+from __future__ import annotations
+
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Literal
+from cratepy.model.plan.relations import (
+    Apply,
+    Filter,
+    OutputColumn,
+    Project,
+    Relation,
+    Scan,
+    ScanColumn,
+    Values,
+    children,
+    with_children,
+)
+from cratepy.model.plan.walk import column_ids, expressions_of, identity_items, operators, outer_columns
+from cratepy.plan_analysis.partition_pruning import list_partition_entries
+from cratepy.plan_analysis.volatility import is_volatile
+from cratepy.sql.analyzed_statements import AnalyzedQuery
+from cratepy.types.data_types import TEXT
+from cratepy.work_budget import spend_steps
+
+
+def build_partition_query(find: AnalyzedQuery, state: ClusterState) -> AnalyzedQuery | None:
+    """Return the query for the uuids of the partitions whose rows ``find`` returns, or None if it may return a part."""
+    assert isinstance(find.relation, Project)
+    steps: list[Relation] = []
+    scan = find.relation.child
+    while isinstance(scan, Filter | Apply):
+        steps.append(scan)
+        scan = children(scan)[0]
+    if not isinstance(scan, Scan) or not any(isinstance(step, Apply) for step in steps):
+        return None
+    if any(is_volatile(part) for operator in operators(find.relation) for part in expressions_of(operator)):
+        return None
+    read_ids = column_ids(*(part for step in steps for part in expressions_of(step))).union(outer_columns(steps[0]))
+    read = [column for column in scan.columns if column.id in read_ids]
+    if not read or not {column.source for column in read} <= {column.source for column in scan.partition_columns}:
+        return None
+    # The uuid takes the column id of _id, which nothing reads any more.
+    uuid = OutputColumn(find.columns[0].id, "partition", TEXT)
+    relation: Relation = _list_partitions(state, scan, uuid, read)
+    for step in reversed(steps):
+        relation = with_children(step, [relation, *children(step)[1:]])
+    return AnalyzedQuery(relation=Project(relation, identity_items((uuid,))), columns=(uuid,), tables=find.tables)
+
+
+def _list_partitions(state: ClusterState, scan: Scan, uuid: OutputColumn, read: list[ScanColumn]) -> Values:
+    """Return the uuid and the ``read`` columns of each partition. A closed one is left out, as no subquery sees it."""
+    indexes = {column.source: index for index, column in enumerate(scan.partition_columns)}
+    entries = list_partition_entries(state, scan.table_uuid, scan.partition_columns)
+    spend_steps(len(entries))
+    rows = tuple(
+        (Literal(entry.uuid, TEXT), *(Literal(entry.values[indexes[column.source]], column.type) for column in read))
+        for entry in entries
+        if not state.tables[entry.uuid].definition.is_closed
+    )
+    return Values(rows=rows, columns=(uuid, *(OutputColumn(column.id, column.name, column.type) for column in read)))
