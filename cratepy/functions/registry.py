@@ -19,7 +19,14 @@ from cratepy import limits
 from cratepy.errors import FunctionUnknown
 from cratepy.functions import table_functions
 from cratepy.functions.aggregate import aggregates, windows
-from cratepy.functions.analysis import field_comparisons, field_texts, search_terms, snippets, term_tests
+from cratepy.functions.analysis import (
+    field_comparisons,
+    field_texts,
+    search_terms,
+    similar_values,
+    snippets,
+    term_tests,
+)
 from cratepy.functions.catalog import function_descriptions, pg_functions, privileges, system_info
 from cratepy.functions.promql import durations
 from cratepy.functions.scalar import (
@@ -41,6 +48,7 @@ from cratepy.functions.scalar.numbers import (
     arithmetic,
     division,
     extended_numerics,
+    narrowing,
     number_parsing,
     number_templates,
     random_numbers,
@@ -115,6 +123,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *arithmetic.DECLARATIONS,
     *division.DECLARATIONS,
     *extended_numerics.DECLARATIONS,
+    *narrowing.DECLARATIONS,
     *number_parsing.DECLARATIONS,
     *number_templates.DECLARATIONS,
     *random_numbers.DECLARATIONS,
@@ -178,6 +187,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *field_comparisons.DECLARATIONS,
     *field_texts.DECLARATIONS,
     *search_terms.DECLARATIONS,
+    *similar_values.DECLARATIONS,
     *snippets.DECLARATIONS,
     *term_tests.DECLARATIONS,
     # The catalog

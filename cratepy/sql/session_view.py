@@ -35,7 +35,8 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     has_exact_times: bool = True
     #: The files that have been inspected for this statement.
     files: Mapping[FileCall, FileTable] = {}
-    #: The indexes and values of the parameters that are texts of ``search``, once the statement is about to run.
+    #: The indexes and values of the parameters that are texts of ``search`` or options, once the statement is about
+    #: to run. A value that is not text is given as JSON.
     search_texts: tuple[tuple[int, str | None], ...] = ()
     #: The lowest protocol level of the cluster's nodes. The plan cache checks it apart from its key.
     protocol_level: int = PROTOCOL_LEVEL

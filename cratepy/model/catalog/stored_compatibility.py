@@ -10,7 +10,8 @@ Stored SQL without the comment has CrateDB's meaning. A session is shown the com
 read the text differently.
 
 A second comment, ``/* revised rules */``, marks SQL that relies on a rule which has changed since 0.3.0. Stored SQL
-without it goes on computing what it did (``Context.follows_revised_rule``).
+without it goes on computing what it did (``Context.follows_revised_rule``). ``/* revised rules 2 */`` also selects the
+rules that have changed since 0.4.0.
 
 A third, ``/* unknown keys are null */``, marks a view that names a key which its object does not have yet.
 
@@ -28,8 +29,9 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 
 _FIRST_TOKEN: Final = re.compile(r"(?>\(\s*+)++|\w++|")
 _MARKED: Final = re.compile(rf"({_FIRST_TOKEN.pattern}) ?/\* compatibility=(cratedb|postgres) \*/ ?")
-_REVISED: Final = "/* revised rules */"
 _UNKNOWN_KEYS: Final = "/* unknown keys are null */"
+_REVISION_COMMENTS: Final = {1: "/* revised rules */", 2: "/* revised rules 2 */"}
+LATEST_REVISION: Final = max(_REVISION_COMMENTS)
 #: Matches what means the same to both: names, integers, strings without digits, and comparisons.
 _NEUTRAL: Final = re.compile(
     r"""(?>"[^"]*+"|'[^'\d]*+'(?:::text|::character varying)?|nextval\('[^']*+'(?:::regclass)?\)|[\s\d(),<>=!]"""
@@ -44,19 +46,19 @@ def is_postgres_sql(sql: str, *, default: bool = False) -> bool:
     return default if found is None else found[2] == "postgres"
 
 
-def is_revised_sql(sql: str) -> bool:
-    """Return True if the SQL is marked as following the revised rules."""
-    return _REVISED in sql
+def read_revision(sql: str) -> int:
+    """Return the revision of the rules that the SQL is marked as following, or 0 if it is not marked."""
+    return max((revision for revision, comment in _REVISION_COMMENTS.items() if comment in sql), default=0)
 
 
-def mark_revised_expression(sql: str) -> str:
-    """Return an expression in parentheses with the comment that selects the revised rules."""
-    return sql if is_revised_sql(sql) else f"({_REVISED} {sql})"
+def mark_revised_expression(sql: str, revision: int) -> str:
+    """Return an expression in parentheses with the comment that selects a revision of the rules, if it needs that."""
+    return sql if read_revision(sql) >= revision else f"({_REVISION_COMMENTS[revision]} {sql})"
 
 
-def mark_revised_query(sql: str) -> str:
-    """Return a query with the comment that selects the revised rules, after its first token and its compatibility."""
-    return _add_comment(sql, _REVISED)
+def mark_revised_query(sql: str, revision: int) -> str:
+    """Return a query with the comment that selects a revision of the rules, if it needs that."""
+    return sql if read_revision(sql) >= revision else _add_comment(sql, _REVISION_COMMENTS[revision])
 
 
 def allows_unknown_keys(sql: str) -> bool:

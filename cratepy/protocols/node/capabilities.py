@@ -93,6 +93,9 @@ class Capability(IntEnum):
     COMPLETE_RESTORES = 19  # Restores sequences and schemas, and holds rules and settings back until a restore ends.
     DATA_AGE = 19  # Knows ``RecordDataAge``, and keeps its time in the cluster state.
     VIEW_BARRIERS = 19  # Keeps and obeys the option ``security_barrier`` of views.
+    SECOND_REVISION = 19  # Obeys the comment ``revised rules 2`` in stored SQL, and has ``_narrow_to_real``.
+    FUZZY_VALUES = 19  # Has ``_is_similar``, for a fuzzy MATCH on a column without a full-text index.
+    KEY_RULES = 19  # Computes generated keys, applies the rules of keys in arrays, and adds keys with rules.
 
 
 #: The protocol level of this node.

@@ -39,7 +39,7 @@ async def add_columns(session: Session, compiled: CompiledStatement, _parameters
     for _ in range(limits.ROUTING_RETRIES_MAX):
         with contextlib.suppress(VersionConflict):
             return await _try_to_add(session, compiled)
-        compiled = await session.compile(compiled.text)
+        compiled = await session.compile(compiled.text, compiled.parameter_types, search_texts=compiled.search_texts)
         if not isinstance(compiled.plan, AddColumnsPlan):
             return await session.execute(compiled)
     raise VersionConflict("The table was changed by other statements again and again")

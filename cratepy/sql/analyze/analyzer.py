@@ -15,7 +15,7 @@ import msgspec
 from cratepy.errors import CrateError, StatementTooComplex, TypeUnknown
 from cratepy.limits import PARAMETERS_MAX
 from cratepy.model.catalog.catalog_objects import user_types_in
-from cratepy.model.catalog.stored_compatibility import is_postgres_sql, is_revised_sql
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql, read_revision
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin import sessions, snapshots
@@ -33,8 +33,10 @@ from cratepy.sql.analyze.dml.copy_streams import analyze_copy_stream
 from cratepy.sql.analyze.dml.expired_buckets import analyze_history_change, analyze_history_restore, find_owned_rollup
 from cratepy.sql.analyze.dml.multi_step import analyze_multi_step
 from cratepy.sql.analyze.expression.operand_types import widen_shared_parameters
+from cratepy.sql.analyze.expression.option_values import ValuesWanted
 from cratepy.sql.analyze.expression.scales import find_column_scales
 from cratepy.sql.analyze.expression.session_calls import extract_session_calls
+from cratepy.sql.analyze.option_parameters import describe_without_values
 from cratepy.sql.analyze.query import shows
 from cratepy.sql.analyze.query.origins import find_origins
 from cratepy.sql.analyze.query.queries import analyze_query
@@ -82,13 +84,17 @@ def analyze(
             context = Context(catalog, session, fold, new_id, given)
             context.is_postgres = is_postgres
             if session.maintained_uuid:  # The statement may contain the query of a materialized view.
-                context.stored, context.is_revised = Stored.MATERIALIZED_VIEW, is_revised_sql(parsed.text)
+                context.stored, context.revision = Stored.MATERIALIZED_VIEW, read_revision(parsed.text)
             context.stores_rows = isinstance(parsed.tree, statement_tree.CreateTableNode | statement_tree.InsertNode)
             for reason in parsed.unenforced:
                 context.report_unenforced(reason)
             for construct in parsed.new_syntax:
                 context.require(Capability.EVERYDAY_SYNTAX, construct)
-            statement, tag = _analyze_statement(context, parsed.tree, parsed)
+            try:
+                statement, tag = _analyze_statement(context, parsed.tree, parsed)
+            except ValuesWanted:
+                statement = describe_without_values(context, parsed)
+                tag = statement.tag
             widen_shared_parameters(context, given)
             if context.are_parameters_resolved:
                 break

@@ -12,7 +12,12 @@ from cratepy.errors import SQLParseError, UnsupportedFeature, upgrade_needed
 from cratepy.functions import registry
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.catalog.stored_compatibility import allows_unknown_keys, is_postgres_sql, is_revised_sql
+from cratepy.model.catalog.stored_compatibility import (
+    LATEST_REVISION,
+    allows_unknown_keys,
+    is_postgres_sql,
+    read_revision,
+)
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.relations import ColumnOrigin, Relation
 from cratepy.model.settings.access_paths import PlanningScope
@@ -32,6 +37,8 @@ if TYPE_CHECKING:
 Fold = Callable[[Sequence[Expression]], list[Expression]]
 #: How deeply views may be nested in views.
 VIEW_DEPTH_MAX: Final = 32
+#: What a node needs to obey each revision of the rules in stored SQL.
+_REVISION_CAPABILITIES: Final = {1: Capability.REVISED_RULES, 2: Capability.SECOND_REVISION}
 
 
 class Stored(IntEnum):
@@ -71,10 +78,11 @@ class Context:
         #: False for a rollup that must write values as text as earlier versions did, and True once that has mattered.
         self.has_postgres_output = True
         self.uses_postgres_output = False
-        #: What the SQL that is being analyzed is stored as, and whether it has the revised rules.
-        self.stored, self.is_revised = Stored.NOTHING, True
-        #: True once stored SQL has relied on a revised rule, so that a new definition needs the comment that says so.
-        self.uses_revised_rules = False
+        #: What the SQL that is being analyzed is stored as, and which revision of the rules it has.
+        self.stored = Stored.NOTHING
+        self.revision = LATEST_REVISION
+        #: The highest revision that stored SQL has relied on. A new definition needs the comment that names it.
+        self.needed_revision = 0
         self.fold = fold
         self.new_uuid = new_id
         self.parameter_types = [None if kind == MIXED_NUMBERS else kind for kind in parameter_types]
@@ -187,13 +195,13 @@ class Context:
     @contextmanager
     def in_stored_sql(self, stored: Stored, sql: str) -> Iterator[None]:
         """Analyze SQL from the cluster state with the compatibility and the rules that its comments name."""
-        before = self.stored, self.is_revised, self.uses_revised_rules
-        self.stored, self.is_revised = stored, is_revised_sql(sql)
+        before = self.stored, self.revision, self.needed_revision
+        self.stored, self.revision = stored, read_revision(sql)
         try:
             with self.with_compatibility(is_postgres=is_postgres_sql(sql)):
                 yield
         finally:
-            self.stored, self.is_revised, self.uses_revised_rules = before
+            self.stored, self.revision, self.needed_revision = before
 
     @contextmanager
     def with_keys_of_view(self, sql: str) -> Iterator[None]:
@@ -207,18 +215,23 @@ class Context:
 
     def begin_definition(self, stored: Stored, sql: str) -> None:
         """Choose the rules of a new definition: the revised ones, unless it is from a dump or a node lacks them."""
-        is_earlier = self.dump_mode == RESTORE or not self.all_nodes_have(Capability.REVISED_RULES)
-        self.stored, self.is_revised = stored, is_revised_sql(sql) or not is_earlier
+        self.stored = stored
+        self.revision = read_revision(sql)
+        for revision, capability in _REVISION_CAPABILITIES.items():
+            if self.dump_mode != RESTORE and self.all_nodes_have(capability):
+                self.revision = max(self.revision, revision)
 
-    def follows_revised_rule(self, *, kept_from: Stored) -> bool:
-        """Return True if a rule that has changed since 0.3.0 applies. Call this only where the rule makes a difference.
+    def follows_revised_rule(self, *, kept_from: Stored, revision: int = 1) -> bool:
+        """Return True if a rule that a revision has changed applies. Call this only where the rule makes a difference.
 
         ``kept_from`` is the least kind of stored SQL that keeps the earlier rule unless it is marked.
         """
         if self.stored < kept_from:
             return True
-        self.uses_revised_rules |= self.is_revised
-        return self.is_revised
+        if self.revision < revision:
+            return False
+        self.needed_revision = max(self.needed_revision, revision)
+        return True
 
     @contextmanager
     def with_exact_times(self, *, are_exact: bool) -> Iterator[None]:

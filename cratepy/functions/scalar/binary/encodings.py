@@ -62,9 +62,9 @@ def _encode(text: str, form: str) -> str:
     A string with a backslash-x prefix is read as hexadecimal bytes, and any other as UTF-8.
     """
     data = _bytes_of(text)
-    if form not in ENCODERS:
+    if form.lower() not in ENCODERS:
         raise SQLParseError(f"Encoding format '{form}' is not supported")
-    return ENCODERS[form](data)
+    return ENCODERS[form.lower()](data)
 
 
 def _bytes_of(text: str) -> bytes:
@@ -97,7 +97,7 @@ _ESCAPED_BYTES: Final[list[str]] = [_escape_byte(byte) for byte in range(256)]
 
 def _decode(text: str, form: str) -> str:
     """Decode hex, base64 or escape text, and return the bytes in PostgreSQL's hex format for bytea."""
-    match form:
+    match form.lower():
         case "hex":
             return "\\x" + _unhex(text).hex()
         case "base64":

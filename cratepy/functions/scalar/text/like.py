@@ -126,8 +126,8 @@ def _like_sql(operator: str) -> Callable[[tuple[DataType, ...], DataType], str |
 def _quantified_declarations() -> tuple[Declaration, ...]:
     """Return the declarations of the ANY and ALL forms of LIKE and ILIKE.
 
-    The ``_either`` forms accept the pattern on either side, for ``'%x%' LIKE ANY(column)`` as in CrateDB's
-    documentation.
+    The ``_either`` forms accept the pattern on either side. Only the definitions and the nodes of 0.4.0 and earlier
+    use them.
     """
     found: list[Declaration] = []
     for word, quantifier in (("any", any_of), ("all", all_of)):

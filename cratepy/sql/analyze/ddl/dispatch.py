@@ -235,8 +235,8 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
     ):
         raise UnsupportedFeature("A view of a temporary table has to be temporary")
     view = replace(view, sql=unquote_widths(context, view.sql))
-    if context.uses_revised_rules:
-        view = replace(view, sql=mark_revised_query(view.sql))
+    if context.needed_revision:
+        view = replace(view, sql=mark_revised_query(view.sql, context.needed_revision))
     if context.uses_unknown_keys:
         view = replace(view, sql=mark_unknown_keys(view.sql))
     if context.all_nodes_have(Capability.BOUND_VIEWS):

@@ -78,12 +78,12 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
     context.has_exact_times = context.all_nodes_have(Capability.LOW_PRECISIONS)
     context.begin_definition(Stored.MATERIALIZED_VIEW, text)
     result = _analyze_text(context, text)
-    if context.integer_buckets or context.uses_revised_rules:
+    if context.integer_buckets or context.needed_revision:
         # A column without an alias is named after its text, and the positions of the names change.
         context.named_relations.clear()
-        text = unquote_widths(context, mark_revised_query(text) if context.uses_revised_rules else text)
+        text = unquote_widths(context, mark_revised_query(text, context.needed_revision))
         result = _analyze_text(context, text)
-    if context.parameter_types:
+    if context.parameter_uses:
         raise SQLParseError("Cannot use parameters in CREATE MATERIALIZED VIEW")
     sources = collect_sources(context)
     if any(is_temporary(used.schema) for used in (name, *(source.name for source in sources))):

@@ -85,7 +85,7 @@ def analyze_copy_from(context: Context, node: statement_tree.CopyFromNode) -> An
         nodes=nodes,
         waits=waits,
     )
-    return AnalyzedCopyFrom(plan=plan, columns=_summary_columns(context) if node.returns_summary else None)
+    return AnalyzedCopyFrom(plan=plan, columns=summary_columns(context) if node.returns_summary else None)
 
 
 def _filter_nodes(context: Context, filters: object) -> tuple[str, ...]:
@@ -120,7 +120,7 @@ def _analyze_partition_clause(
     )
 
 
-def _summary_columns(context: Context) -> tuple[OutputColumn, ...]:
+def summary_columns(context: Context) -> tuple[OutputColumn, ...]:
     """Return the result columns of COPY FROM … RETURN SUMMARY."""
     columns = (
         ("node", OBJECT),

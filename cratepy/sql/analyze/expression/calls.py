@@ -61,6 +61,7 @@ from cratepy.sql.analyze.expression.outer_values import move_to_outer_query
 from cratepy.sql.analyze.expression.outputs import numeric_as_text
 from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_table_arguments, numerics_to_doubles
 from cratepy.sql.analyze.expression.postgres_casts import decimal_literal
+from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
 from cratepy.sql.analyze.expression.searching import analyze_search
 from cratepy.sql.analyze.expression.series_calls import adapt_series_arguments
 from cratepy.sql.analyze.expression.shared_operands import share_operands
@@ -90,12 +91,14 @@ from cratepy.types.data_types import (
     INTEGER,
     INTERVAL,
     NUMERIC_KINDS,
+    REAL,
     TEXT,
     UNDEFINED,
     DataType,
     Field,
     TypeKind,
     array_of,
+    innermost,
 )
 
 _Call = TypeVar("_Call", Aggregate, Window)
@@ -216,6 +219,8 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
             arguments[1] = cast_to(a.context, start, INTEGER)  # It would otherwise be taken for a pattern.
         case _, [first, second, *_] if plain in COMPARING_FUNCTIONS:
             arguments[:2] = align_object_keys(a.context, first, second)
+            if innermost(first.type) == REAL:  # Only the second argument is never part of the result.
+                arguments[:2] = narrow_beside_reals(a.context, first, second)
         case "scale", [number] if name.removeprefix("pg_catalog.") == plain:
             if isinstance(written[0], tree.NumberLiteral):
                 number = decimal_literal(written[0].text)

@@ -31,7 +31,7 @@ from cratepy.model.plan.relations import Item, Relation
 from cratepy.plan_analysis.time_bounds import round_time_bound
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
-from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.at_signs import analyze_with_at_sign
 from cratepy.sql.analyze.expression.casts import analyze_cast
 from cratepy.sql.analyze.expression.coercion import (
@@ -75,6 +75,7 @@ from cratepy.sql.analyze.expression.operand_types import (
 from cratepy.sql.analyze.expression.ordered_types import can_order
 from cratepy.sql.analyze.expression.periods import analyze_overlaps
 from cratepy.sql.analyze.expression.postgres_calls import build_postgres_call, numerics_to_doubles
+from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
 from cratepy.sql.analyze.expression.row_comparisons import (
     analyze_row_test,
     as_rows,
@@ -335,6 +336,8 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
         left, right = coerce_for_comparison(a.context, left, right)
     if operator in _COMPARISONS:
         return compare(a, operator, left, right, node)
+    if operator in ("@>", "<@", "&&"):
+        left, right = narrow_beside_reals(a.context, left, right)
     if left.type.kind == TypeKind.UNDEFINED or right.type.kind == TypeKind.UNDEFINED:
         left, right = _infer_operand_types(a, operator, left, right)
         if operator == "||":
@@ -529,9 +532,12 @@ def _analyze_like(a: ExpressionAnalyzer, node: tree.Like) -> Expression:
     return negate_if(a.call(name, arguments, node), node.is_negated)
 
 
-def _is_literal_or_parameter(expression: Expression) -> bool:
-    """Return True if the expression is a literal or a parameter, possibly inside casts."""
-    return isinstance(strip_casts(expression), Literal | Parameter)
+def _is_earlier_pattern(context: Context, text: Expression) -> bool:
+    """Return True if the left side of LIKE ANY is a pattern too, as a constant is in definitions of 0.4.0 or before."""
+    constant = strip_casts(text)
+    if not isinstance(constant, Literal) or set(str(constant.value)).isdisjoint("%_\\"):
+        return False
+    return not context.follows_revised_rule(kept_from=Stored.VIEW, revision=2)
 
 
 def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Expression:
@@ -558,9 +564,9 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
         right = cast_to_compared_array(a.context, left, right)
     if left.type.kind == TypeKind.UNDEFINED and right.type.element is not None:
         left = cast_to(a.context, left, fit_operands(a.context, right.type.element, (left, right), is_comparison=True))
-    left, right = align_with_time(a.context, left, right)
+    left, right = align_with_time(a.context, *narrow_beside_reals(a.context, left, right))
     operator = node.operator.replace(" ", "_")
-    if node.quantifier == "any" and operator.endswith("like") and _is_literal_or_parameter(left):
+    if node.quantifier == "any" and operator.endswith("like") and _is_earlier_pattern(a.context, left):
         operator += "_either"
     return a.call(f"op_{node.quantifier}_{operator}", [left, right], node)
 

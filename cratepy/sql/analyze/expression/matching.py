@@ -11,7 +11,7 @@ messages follow CrateDB's ``ExpressionAnalyzer``, ``MatchPredicate`` and ``Optio
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -19,6 +19,7 @@ import msgspec
 from cratepy.errors import BadRequest, ColumnUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, find_analyzer, has_log_words
 from cratepy.functions.analysis.match_options import check_option_names, match_options
+from cratepy.functions.analysis.similar_values import IS_SIMILAR
 from cratepy.functions.analysis.snippets import DEFAULT_LENGTH, HIGHLIGHT, Search, Searches
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, IndexedSource, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
@@ -60,7 +61,7 @@ from cratepy.sql.analyze.query.scope import (
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.subqueries import is_self_contained
-from cratepy.types.data_types import BOOLEAN, DOUBLE, GEO_SHAPE, INTEGER, TEXT, DataType, TypeKind, innermost
+from cratepy.types.data_types import BOOLEAN, DOUBLE, GEO_SHAPE, INTEGER, TEXT, DataType, TypeKind, array_of, innermost
 
 _CLAUSE_ERRORS: Final = {
     "the select list": "match predicate cannot be selected",
@@ -106,8 +107,9 @@ def analyze_match(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
         return _analyze_shape_match(a, node, targets)
     kind, options, late = _analyze_options(a, node, targets[0].definition)
     term = _analyze_term(a, node.term)
-    predicates = [compare(a, "=", a.analyze(t.node), term, node) for t in targets if t.index is None]
-    if predicates and (kind == "phrase_prefix" or any(name == "fuzziness" for name, _ in (*options, *late))):
+    settings = {name: Literal(value, TEXT) for name, value in options} | dict(late)
+    predicates = [_match_whole_value(a, target, term, settings) for target in targets if target.index is None]
+    if predicates and kind == "phrase_prefix":
         bare = next(target.name for target in targets if target.index is None)
         raise UnsupportedFeature(f"Column {bare} has no fulltext index, so MATCH can only compare it")
     indexed = [target for target in targets if target.index is not None]
@@ -117,6 +119,19 @@ def analyze_match(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
     for predicate in predicates[1:]:
         result = Call("op_or", (result, predicate), BOOLEAN)
     return result
+
+
+def _match_whole_value(
+    a: ExpressionAnalyzer, target: _Target, term: Expression, options: Mapping[str, Expression]
+) -> Expression:
+    """Return the MATCH on a column without a full-text index: its value equals the term, or is similar to it."""
+    value = a.analyze(target.node)
+    if "fuzziness" not in options:
+        return compare(a, "=", value, term, target.node)
+    a.context.require(Capability.FUZZY_VALUES, f"A fuzzy MATCH on {target.name}, which has no fulltext index,")
+    names = [name for name in ("fuzziness", "prefix_length", "fuzzy_transpositions") if name in options]
+    settings = Call("_array", tuple(options[name] for name in names), array_of(TEXT))
+    return a.call(IS_SIMILAR, [value, term, Literal(names, array_of(TEXT)), settings], target.node)
 
 
 def _analyze_shape_match(a: ExpressionAnalyzer, node: tree.MatchNode, targets: list[_Target]) -> Expression:

@@ -32,6 +32,7 @@ from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.coercion import cast_to, find_common_type, floats_to_numerics, is_untyped_string
+from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
 from cratepy.sql.analyze.expression.session_zone import adjust_common_type
 from cratepy.sql.analyze.expression.timestamp_precision import widen_for_operands
 from cratepy.types import parsing
@@ -413,7 +414,7 @@ def cast_list_operands(context: Context, operand: Expression, items: Sequence[Ex
     if context.is_postgres and operand.type == REAL and sum(not has_columns(item) for item in items) > 1:
         if all(item.type != DOUBLE for item in items):
             items = [cast_to(context, item, REAL) if _is_read_as_real(item) else item for item in items]
-    return cast_to_common_type(context, [operand, *items], is_comparison=True)
+    return cast_to_common_type(context, narrow_beside_reals(context, operand, *items), is_comparison=True)
 
 
 def read_decimals_as_reals(context: Context, choices: Sequence[Expression]) -> list[Expression]:
@@ -489,7 +490,7 @@ def coerce_for_comparison(context: Context, left: Expression, right: Expression)
         return left, right
     if isinstance(right, Parameter) and right.type == BYTEA and _is_text_column(left):
         return coerce_for_comparison(context, left, context.override_parameter_type(right, TEXT))
-    left, right = floats_to_numerics((left, right))
+    left, right = floats_to_numerics(narrow_beside_reals(context, left, right))
     if (padded := _pad_character_operands(context, (left, right))) is not None:
         return padded[0], padded[1]
     pairs = ((left, right), (right, left))

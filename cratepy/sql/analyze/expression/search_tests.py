@@ -385,7 +385,7 @@ class RowTests:
             if element.kind != TypeKind.TEXT:
                 node = tree.CastNode(node, tree.TypeName("text", depth=depth))
             if depth:
-                # LIKE ANY would also read the elements as patterns, so they are joined with a control character.
+                # LIKE ANY would read the elements as patterns, so they are joined with a control character.
                 joined = a.call("array_to_string", [a.analyze(node), Literal("\x1f", TEXT)], node)
                 regex = r"[^\x1f]*".join(map(re.escape, term.value.split("*")))
                 return a.call("_postgres_match", [joined, Literal(rf"(?:\A|\x1f){regex}(?:\Z|\x1f)", TEXT)], node)

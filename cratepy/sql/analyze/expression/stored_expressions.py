@@ -77,8 +77,8 @@ def to_stored_sql(context: Context, text: str, *, is_generated: bool = False) ->
     pieces.append(text[copied_to:])
     query = _SELECT + _without_outer_parentheses("".join(pieces))
     sql = qualify_user_objects(context.catalog, query).removeprefix(_SELECT)
-    if context.uses_revised_rules:
-        sql, context.uses_revised_rules = mark_revised_expression(sql), False
+    sql = mark_revised_expression(sql, context.needed_revision)
+    context.needed_revision = 0
     if not is_postgres or (is_neutral(sql) and not is_generated):
         return sql
     context.require(Capability.POSTGRES_COMPATIBILITY, "An expression of a table with PostgreSQL's meaning")
@@ -130,13 +130,13 @@ def _find_quoted_width(cursor: Cursor, calls: Collection[str]) -> list[int]:
 @contextmanager
 def as_written(context: Context, text: str, stored: Stored = Stored.TABLE_EXPRESSION) -> Iterator[None]:
     """Analyze a new expression or query with the meaning with which it will be stored."""
-    before = context.stored, context.is_revised
+    before = context.stored, context.revision
     context.begin_definition(stored, text)
     try:
         with context.with_compatibility(is_postgres=is_postgres_sql(text, default=context.is_postgres)):
             yield
     finally:
-        context.stored, context.is_revised = before
+        context.stored, context.revision = before
 
 
 def qualify_user_objects(catalog: CatalogView, query: str) -> str:

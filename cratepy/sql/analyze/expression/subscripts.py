@@ -20,10 +20,13 @@ from cratepy.model.plan.expressions import (
     Literal,
     OuterColumn,
 )
+from cratepy.model.plan.relations import TableFunction, Values, children
+from cratepy.model.plan.walk import column_ids, operators, output_ids
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.whole_rows import find_whole_row
+from cratepy.sql.analyze.query.scope import DerivedSource
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
@@ -243,7 +246,7 @@ def _declared_field_type(
     if object_type.has_untyped_keys:
         return UNDEFINED
     is_column = _is_column_or_subcolumn(base)
-    if object_type.policy == "dynamic" and not (is_column or object_type.fields):
+    if object_type.policy == "dynamic" and not object_type.fields and (not is_column or _is_computed(a, base)):
         return UNDEFINED
     if object_type.policy == "dynamic" and a.context.allows_unknown_keys:
         a.context.uses_unknown_keys = True
@@ -256,6 +259,17 @@ def _declared_field_type(
         keys = (field.name for field in object_type.fields)
         raise unknown_column(name, keys, shown=format_syntax_node(node), spell=lambda key: f"[{quote_literal(key)}]")
     raise _unknown_key_error(a, shown, name, base, node)
+
+
+def _is_computed(a: ExpressionAnalyzer, value: Expression) -> bool:
+    """Return True if a value comes from table functions or constants, so that no table could have declared its keys."""
+    computed_ids = {item.id for item in a.sets}
+    for source in a.scope.sources:
+        if isinstance(source, DerivedSource):
+            leaves = (operator for operator in operators(source.built) if not children(operator))
+            if all(isinstance(leaf, TableFunction | Values) for leaf in leaves):
+                computed_ids |= output_ids(source.built)
+    return not computed_ids.isdisjoint(column_ids(value))
 
 
 def may_have_undeclared_keys(a: ExpressionAnalyzer, object_type: DataType) -> bool:

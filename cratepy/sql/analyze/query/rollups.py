@@ -16,7 +16,7 @@ from cratepy.model.catalog.kept_conflicts import may_hold_conflicts
 from cratepy.model.catalog.rollup_history import stores_documents
 from cratepy.model.catalog.rollups import EXPIRED_COLUMN, GENERATION_COLUMN
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
-from cratepy.model.catalog.stored_compatibility import is_postgres_sql, is_revised_sql
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql, read_revision
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.state_reads import StateReads, StateRecorder
 from cratepy.model.cluster.view_dependencies import has_same_shape, reads_itself
@@ -98,7 +98,7 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold, *, i
     context.catalog.binding, context.is_earlier_rollup = ViewBinding(view), not view.has_exact_values
     context.has_postgres_output = view.has_postgres_output or view.has_exact_values
     context.is_ddl, context.reads_rows, context.is_postgres = True, is_new, is_postgres_sql(view.sql)
-    context.stored, context.is_revised = Stored.MATERIALIZED_VIEW, is_revised_sql(view.sql)
+    context.stored, context.revision = Stored.MATERIALIZED_VIEW, read_revision(view.sql)
     (parsed,) = parse(view.sql)
     assert isinstance(parsed.tree, tree.Query)
     try:

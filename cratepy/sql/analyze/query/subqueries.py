@@ -13,6 +13,7 @@ from cratepy.sql.analyze.expression.kept_objects import align_compared_objects
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.operand_types import cast_to_common_type
 from cratepy.sql.analyze.expression.outer_values import add_outer_value
+from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
 from cratepy.sql.analyze.expression.scales import find_scales, has_derived_scale, note_scales
 from cratepy.sql.analyze.expression.subscripts import build_attribute_access
 from cratepy.sql.analyze.expression.time_comparisons import align_with_time, note_milliseconds
@@ -134,7 +135,7 @@ def _compare_row_with_each(
 def _align_operands(a: ExpressionAnalyzer, written: tree.Node, column: OutputColumn) -> tuple[Expression, Expression]:
     """Analyze the operand of a comparison with a subquery, and return it with the value that it is compared to."""
     operand, value = align_compared_objects(a.context, a.analyze(written), reference(column))
-    return align_with_time(a.context, operand, value)
+    return align_with_time(a.context, *narrow_beside_reals(a.context, operand, value))
 
 
 def _analyze_inner_query(a: ExpressionAnalyzer, query: tree.Query) -> tuple[Relation, tuple[OutputColumn, ...]]:
