@@ -93,6 +93,7 @@ class AnalyzedUpdate(msgspec.Struct, frozen=True, kw_only=True):
     table: RelationName
     find: AnalyzedQuery
     assignments: tuple[Item, ...]
+    defaults: tuple[Item, ...] = ()
     generated: tuple[Item, ...]
     checks: tuple[Item, ...]
     returning: tuple[Item, ...]

@@ -118,6 +118,9 @@ def _find_column_differences(saved: TableDefinition, existing: TableDefinition) 
     for path in existing.required_parts:
         if path not in saved.required_parts and saved.column(split_path(path)[0]) is not None:
             yield f"the rows may violate NOT NULL of column {path}"
+    for part in existing.part_defaults:
+        if part.is_generated and part not in saved.part_defaults:
+            yield f"the rows have no value of generated column {part.path}"
 
 
 def _find_routing_differences(saved: TableDefinition, existing: TableDefinition) -> Iterator[str]:

@@ -13,6 +13,7 @@ from cratepy.cluster.metadata.segment_formats import has_format
 from cratepy.cluster.state.diff import StateDiff
 from cratepy.functions.analysis.analyzers import has_log_words
 from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
+from cratepy.model.catalog.key_rules import has_new_key_rules
 from cratepy.model.catalog.names import AUDIT_LOG
 from cratepy.model.catalog.retention import MAX_LOCAL_SIZE, MAX_SIZE
 from cratepy.model.catalog.roles import has_agent_credentials
@@ -208,6 +209,11 @@ FEATURES: Final = (
         Capability.AUDIT_LOG,
         "the audit log",
         lambda state: state.setting(AUDIT_ENABLED) is True or state.table(AUDIT_LOG) is not None,
+    ),
+    StateFeature(
+        Capability.KEY_RULES,
+        "generated keys of objects, or defaults and constraints within arrays of objects",
+        lambda state: any(has_new_key_rules(table.definition) for table in state.tables.values()),
     ),
     StateFeature(Capability.RETENTION_BY_SIZE, "retention by size", _limits_sizes),
     StateFeature(

@@ -258,11 +258,18 @@ def _list_system_columns(naming: _TypeNaming, name: RelationName) -> tuple[Row, 
     return tuple(rows)
 
 
-def _sub_column_default(definition: TableDefinition | None, path: str) -> str | None:
-    """Return the SQL of the default expression of the sub-column at ``path``, or None."""
+def _find_expressions(
+    definition: TableDefinition | None, column: ColumnDefinition | None, path: str
+) -> tuple[str | None, str | None]:
+    """Return the default and the generation expression of a column, or else of the sub-column at ``path``."""
     if definition is None:
-        return None
-    return next((part.sql for part in definition.part_defaults if part.path == path), None)
+        return None, None
+    if column is not None:
+        return shown_default(definition, column), column.generated_shown or column.generated_sql
+    for part in definition.part_defaults:
+        if part.path == path:
+            return None if part.is_generated else part.sql, part.generated_shown
+    return None, None
 
 
 def _describe_type(naming: _TypeNaming, data_type: DataType, column: ColumnDefinition | None) -> Row:
@@ -305,8 +312,7 @@ def _column_row(
     is_nullable = (column is None or column.is_nullable) and not (
         definition and (printed in definition.primary_key or printed in definition.required_parts)
     )
-    is_generated = column is not None and column.generated_sql is not None
-    default = shown_default(definition, column) if column and definition else _sub_column_default(definition, printed)
+    default, generated = _find_expressions(definition, column, printed)
     identity = column.identity.kind.upper() if column and column.identity and column.identity.kind != "serial" else None
     digits = data_type.precision if data_type.kind == TypeKind.NUMERIC else _NUMERIC_PRECISION.get(data_type.kind)
     return {
@@ -317,8 +323,8 @@ def _column_row(
         "ordinal_position": ordinal,
         **_describe_type(naming, data_type, column),
         "is_nullable": "YES" if is_nullable else "NO",
-        "is_generated": "ALWAYS" if is_generated else "NEVER",
-        "generation_expression": column.generated_shown or column.generated_sql if column is not None else None,
+        "is_generated": "ALWAYS" if generated else "NEVER",
+        "generation_expression": generated,
         "column_default": default and print_stored_sql(default),
         "character_maximum_length": data_type.length,
         "numeric_precision": digits,

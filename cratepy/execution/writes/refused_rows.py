@@ -51,12 +51,12 @@ def find_refused_inserts(
     layout = block.layout
     # The deciding columns are the partition columns and those that they are generated from, such as day and ts.
     names = {layout.by_oid[part.oid].name for part in layout.partitioned_by}
-    generated = [item for item in program.generated if item.name in names]
+    generated = [item for item in program.generated if item.name.partition("[")[0] in names]
     names |= {layout.by_oid[oid].name for item in generated for oid in column_ids(item.expression)}
     defaults = [item for item in program.defaults if item.name.partition("[")[0] in names]
     drawn = {name for name, _ in program.numbered}
     drawn.update(item.name for item in (*defaults, *generated) if is_volatile(item.expression))
-    if (drawn & names).difference(program.targets):
+    if (drawn & {*names, *layout.definition.partitioned_by}).difference(program.targets):
         # A deciding column is left to a default such as nextval(…) or random(), which can be computed only once.
         return {}
     trial = RowBlock(layout, block.count, {}, dict(block.errors), block.absent)

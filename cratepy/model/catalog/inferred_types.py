@@ -14,6 +14,7 @@ from typing import Final
 
 import msgspec
 
+from cratepy.model.catalog.key_rules import list_generated
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX
 from cratepy.types.data_types import (
@@ -138,7 +139,7 @@ def find_widening_obstacle(definition: TableDefinition, column: ColumnDefinition
     # The same SQL would give another result with a double: 7 / 2 is 3 for integers, and a time would be read as
     # seconds.
     expressions = [(f"constraint {check.name}", check.sql) for check in definition.checks]
-    expressions += [(f"generated column {other.name}", other.generated_sql or "") for other in definition.columns]
+    expressions += [(f"generated column {path}", sql) for path, sql in list_generated(definition).items()]
     for owner, sql in expressions:
         if may_reference(sql, column.name) and all(key.replace("'", "''") in sql for key in keys):
             return f"{owner} computes with it"

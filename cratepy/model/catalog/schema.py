@@ -121,16 +121,25 @@ class ColumnDefinition(
         return self.is_varchar is None and is_declared and innermost(self.type) == TEXT
 
 
-class CheckConstraint(msgspec.Struct, frozen=True, gc=False):
+class CheckConstraint(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     name: str
     sql: str
+    #: The path of an array of objects, if the condition is about one of its elements and each has to satisfy it.
+    array_path: str = ""
 
 
-class SubcolumnDefault(msgspec.Struct, frozen=True, gc=False):
-    """The DEFAULT of a sub-column. It applies when the enclosing object is present and lacks the key."""
+class SubcolumnDefault(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
+    """The expression that gives a sub-column its value when the enclosing object is present and lacks the key."""
 
     path: str
     sql: str
+    #: None for a DEFAULT. For GENERATED ALWAYS AS, the expression in display form.
+    generated_shown: str | None = None
+
+    @property
+    def is_generated(self) -> bool:
+        """True if the expression may read the row, and is computed again whenever that changes."""
+        return self.generated_shown is not None
 
 
 class Partition(msgspec.Struct, frozen=True, gc=False):
@@ -196,7 +205,7 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     replicas: str = "0-1"
     column_policy: str = "strict"
     checks: tuple[CheckConstraint, ...] = ()
-    #: The paths of the NOT NULL sub-columns, and the sub-columns that have a default.
+    #: The paths of the NOT NULL sub-columns, and the sub-columns that have a default or are generated.
     required_parts: tuple[str, ...] = ()
     part_defaults: tuple[SubcolumnDefault, ...] = ()
     #: Named indexes; a column's own index is in its definition.

@@ -143,7 +143,9 @@ def show_table(table: TableDefinition, *, is_postgres: bool) -> TableDefinition:
         table,
         columns=tuple(map(show_column, table.columns)),
         checks=tuple(replace(check, sql=show(check.sql)) for check in table.checks),
-        part_defaults=tuple(replace(part, sql=show(part.sql)) for part in table.part_defaults),
+        part_defaults=tuple(
+            replace(part, sql=show(part.sql, may_be_neutral=not part.is_generated)) for part in table.part_defaults
+        ),
         materialized=view and replace(view, query=(show_query(view.sql, is_postgres=True),)),
     )
 

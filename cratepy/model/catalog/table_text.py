@@ -54,7 +54,10 @@ def _storage_text(table: TableDefinition) -> str:
 
 def subcolumn_clauses(table: TableDefinition) -> tuple[dict[str, IndexDefinition], dict[str, str]]:
     """Return the full-text indexes of the table's sub-columns, and their DEFAULT and NOT NULL text, by path."""
-    rules = {part.path: f" DEFAULT {print_stored_sql(part.sql)}" for part in table.part_defaults}
+    rules = {}
+    for part in table.part_defaults:
+        keyword = "GENERATED ALWAYS AS" if part.is_generated else "DEFAULT"
+        rules[part.path] = f" {keyword} {print_stored_sql(part.sql)}"
     for path in table.required_parts:
         rules[path] = rules.get(path, "") + " NOT NULL"
     return {index.name: index for index in table.indexes if index.columns == (index.name,)}, rules

@@ -294,6 +294,8 @@ class UpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="update", kw_on
     find: QueryPlan
     #: The new value of each target column. An item named ``o['a']`` sets a sub-column of the object column ``o``.
     assignments: tuple[Item, ...]
+    #: The defaults of sub-columns, for assigned objects that lack those keys.
+    defaults: tuple[Item, ...] = ()
     generated: tuple[Item, ...] = ()
     checks: tuple[Item, ...] = ()
     returning: tuple[Item, ...] = ()
@@ -309,7 +311,7 @@ class DeletePlan(msgspec.Struct, frozen=True, tag_field="$", tag="delete", kw_on
 
     With ``refreshes`` (TRUNCATE), the table is refreshed before the delete, so that no row written so far survives, and
     again after it. With ``drops_partitions``, the WHERE clause refers only to partition columns and whole partitions
-    are dropped; ``find`` is then a bare scan that selects them.
+    are dropped; ``find`` is then a bare scan that selects them or, if WHERE has subqueries, a query of their uuids.
     """
 
     table_uuid: str

@@ -45,6 +45,7 @@ class RowUpdate(msgspec.Struct, frozen=True, kw_only=True):
     assignments: tuple[Item, ...]
     generated: tuple[Item, ...]
     checks: tuple[Item, ...]
+    defaults: tuple[Item, ...] = ()
 
 
 class RowConversion(msgspec.Struct, frozen=True, kw_only=True):
@@ -54,5 +55,9 @@ class RowConversion(msgspec.Struct, frozen=True, kw_only=True):
     key_changes: tuple[KeyChange, ...] = ()
     #: The values of columns that the rewrite adds. The id of each item is its column's oid.
     new_values: tuple[Item, ...] = ()
+    #: The defaults of the keys that the rewrite adds, named by their paths.
+    key_defaults: tuple[Item, ...] = ()
+    #: True if the rewrite adds a generated column or key, for which existing rows would have no value.
+    needs_empty_table: bool = False
     update: RowUpdate | None = None
     checks: tuple[Item, ...] = ()

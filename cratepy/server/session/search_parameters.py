@@ -5,10 +5,10 @@ Its value decides the plan, so such a statement is compiled again for each value
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-import msgspec
 from msgspec.structs import replace
 
 from cratepy import limits
@@ -38,4 +38,4 @@ def _to_text(value: Any, data_type: DataType) -> str | None:
     if value is None:
         return None
     value = convert_parameter(value, data_type)
-    return str(value) if data_type.kind == TypeKind.TEXT else msgspec.json.encode(value).decode()
+    return str(value) if data_type.kind == TypeKind.TEXT else json.dumps(value, default=str)

@@ -1063,7 +1063,8 @@ def command_tag(compiled: CompiledStatement, result_rowcount: int, transaction_s
     if isinstance(plan, TransactionPlan):
         return "ROLLBACK" if plan.action == "commit" and transaction_status == "E" else tag
     if (
-        isinstance(plan, NoOperationPlan | DeallocatePlan)
+        # A statement with parameters in its options gets its real plan only when it runs.
+        (isinstance(plan, NoOperationPlan | DeallocatePlan) and not compiled.search_parameters)
         or result_rowcount < 0
         or tag in ("TRUNCATE TABLE", "COMMENT")
     ):

@@ -17,7 +17,7 @@ from cratepy.sql.parse.tokens import tokenize_statements
 from cratepy.types.data_types import INTEGER
 
 #: The first words of the statements that may have such parameters. Each is also the command tag.
-_COMMANDS = frozenset({"ALTER", "COPY", "CREATE", "DROP", "OPTIMIZE", "RESTORE", "SET"})
+_COMMANDS = frozenset({"ALTER", "COPY", "CREATE", "DROP", "OPTIMIZE", "REFRESH", "RESTORE", "SET"})
 
 
 def describe_without_values(context: Context, parsed: ParsedStatement) -> AnalyzedDirect:

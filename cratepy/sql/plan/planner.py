@@ -373,6 +373,7 @@ def _plan_update(statement: AnalyzedUpdate, context: PlannerContext) -> UpdatePl
         table=statement.table,
         find=_plan_row_lookup(statement.find, context, expects_version=statement.expects_version),
         assignments=statement.assignments,
+        defaults=statement.defaults,
         generated=statement.generated,
         checks=statement.checks,
         table_columns=context.state.tables[statement.table_uuid].definition.columns,

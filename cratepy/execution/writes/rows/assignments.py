@@ -19,6 +19,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.rows.coercion import coerce_column
 from cratepy.execution.writes.rows.column_changes import reject_truncated_fractions
 from cratepy.execution.writes.rows.inferred_types import target_values
+from cratepy.execution.writes.rows.key_rules import add_key_defaults
 from cratepy.execution.writes.rows.known_objects import holds_objects
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.program import Changes
@@ -120,6 +121,8 @@ def apply_changes(
         return block, grown
     if block.conflicts:
         _forget_earlier_conflicts(block, changes)
+    defaults = [item for name in parts for item in changes.defaults if item.name.startswith(f"{name}[")]
+    add_key_defaults(block, defaults, engine, context)
     add_generated(block, *changes.select_generated(layout), engine, context)
     check_columns(block)
     run_checks(block, changes.checks, engine, context, shown=layout.columns)

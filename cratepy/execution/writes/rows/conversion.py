@@ -21,11 +21,12 @@ from cratepy.execution.writes.rows.added_columns import null_values_error, viola
 from cratepy.execution.writes.rows.assignments import apply_changes
 from cratepy.execution.writes.rows.coercion import coerce_column
 from cratepy.execution.writes.rows.identity import key_column, set_ids
+from cratepy.execution.writes.rows.key_rules import add_key_defaults
 from cratepy.execution.writes.rows.layout import make_layout
 from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import RowBlock, encode_json, make_string_array
 from cratepy.execution.writes.rows.row_expressions import evaluate
-from cratepy.execution.writes.rows.steps import add_defaults, check_columns
+from cratepy.execution.writes.rows.steps import add_defaults, check_columns, find_violations
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.rewrites import ORIGIN_COLUMN, build_mirror_schema
 from cratepy.model.catalog.schema import Keys, TableDefinition
@@ -66,20 +67,26 @@ def convert_rows(engine: Engine, table: TableDefinition, rows: pa.RecordBatch) -
     names = set(rows.schema.names)
     columns = {column.oid: rows.column(f"c{column.oid}") for column in table.columns if f"c{column.oid}" in names}
     block = RowBlock(layout, rows.num_rows, columns)
+    if conversion.needs_empty_table and block.count:
+        raise UnsupportedFeature("Cannot add a generated column to a table that isn't empty")
     if conversion.type_change is not None:
         _change_type(block, conversion.type_change, engine, context)
     for change in conversion.key_changes:
         _change_key(block, change)
     if conversion.new_values:
         _add_values(block, conversion.new_values, engine, context)
+    add_key_defaults(block, conversion.key_defaults, engine, context)
     if conversion.update is not None:
         is_changed = _apply_update(block, table, conversion.update, engine, context)
         versions = pa.array(versions.to_numpy() + is_changed)
     _check_not_null(block, table, conversion)
-    holding = evaluate(engine, conversion.checks, block.columns, block.count, context, None)
-    for check, holds in zip(conversion.checks, holding, strict=True):
-        if holds.type == pa.bool_() and holds.false_count:
+    for check, violating in find_violations(block, conversion.checks, engine, context):
+        if violating and check.name in layout.definition.required_parts:
+            raise null_values_error(table.name, check.name)
+        if violating:
             raise violated_check_error(table.name, check.name)
+    if block.errors:
+        raise block.errors[min(block.errors)]
     if table.rewrite.moves_rows:
         block.columns[ORIGIN_COLUMN.oid] = ids
         if layout.key:
@@ -108,7 +115,7 @@ def _apply_update(
     if not len(rows):
         return is_changed
     old = {oid: array.take(rows) for oid, array in block.columns.items()}
-    changes = Changes(update.assignments, update.generated, update.checks)
+    changes = Changes(update.assignments, update.generated, update.checks, defaults=update.defaults)
     new, grown = apply_changes(make_layout(table), old, len(rows), changes, engine, context)
     if grown:
         raise ColumnValidation(

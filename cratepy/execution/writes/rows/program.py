@@ -108,6 +108,8 @@ class Changes:
     #: The subqueries of ON CONFLICT, as in ConflictAction.
     query: QueryPlan | None = None
     query_inputs: tuple[Column, ...] = ()
+    #: The table's defaults. Only those of the keys of assigned objects apply.
+    defaults: tuple[Item, ...] = ()
     #: In a bulk upsert, the columns that stand for parameters, by id. Each has a value for every proposed row.
     parameters: tuple[tuple[int, pa.Array], ...] = ()
 
@@ -130,6 +132,7 @@ class Changes:
         """
         table, given = layout.definition, {item.name for item in self.assignments}
         fixed = {*table.primary_key, *table.partitioned_by}
+        fixed.update(part.path for part in table.part_defaults if part.path == table.clustered_by)
         if not any(item.name in fixed for item in self.generated):
             return list(self.generated), given
         columns = (layout.find(name) or layout.find(name.partition("[")[0]) for name in given)
@@ -143,7 +146,12 @@ class Changes:
 def update_changes(plan: UpdatePlan) -> Changes:
     """Return the assignments, generated columns and checks of an UPDATE plan as `Changes`."""
     return Changes(
-        plan.assignments, plan.generated, plan.checks, table_columns=plan.table_columns, returning=plan.returning
+        plan.assignments,
+        plan.generated,
+        plan.checks,
+        table_columns=plan.table_columns,
+        returning=plan.returning,
+        defaults=plan.defaults,
     )
 
 
@@ -245,6 +253,7 @@ def insert_program(
             plan.returning,
             conflict.query,
             conflict.query_inputs,
+            plan.defaults,
         ),
         overwrites=overwrites,
         new_columns=plan.new_columns,

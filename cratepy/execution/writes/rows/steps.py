@@ -10,7 +10,7 @@ and lengths are checked in :mod:`~cratepy.execution.value_lengths`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence, Set
 from typing import Any, Final, TypeAlias
 
 import numpy as np
@@ -28,14 +28,15 @@ from cratepy.execution.column_values import (
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.value_lengths import check_key_bytes, enforce_length, has_length_limit
 from cratepy.execution.writes.rows.identity import key_column
+from cratepy.execution.writes.rows.key_rules import add_generated_keys, add_key_defaults, find_violating_elements
 from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.execution.writes.rows.row_block import RowBlock, encode_json_column
+from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.execution.writes.rows.row_expressions import evaluate, is_deterministic
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.scalar.json.json_documents import to_document
+from cratepy.model.catalog.key_rules import find_checked_array
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.catalog.stored_compatibility import without_mark
-from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.series_placement import SeriesPlacement, place_all_series
 from cratepy.model.plan.expressions import Column, Expression, Literal, SubqueryValue
 from cratepy.model.plan.plans import StatementContext
@@ -48,7 +49,7 @@ from cratepy.storage.segment.shredding import shred
 from cratepy.storage.text.fields import refused_rows
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, stored_type
-from cratepy.types.casts import format_for_message, to_json_value
+from cratepy.types.casts import format_for_message
 from cratepy.types.data_types import BOOLEAN, JSON, DataType, innermost
 from cratepy.types.fixed_width import from_numpy, view_numbers
 from cratepy.types.utf8 import escape_invalid_utf8, find_invalid_utf8
@@ -141,31 +142,7 @@ def add_defaults(block: RowBlock, defaults: Sequence[Item], engine: Engine, cont
     ):
         column = layout.column(item.name)
         block.columns[column.oid] = to_storage_array(array, column.type)
-    subcolumn_defaults = [item for item in defaults if item.name not in layout.position_by_name]
-    if subcolumn_defaults:
-        _add_subcolumn_defaults(block, subcolumn_defaults, engine, context)
-
-
-def _add_subcolumn_defaults(block: RowBlock, items: Sequence[Item], engine: Engine, context: StatementContext) -> None:
-    """Set the defaults of sub-columns in non-null objects that omit them."""
-    for item in items:
-        base, keys = split_path(item.name)
-        column = block.layout.find(base)
-        array = None if column is None else block.columns.get(column.oid)
-        if column is None or array is None or array.null_count == block.count:
-            continue
-        if isinstance(item.expression, Literal) or block.count == 1:
-            values = evaluate_constants((item.expression,), context) * block.count
-        else:
-            (computed,) = evaluate(engine, (item,), {}, block.count, context, block.errors)
-            values = from_arrow(computed, item.expression.type)
-        objects = from_arrow(array, column.type)
-        for document, value in zip(objects, values, strict=True):
-            for key in keys[:-1]:
-                document = document.setdefault(key, {}) if isinstance(document, dict) else None
-            if isinstance(document, dict):
-                document.setdefault(keys[-1], to_json_value(value, item.expression.type))
-        block.columns[column.oid] = encode_json_column(objects)
+    add_key_defaults(block, [item for item in defaults if item.name not in layout.position_by_name], engine, context)
 
 
 def _repeat_value(value: Any, column: ColumnDefinition, count: int) -> pa.Array:
@@ -182,7 +159,9 @@ def compile_generated_step(items: Sequence[Item], given: Set[str], layout: Table
     """
     steps = []
     for item in items:
-        column = layout.column(item.name)
+        column = layout.find(item.name)
+        if column is None:
+            return None  # It is a key of an object.
         fit = value_converter(column.type)
         if fit is None or not is_single_row_evaluable(item.expression, column.type, layout.by_oid):
             return None
@@ -267,6 +246,9 @@ def add_generated(
     the given values are kept unchecked.
     """
     layout = block.layout
+    keys = [item for item in items if item.name not in layout.position_by_name]
+    add_generated_keys(block, keys, given, engine, context)
+    items = [item for item in items if item.name in layout.position_by_name]
     wanted = [item for item in items if item.name not in given or is_deterministic(item.expression)]
     placement = None if block.series is None else layout.placement
     found = [
@@ -403,6 +385,8 @@ def compile_check_step(checks: Sequence[Item], layout: TableLayout) -> RowStep |
     """
     if not all(is_single_row_evaluable(item.expression, BOOLEAN, layout.by_oid) for item in checks):
         return None
+    if any(find_checked_array(layout.definition, item.name) for item in checks):
+        return None
     oids = tuple(layout.by_oid)
 
     def check(row: list[Any], context: StatementContext) -> None:
@@ -429,13 +413,8 @@ def run_checks(
         return
     texts = {check.name: without_mark(check.sql) for check in block.layout.definition.checks}
     required = block.layout.definition.required_parts
-    for item, array in zip(
-        checks, evaluate(engine, checks, block.columns, block.count, context, block.errors), strict=True
-    ):
-        if array.type != pa.bool_():
-            assert item.expression.type == BOOLEAN or array.null_count == block.count
-            continue
-        for row in pc.indices_nonzero(pc.fill_null(pc.invert(array), False)).to_pylist():
+    for item, rows in find_violations(block, checks, engine, context):
+        for row in rows:
             if row not in block.errors and item.name in required:
                 block.errors[row] = NotNullViolation(f'"{item.name}" must not be null', subject=item.name)
             elif row not in block.errors:
@@ -445,6 +424,22 @@ def run_checks(
                     f"for values: {format_for_message(values)}",
                     subject=item.name,
                 )
+
+
+def find_violations(
+    block: RowBlock, checks: Sequence[Item], engine: Engine, context: StatementContext
+) -> Iterator[tuple[Item, list[int]]]:
+    """Yield each check with the rows for which it is false. The errors of rows are added to the block."""
+    arrays = {item.name: find_checked_array(block.layout.definition, item.name) for item in checks}
+    of_rows = tuple(item for item in checks if not arrays[item.name])
+    results = iter(evaluate(engine, of_rows, block.columns, block.count, context, block.errors))
+    for item in checks:
+        if arrays[item.name]:
+            yield item, find_violating_elements(block, item, arrays[item.name], engine, context)
+            continue
+        holds = next(results)
+        if holds.type == pa.bool_():  # Otherwise it is NULL throughout.
+            yield item, pc.indices_nonzero(pc.fill_null(pc.invert(holds), False)).to_pylist()
 
 
 def _value(block: RowBlock, column: ColumnDefinition, row: int) -> Any:

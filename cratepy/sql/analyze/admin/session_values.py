@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from cratepy.errors import SQLParseError
-from cratepy.model.plan.expressions import Cast, Expression, Literal, Parameter
+from cratepy.model.plan.expressions import Cast, Expression, Literal
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.option_values import fill_in_parameters
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.types import intervals
@@ -36,11 +37,9 @@ def evaluate_session_value(context: Context, name: str, node: tree.Node) -> Any:
     """
     if isinstance(node, tree.DefaultKeyword):
         return None
-    expression = analyze_session_value(context, name, node)
-    if isinstance(expression, Cast) and isinstance(expression.argument, Literal | Parameter):
+    expression = fill_in_parameters(context, analyze_session_value(context, name, node))
+    if isinstance(expression, Cast) and isinstance(expression.argument, Literal):
         expression = expression.argument
-    if isinstance(expression, Parameter):
-        raise SQLParseError("Parameters are not supported in settings")
     if not isinstance(expression, Literal):
         raise SQLParseError("The value of a setting must be a constant")
     return expression.value

@@ -50,7 +50,7 @@ from cratepy.model.settings.values import boolean_value, text_value
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.option_values import evaluate_constant
+from cratepy.sql.analyze.expression.option_values import evaluate_constant, fill_in_parameters
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
@@ -323,7 +323,7 @@ def _table_to_restore(context: Context, reference: statement_tree.TableReference
     values: list[tuple[str, Literal]] = []
     for column, written in reference.partition:
         a = ExpressionAnalyzer(context, Scope(), clause="PARTITION")
-        (value,) = context.fold([a.analyze(written)])
+        (value,) = context.fold([fill_in_parameters(context, a.analyze(written))])
         if not isinstance(value, Literal):
             raise SQLParseError("The values of a PARTITION clause must be constants")
         values.append((column, value))

@@ -17,10 +17,12 @@ import msgspec
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
+from cratepy.model.catalog.key_rules import list_generated
 from cratepy.model.catalog.names import check_column_name, quoted_name
 from cratepy.model.catalog.schema import (
     SYSTEM_COLUMNS,
     ColumnDefinition,
+    SubcolumnDefault,
     TableDefinition,
     column_paths,
     primary_key_name,
@@ -141,13 +143,10 @@ def _check_droppable(table: TableDefinition, name: str, dropped: list[str]) -> N
     for index in table.indexes:
         if any(split_path(path)[0] == name for path in index.columns) and not _is_subcolumn_index(index, {name}):
             raise UnsupportedFeature(f"Dropping column: {name} which is part of INDEX: {index.name} is not allowed")
-    for column in table.columns:
-        sql = column.generated_sql
-        if sql is not None and column.name not in dropped and name in referenced_column_names(sql):
-            shown = column.generated_shown or sql
-            raise UnsupportedFeature(
-                f"Cannot drop column `{name}`. It's used in generated column `{column.name}`: {shown}"
-            )
+    for path, sql in list_generated(table).items():
+        if split_path(path)[0] not in dropped and name in referenced_column_names(sql):
+            shown = format_stored_sql(sql)
+            raise UnsupportedFeature(f"Cannot drop column `{name}`. It's used in generated column `{path}`: {shown}")
     for check in table.checks:
         named = referenced_column_names(check.sql)
         # A constraint that refers only to dropped columns is dropped with them.
@@ -214,6 +213,10 @@ def _rename_column(table: TableDefinition, old: str, new: str) -> TableDefinitio
         name = new if known.name == old else known.name
         return replace(known, name=name, generated_sql=sql, generated_shown=shown)
 
+    def subcolumn(known: SubcolumnDefault) -> SubcolumnDefault:
+        sql = rename_column_in_sql(known.sql, old, new)
+        return SubcolumnDefault(moved(known.path), sql, format_stored_sql(sql) if known.is_generated else None)
+
     columns = tuple(map(column, table.columns))
     ordinals = tuple(map(moved, table.ordinals))
     return replace(
@@ -223,9 +226,9 @@ def _rename_column(table: TableDefinition, old: str, new: str) -> TableDefinitio
         clustered_by=None if table.clustered_by is None else moved(table.clustered_by),
         sort_key=change_sort_key(table, lambda paths: map(moved, paths)),
         partitioned_by=tuple(map(moved, table.partitioned_by)),
-        checks=tuple(replace(check, sql=text(check.sql)) for check in table.checks),
+        checks=tuple(replace(check, sql=text(check.sql), array_path=moved(check.array_path)) for check in table.checks),
         required_parts=tuple(map(moved, table.required_parts)),
-        part_defaults=tuple(replace(part, path=moved(part.path)) for part in table.part_defaults),
+        part_defaults=tuple(map(subcolumn, table.part_defaults)),
         indexes=tuple(_rename_index_paths(index, moved) for index in table.indexes),
         ordinals=() if list(ordinals) == column_paths(columns) else ordinals,
     )
@@ -284,6 +287,11 @@ def add_constraint(context: Context, node: statement_tree.AlterTableNode, table:
         constraint: str | int = column.oid
     else:
         (check,) = analyze_check_constraints(context, table, [(None, *node.check)])
+        if check.array_path:
+            raise UnsupportedFeature(
+                f"A CHECK on each element of {check.array_path} can be declared only with its table or key. "
+                "Test the whole array instead, for example with ALL"
+            )
         if any(known.name == check.name for known in table.checks):
             raise SQLParseError(f"a check constraint of the same name is already declared [{check.name}]")
         changed = replace(table, checks=(*table.checks, check))

@@ -15,7 +15,6 @@ from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.kept_conflicts import KEEP_CONFLICTS, may_hold_conflicts
 from cratepy.model.catalog.names import RelationName, check_column_name, check_relation_name
 from cratepy.model.catalog.schema import (
-    NEW_COLUMN_IDS,
     CheckConstraint,
     ColumnDefinition,
     TableDefinition,
@@ -37,6 +36,7 @@ from cratepy.model.cluster.commands import (
 from cratepy.model.plan.plans import AddColumnsPlan, ConstraintPlan, NoOperationPlan, ResizePlan, RewritePlan
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.model.settings.values import boolean_value, parse_active_shards, time_ms
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.settings import check_changeable, check_table_setting_name, table_settings
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
@@ -44,13 +44,17 @@ from cratepy.sql.analyze.ddl import alter_columns, rewrites, table_definitions
 from cratepy.sql.analyze.ddl.column_definitions import resolve_column_type
 from cratepy.sql.analyze.ddl.generated_columns import analyze_generated_columns
 from cratepy.sql.analyze.ddl.indexes import custom_analyzers, nested_indexes, subcolumn_indexes
-from cratepy.sql.analyze.ddl.new_columns import plan_new_columns
-from cratepy.sql.analyze.ddl.subcolumn_constraints import refuse_subcolumn_constraints
+from cratepy.sql.analyze.ddl.new_columns import plan_new_columns, plan_new_keys
+from cratepy.sql.analyze.ddl.subcolumn_constraints import (
+    constrained_subcolumns,
+    walk_declarations,
+    with_subcolumn_rules,
+)
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.parse import statement_tree
-from cratepy.types.data_types import DataType, Field, TypeKind, array_of, object_of
+from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind, array_of, object_of
 
 
 def alter_table(
@@ -78,13 +82,7 @@ def alter_table(
                 if c.path or (c.name,) not in node.optional_paths or table.column(c.name) is None
             )
             node = msgspec.structs.replace(node, columns=tuple(new))
-            command = _add_columns(context, node, table)
-            key = tuple(written.name for written in node.columns if written.is_primary_key)
-            return (
-                rewrites.add_key_columns(context, table, command, key)
-                if key
-                else plan_new_columns(context, table, command)
-            )
+            return _plan_add_columns(context, node, table)
         case "unenforced":
             return NoOperationPlan()
         case "add_check" | "set_not_null":
@@ -230,25 +228,36 @@ def swap_tables(context: Context, node: statement_tree.SwapTablesNode) -> SwapTa
     return SwapTables(source=source.name, target=target.name, drops_source=drops_source, active_shards=active)
 
 
-def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> AddColumns:
+def _plan_add_columns(
+    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition
+) -> AddColumns | AddColumnsPlan | RewritePlan:
     """Analyze ALTER TABLE … ADD COLUMN, for top-level columns and sub-columns."""
+    command = _add_columns(context, node, table)
+    target = with_subcolumn_rules(context, rewrites.with_added_columns(table, command), node.columns)
+    target = analyze_generated_columns(context, target, node.columns)
+    checks = _new_column_checks(context, node, target)
+    target = msgspec.structs.replace(target, checks=(*table.checks, *checks))
+    key = tuple(path for path, written in walk_declarations(node.columns) if written.is_primary_key)
+    has_key_rules = bool(constrained_subcolumns(node.columns)) or any(check.array_path for check in checks)
+    if has_key_rules:
+        context.require(Capability.KEY_RULES, "Adding a key with a default, a constraint or a generation expression")
+    if key:
+        return rewrites.add_key_columns(context, table, target, key)
+    if has_key_rules:
+        return plan_new_keys(context, table, target)
+    # The master assigns the oids.
+    columns = tuple(msgspec.structs.replace(column, oid=0) for column in target.columns[len(table.columns) :])
+    return plan_new_columns(context, table, msgspec.structs.replace(command, columns=columns, checks=checks))
+
+
+def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> AddColumns:
+    """Return the command for the new columns, sub-columns and indexes, without what depends on other columns."""
     columns: list[ColumnDefinition] = []
     changed: dict[str, ColumnDefinition] = {}
     indexes: list[IndexDefinition] = []
     for written in node.columns:
-        if written.is_primary_key and written.path:
-            raise UnsupportedFeature("A part of an object column cannot be added to the primary key")
-        refuse_subcolumn_constraints(written.type, written.name)
         if written.path:
             name = written.name
-            if (
-                written.default is not None
-                or written.is_nullable is False
-                or written.checks
-                or written.generated is not None
-            ):
-                shown = subcolumn_path(name, *written.path)
-                raise UnsupportedFeature(f"Constraints on parts of object columns cannot be added: {shown}")
             known = changed.get(name) or table.column(name)
             if known is None:
                 # As in CrateDB, adding the first sub-column creates the object column.
@@ -261,7 +270,6 @@ def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: T
             raise SQLParseError(f"The table {table.name} already has a column named {written.name}")
         columns.append(table_definitions.column_definition(context, written, 0))
         indexes += nested_indexes(context, written.type, written.name)
-    columns = _analyze_generated_columns(context, node, table, columns)
     columns.extend(column for name, column in changed.items() if table.column(name) is None)
     parts = tuple(column for name, column in changed.items() if table.column(name) is not None)
     return AddColumns(
@@ -270,39 +278,15 @@ def _add_columns(context: Context, node: statement_tree.AlterTableNode, table: T
         object_fields=parts,
         indexes=tuple(indexes),
         analyzers=custom_analyzers(context, columns, indexes),
-        checks=_new_column_checks(context, node, table, columns),
     )
 
 
-def _analyze_generated_columns(
-    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, columns: list[ColumnDefinition]
-) -> list[ColumnDefinition]:
-    """Return the new columns with their generated expressions analyzed.
-
-    That the table is empty is not checked here, because only the nodes that hold its rows know that.
-    """
-    if all(written.generated is None for written in node.columns):
-        return columns
-    grown = analyze_generated_columns(context, _append_columns(table, columns), node.columns)
-    return [msgspec.structs.replace(column, oid=0) for column in grown.columns[len(table.columns) :]]
-
-
-def _append_columns(table: TableDefinition, columns: list[ColumnDefinition]) -> TableDefinition:
-    """Return the definition with the columns appended. They get temporary ids until the master assigns their oids."""
-    numbered = [msgspec.structs.replace(column, oid=NEW_COLUMN_IDS + i) for i, column in enumerate(columns)]
-    return msgspec.structs.replace(table, columns=(*table.columns, *numbered))
-
-
 def _new_column_checks(
-    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition, columns: list[ColumnDefinition]
+    context: Context, node: statement_tree.AlterTableNode, table: TableDefinition
 ) -> tuple[CheckConstraint, ...]:
-    """Return the CHECK constraints that are declared on the added columns."""
-    written = [
-        (subcolumn_path(column.name, *column.path), *check) for column in node.columns for check in column.checks
-    ]
-    if not written:
-        return ()
-    found = table_definitions.analyze_check_constraints(context, _append_columns(table, columns), written)
+    """Return the CHECK constraints that are declared on the added columns, which ``table`` already has."""
+    written = [(path, *check) for path, column in walk_declarations(node.columns) for check in column.checks]
+    found = table_definitions.analyze_check_constraints(context, table, written)
     known = {check.name for check in table.checks}
     for check in found:
         if check.name in known:
@@ -312,7 +296,7 @@ def _new_column_checks(
 
 def _add_subcolumn(context: Context, column: ColumnDefinition, written: statement_tree.ColumnDef) -> ColumnDefinition:
     """Return the object column with one more sub-column, at a path such as ``o['a']['b']``."""
-    new_type = resolve_column_type(context, written)
+    new_type = UNDEFINED if written.generated and not written.type else resolve_column_type(context, written)
     return msgspec.structs.replace(
         column, type=_add_field(column.type, written.path, Field(written.path[-1], new_type))
     )

@@ -40,7 +40,9 @@ def like_definition(
         comment="",
         next_column_oid=0,
         columns=tuple(_copy_column(column, including) for column in found.visible_columns),
-        part_defaults=found.part_defaults if "defaults" in including else (),
+        part_defaults=tuple(
+            part for part in found.part_defaults if ("generated" if part.is_generated else "defaults") in including
+        ),
         indexes=found.indexes if has_indexes else (),
         analyzers=found.analyzers if has_indexes else (),
     )

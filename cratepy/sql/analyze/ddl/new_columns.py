@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cratepy.errors import CrateError
+from cratepy.errors import CrateError, SQLParseError
 from cratepy.model.catalog.cut_keys import WarningText
+from cratepy.model.catalog.key_rules import list_generated
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.commands import AddColumns
@@ -23,7 +24,13 @@ from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.rewrites import plan_rewrite, with_added_columns
-from cratepy.sql.analyze.expression.stored_expressions import analyze_checks, default_expression, has_sequence_default
+from cratepy.sql.analyze.expression.stored_expressions import (
+    analyze_checks,
+    analyze_key_defaults,
+    column_default,
+    default_expression,
+    has_sequence_default,
+)
 
 
 def plan_new_columns(context: Context, table: TableDefinition, command: AddColumns) -> AddColumnsPlan | AddColumns:
@@ -59,6 +66,29 @@ def plan_new_columns(context: Context, table: TableDefinition, command: AddColum
         rewrite=_plan_fill(context, table, target, conversion) if may_rewrite else None,
         needs_rewrite=needs_rewrite,
     )
+
+
+def plan_new_keys(context: Context, table: TableDefinition, target: TableDefinition) -> RewritePlan:
+    """Return the plan of an ADD COLUMN that declares rules for keys. Objects are stored whole, so it is a rewrite."""
+    new = target.columns[len(table.columns) :]
+    values: list[Item] = []
+    for column in new:
+        if any(earlier.name == column.name for earlier in values):
+            raise SQLParseError(f'column "{column.name}" specified more than once')
+        if has_sequence_default(column) and column.is_nullable:
+            context.notices.append(_warn_of_nulls(column))
+        default = column_default(context, target, column) or Literal(None, column.type)
+        values.append(Item(column.oid, column.name, default))
+    context.start_ids_above(target.next_column_oid)
+    known_defaults = {part.path for part in table.part_defaults}
+    known_checks = {*table.required_parts, *(check.name for check in table.checks)}
+    conversion = RowConversion(
+        new_values=tuple(values),
+        key_defaults=tuple(item for item in analyze_key_defaults(context, target) if item.name not in known_defaults),
+        checks=tuple(item for item in analyze_checks(context, target) if item.name not in known_checks),
+        needs_empty_table=list_generated(target) != list_generated(table),
+    )
+    return _plan_fill(context, table, target, conversion)
 
 
 def _analyze_default(context: Context, column: ColumnDefinition) -> Expression | None:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from cratepy.errors import UnsupportedFeature
 from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.key_rules import is_within, list_generated
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.catalog.sort_keys import change_sort_key
 from cratepy.model.catalog.subcolumns import split_path
@@ -67,11 +68,9 @@ def _check_not_in_keys(table: TableDefinition, path: tuple[str, ...]) -> None:
 def _change_key(table: TableDefinition, path: tuple[str, ...], new_name: str | None) -> TableDefinition:
     """Return the definition with the key at ``path`` renamed everywhere or, without a new name, removed."""
     expressions = [(f"CHECK CONSTRAINT: {check.name}", check.sql) for check in table.checks]
-    expressions += [
-        (f"generated column `{other_column.name}`", other_column.generated_sql)
-        for other_column in table.columns
-        if other_column.generated_sql
-    ]
+    for generated, sql in list_generated(table).items():
+        if new_name is not None or not is_within(generated, subcolumn_path(*path)):
+            expressions.append((f"generated column `{generated}`", sql))
     column = column_at(table, path[:1])
     if column.generated_sql or column.default_sql:
         raise UnsupportedFeature(f"The keys of {column.name} cannot be changed: an expression computes its values")

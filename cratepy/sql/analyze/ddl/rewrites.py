@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from cratepy.errors import CrateError, InvalidTableDefinition, SQLParseError, TypeMismatch, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.model.catalog.cut_keys import WarningText
+from cratepy.model.catalog.key_rules import list_generated
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, Identity, TableDefinition, check_total_columns
 from cratepy.model.catalog.subcolumns import split_path
@@ -134,11 +135,10 @@ def add_primary_key(
     return _plan_new_key(context, table, replace(table, primary_key_name=name), key)
 
 
-def add_key_columns(context: Context, table: TableDefinition, added: AddColumns, key: tuple[str, ...]) -> RewritePlan:
+def add_key_columns(
+    context: Context, table: TableDefinition, target: TableDefinition, key: tuple[str, ...]
+) -> RewritePlan:
     """Analyze ADD COLUMN … PRIMARY KEY, which extends the primary key of an empty table by the new columns ``key``."""
-    if added.object_fields or added.indexes or added.analyzers:
-        raise UnsupportedFeature("Add the primary key column in a statement without parts of objects and indexes")
-    target = with_added_columns(table, added)
     for name in key:
         check_key_column(target, name)
     return _plan_new_key(context, table, target, (*table.primary_key, *key))
@@ -157,7 +157,7 @@ def _plan_new_key(
         clustered_by = key[0]
     columns = tuple(replace(column, is_nullable=False) if column.name in key else column for column in target.columns)
     target = replace(target, columns=columns, primary_key=key, clustered_by=clustered_by)
-    used = (column.oid for column in columns if column.name in key)
+    used = (column.oid for column in columns if column.name in key or column not in table.columns)
     return plan_rewrite(context, table, target, RowConversion(), used=used, moves_rows=True)
 
 
@@ -250,9 +250,11 @@ def _find_obstacle(table: TableDefinition, column: ColumnDefinition, new: DataTy
     name, element = column.name, innermost(new)
     if any(split_path(path)[0] == name for path in table.partitioned_by):
         return "it is part of the partition key"
-    for other in table.columns:
-        if other.generated_sql is not None and name in referenced_column_names(other.generated_sql):
-            return f'it is used by generated column "{other.name}"'
+    for path, sql in list_generated(table).items():
+        if name in referenced_column_names(sql):
+            return f'it is used by generated column "{path}"'
+    if any(split_path(check.array_path)[0] == name for check in table.checks):
+        return "a constraint tests each of its elements"
     indexed = [path for index in table.indexes for path in index.columns]
     if (column.index == "fulltext" and element != TEXT) or (name in indexed and element.kind != TypeKind.TEXT):
         return "it has a full-text index, which needs the type text"

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 import msgspec
 
 from cratepy.errors import (
+    ConversionError,
+    FunctionUnknown,
     InvalidColumnName,
     RelationAlreadyExists,
     SQLParseError,
@@ -17,6 +19,7 @@ from cratepy.errors import (
 from cratepy.limits import TABLE_SHARDS_MAX
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.inferred_types import mark_as_inferred, types_by_keys
+from cratepy.model.catalog.key_rules import has_new_key_rules, list_enclosing_arrays, with_one_element
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName, check_column_name, check_relation_name
 from cratepy.model.catalog.schema import (
     SYSTEM_COLUMNS,
@@ -33,7 +36,7 @@ from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateTable
 from cratepy.model.cluster.machines import count_machines, is_surplus
 from cratepy.model.cluster.routing import routing_shards_of
-from cratepy.model.plan.expressions import Column
+from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.external import FileTable
 from cratepy.model.plan.plans import CommandPlan, InsertPlan
 from cratepy.model.plan.relations import ExternalScan, OutputColumn, Project, Relation, Scan, children, output_columns
@@ -48,9 +51,9 @@ from cratepy.sql.analyze.ddl.indexes import column_index, custom_analyzers, name
 from cratepy.sql.analyze.ddl.like_tables import like_definition
 from cratepy.sql.analyze.ddl.sequences import identity_of
 from cratepy.sql.analyze.ddl.subcolumn_constraints import (
-    analyze_subcolumn_defaults,
-    not_null_subcolumns,
-    subcolumn_checks,
+    constrained_subcolumns,
+    walk_declarations,
+    with_subcolumn_rules,
 )
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -58,7 +61,7 @@ from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import check_partition_column
 from cratepy.sql.analyze.expression.scales import find_column_scales
 from cratepy.sql.analyze.expression.storable import EARLIER_NUMERIC, to_column_type
-from cratepy.sql.analyze.expression.stored_expressions import as_written, table_scope, to_stored_sql
+from cratepy.sql.analyze.expression.stored_expressions import as_written, referenced_paths, table_scope, to_stored_sql
 from cratepy.sql.analyze.query.queries import analyze_query, cast_columns
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.analyzed_statements import AnalyzedCreateTableAs, AnalyzedInsert, AnalyzedQuery
@@ -87,28 +90,31 @@ def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_b
             raise SQLParseError(f'column "{written.name}" specified more than once')
         seen.add(written.name)
     columns = tuple(column_definition(context, c, oid) for oid, c in enumerate(node.columns, 1))
-    plain = TableDefinition(name=name, uuid="", oid=0, columns=columns)
+    definition = TableDefinition(name=name, uuid=context.new_uuid(), oid=0, columns=columns)
+    definition = with_subcolumn_rules(context, definition, node.columns)
+    plain = definition
+    definition = analyze_generated_columns(context, definition, node.columns)
+    if any(part.is_generated for part in definition.part_defaults):
+        plain = definition  # A key is a sub-column only once it has a type.
     key, key_name = _primary_key(node, plain)
     columns = tuple(
-        msgspec.structs.replace(column, is_nullable=False) if column.name in key else column for column in columns
+        msgspec.structs.replace(column, is_nullable=False) if column.name in key else column
+        for column in definition.columns
     )
-    definition = TableDefinition(
-        name=name,
-        uuid=context.new_uuid(),
-        oid=0,
+    definition = msgspec.structs.replace(
+        definition,
         columns=columns,
         primary_key=key,
         primary_key_name=key_name,
         clustered_by=_clustered_by(node, plain, key),
-        required_parts=not_null_subcolumns(node.columns),
-        part_defaults=analyze_subcolumn_defaults(context, node.columns),
     )
-    definition = analyze_generated_columns(context, definition, node.columns)
     definition = _with_indexes(context, definition, node)
     definition = _with_partitioning(definition, node)
     definition = msgspec.structs.replace(definition, checks=_collect_checks(context, definition, node))
     definition = _with_layout(context, definition, node, settings)
     check_total_columns(definition)
+    if has_new_key_rules(definition):
+        context.require(Capability.KEY_RULES, "A generated key, or a default or constraint within an array of objects,")
     return _plan_create(context, definition, node)
 
 
@@ -192,7 +198,7 @@ def _collect_checks(
     """Analyze the CHECK constraints written on columns, sub-columns and the table."""
     written: list[tuple[str | None, str | None, tree.Node, str]]
     written = [(column.name, *check) for column in node.columns for check in column.checks]
-    written += subcolumn_checks(node.columns)
+    written += [(path, *check) for path, part in constrained_subcolumns(node.columns) for check in part.checks]
     written += [(None, *check) for check in node.checks]
     return analyze_check_constraints(context, definition, written)
 
@@ -207,13 +213,16 @@ def analyze_check_constraints(
     Each element of ``written`` is (column or None, constraint name or None, syntax tree, SQL text).
     """
     found: list[CheckConstraint] = []
-    scope, _ = table_scope(context, definition)
     for column, name, tree_node, text in written:
-        a = ExpressionAnalyzer(context, scope, clause="CHECK")
-        with as_written(context, text):
-            expression = a.analyze(tree_node)
-        if expression.type != BOOLEAN:
-            expression = cast_to(context, expression, BOOLEAN)
+        array_path = ""
+        try:
+            expression = _analyze_condition(context, definition, tree_node, text)
+        except (ConversionError, FunctionUnknown, SQLParseError):
+            # "items['amount'] > 0" is not valid for the array of all amounts, so it is about each of them.
+            array_path = _find_array_of_keys(definition, text)
+            if not array_path:
+                raise
+            expression = _analyze_condition(context, with_one_element(definition, array_path), tree_node, text)
         for part in subexpressions(expression):
             if column is not None and isinstance(part, Column) and part.name != split_path(column)[0]:
                 raise UnsupportedFeature(
@@ -221,12 +230,27 @@ def analyze_check_constraints(
                     "Use full path to refer to a sub-column or a table check constraint instead"
                 )
         sql = to_stored_sql(context, text)
-        found.append(CheckConstraint(name or _generate_check_name(definition.name, column, sql), sql))
+        found.append(CheckConstraint(name or _generate_check_name(definition.name, column, sql), sql, array_path))
     names = [check.name for check in found]
     for name in names:
         if names.count(name) > 1:
             raise SQLParseError(f"a check constraint of the same name is already declared [{name}]")
     return tuple(found)
+
+
+def _analyze_condition(context: Context, definition: TableDefinition, node: tree.Node, text: str) -> Expression:
+    """Analyze the condition of a new CHECK constraint."""
+    scope, _ = table_scope(context, definition)
+    with as_written(context, text):
+        expression = ExpressionAnalyzer(context, scope, clause="CHECK").analyze(node)
+    return cast_to(context, expression, BOOLEAN)
+
+
+def _find_array_of_keys(definition: TableDefinition, text: str) -> str:
+    """Return the path of the innermost array that has all keys which a condition reads, or "" if there is none."""
+    paths = [subcolumn_path(*path) for path in referenced_paths(text)]
+    arrays = [set(list_enclosing_arrays(definition, path)) for path in paths]
+    return max(set.intersection(*arrays), key=len, default="") if arrays else ""
 
 
 def _generate_check_name(table: RelationName, column: str | None, sql: str) -> str:
@@ -274,18 +298,6 @@ def _key_type(definition: TableDefinition, name: str) -> DataType:
     return kind
 
 
-def _inline_primary_keys(
-    columns: tuple[statement_tree.ColumnDef, ...], path: tuple[str, ...] = ()
-) -> Iterator[tuple[str, statement_tree.ColumnDef]]:
-    """Yield the path and declaration of each column and sub-column with an inline PRIMARY KEY."""
-    for written in columns:
-        name = subcolumn_path(path[0], *path[1:], written.name) if path else written.name
-        if written.is_primary_key:
-            yield name, written
-        if written.type is not None and written.type.columns:
-            yield from _inline_primary_keys(written.type.columns, (*path, written.name))
-
-
 def _primary_key(
     node: statement_tree.CreateTableNode, definition: TableDefinition
 ) -> tuple[tuple[str, ...], str | None]:
@@ -293,7 +305,7 @@ def _primary_key(
 
     Raise an error for a column that is unknown, is repeated or has a type that cannot be in a key.
     """
-    written_keys = list(_inline_primary_keys(node.columns))
+    written_keys = [(path, column) for path, column in walk_declarations(node.columns) if column.is_primary_key]
     key = [name for name, _ in written_keys]
     names = [column.primary_key_name for _, column in written_keys if column.primary_key_name]
     if node.primary_key is not None and node.primary_key_name:

@@ -330,7 +330,8 @@ def _check_key_given(table: TableDefinition, targets: tuple[str, ...]) -> None:
     for name in (*table.primary_key, *((table.clustered_by,) if table.clustered_by else ())):
         column = table.column(name)
         base = name if column is not None else split_path(name)[0]
-        if column is None and base not in targets and name in table.primary_key:
+        is_computed = any(part.path == name for part in table.part_defaults)
+        if column is None and base not in targets and name in table.primary_key and not is_computed:
             raise SQLParseError(f"Column `{name}` is required but is missing from the insert statement")
         if name in targets or column is None or column.default_sql is not None or column.generated_sql is not None:
             continue

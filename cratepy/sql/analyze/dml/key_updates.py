@@ -45,6 +45,7 @@ def analyze_key_update(
         assignments=update.assignments,
         generated=update.generated,
         checks=update.checks,
+        defaults=update.defaults,
     )
 
 

@@ -23,6 +23,7 @@ from cratepy.errors import (
 from cratepy.functions.exact_values import ValueChanged, keep_value, raw_value
 from cratepy.model.catalog.inferred_types import declared_type, is_inferred_at
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
+from cratepy.model.catalog.key_rules import is_made_by_keys
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, Keys, TableDefinition
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
@@ -293,10 +294,7 @@ def analyze_assignment(
         if column.identity is not None and isinstance(node, tree.DefaultKeyword):
             raise UnsupportedFeature(f'Column "{name}" takes a value from its sequence only when a row is inserted')
     if isinstance(node, tree.DefaultKeyword):
-        value: Expression = Literal(None, kind)
-        if column is not None and column.default_sql is not None and name == column.name:
-            value = stored_expressions.default_expression(context, column.default_sql, kind)
-        return Item(context.next_id(), name, value)
+        return Item(context.next_id(), name, _analyze_assigned_default(context, table, name, kind))
     expression = a.analyze(node)
     keys = _keys_of(target)
     if keys and is_undetermined(kind):
@@ -324,6 +322,16 @@ def analyze_assignment(
             f"`{expression.type.name}` to `{kind.name}`"
         ) from error
     return Item(context.next_id(), name, cast)
+
+
+def _analyze_assigned_default(context: Context, table: TableDefinition, path: str, kind: DataType) -> Expression:
+    """Return the value of ``SET path = DEFAULT`` for a column or key of this type."""
+    defaults = {column.name: column.default_sql for column in table.columns}
+    defaults |= {part.path: part.sql for part in table.part_defaults if not part.is_generated}
+    sql = defaults.get(path)
+    if sql is not None:
+        return stored_expressions.default_expression(context, sql, kind)
+    return Literal({} if is_made_by_keys(table, path) and kind.kind == TypeKind.OBJECT else None, kind)
 
 
 def _check_stays_on_shard(table: TableDefinition, name: str, shown: str) -> None:

@@ -70,6 +70,7 @@ def analyze_update(
         table=table.name,
         find=find,
         assignments=tuple(assignments),
+        defaults=stored_expressions.analyze_key_defaults(context, table),
         generated=generated,
         checks=checks,
         returning=returning,

@@ -141,6 +141,8 @@ def _subcolumn_type(context: Context, column: ColumnDef) -> DataType:
     """Resolve the declared type of a sub-column. Raise if it has no type or has a sequence."""
     if column.identity is not None:
         raise UnsupportedFeature(f"Sub-column {column.name} of an object cannot have a sequence")
+    if column.type is None and column.generated is not None:
+        return UNDEFINED  # It gets the type of its expression once all columns are known.
     if column.type is None:
         raise SQLParseError(
             f"Column [{column.name}]: data type needs to be provided or column should be defined as a generated "

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from functools import partial
 from typing import Any
-
-import msgspec
 
 from cratepy.errors import SQLParseError
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
@@ -29,12 +28,17 @@ def evaluate_constant(context: Context, node: tree.Node) -> Any:
     """
     a = ExpressionAnalyzer(context, Scope(), clause="a setting")
     with context.with_compatibility(is_postgres=False):  # The readers of options expect floats, and no numerics.
-        expression = transform(a.analyze(node), partial(_fill_in_parameter, context))
+        expression = fill_in_parameters(context, a.analyze(node))
     if not isinstance(expression, Literal):
         (expression,) = context.fold([expression])
     if not isinstance(expression, Literal):
         raise SQLParseError("The value of a setting must be a constant")
     return expression.value
+
+
+def fill_in_parameters(context: Context, expression: Expression) -> Expression:
+    """Replace the parameters in an expression by their values. Raise ValuesWanted if those are not known yet."""
+    return transform(expression, partial(_fill_in_parameter, context))
 
 
 def _fill_in_parameter(context: Context, part: Expression) -> Expression:
@@ -48,7 +52,7 @@ def _fill_in_parameter(context: Context, part: Expression) -> Expression:
     text = known[part.index]
     if text is None or part.type.kind in (TypeKind.TEXT, TypeKind.UNDEFINED):
         return Literal(text, TEXT)
-    return Literal(msgspec.json.decode(text), part.type)
+    return Literal(json.loads(text), part.type)
 
 
 def require_scalars(options: Mapping[str, Any]) -> None:

@@ -16,6 +16,7 @@ from cratepy.model.plan.expressions import Literal
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.option_values import fill_in_parameters
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import CHARACTER_KINDS, DATETIME_KINDS, NUMERIC_KINDS, DataType, TypeKind
@@ -69,7 +70,7 @@ def partition_values(
 def _evaluate_partition_value(context: Context, node: tree.Node, kind: DataType) -> str | None:
     """Evaluate a constant of a PARTITION clause to its canonical string, or to None for NULL."""
     a = ExpressionAnalyzer(context, Scope(), clause="PARTITION")
-    (value,) = context.fold([cast_to(context, a.analyze(node), kind)])
+    (value,) = context.fold([fill_in_parameters(context, cast_to(context, a.analyze(node), kind))])
     if not isinstance(value, Literal):
         raise ConversionError("The values of a PARTITION clause must be constants")
     return None if value.value is None else key_text(value.value, kind)

@@ -6,23 +6,76 @@ and a list may mix numbers that a real holds with others.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
 from cratepy.functions.scalar.numbers.narrowing import NARROW_TO_REAL, narrow_to_real
-from cratepy.model.plan.expressions import Call, Expression, Literal
+from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter
 from cratepy.model.plan.walk import has_columns
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.coercion import cast_to
-from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, REAL, innermost, with_element
+from cratepy.types.data_types import (
+    BIGINT,
+    DOUBLE,
+    INTEGER,
+    REAL,
+    TEXT,
+    UNDEFINED,
+    DataType,
+    TypeKind,
+    innermost,
+    with_element,
+)
 
 
 def narrow_beside_reals(context: Context, operand: Expression, *others: Expression) -> list[Expression]:
     """Return an operand and those that it is compared with, each of which may be an array, with narrowed constants."""
-    if not context.is_postgres and innermost(operand.type) == REAL:
-        return [operand, *(_narrow_constant(context, other) for other in others)]
-    if not context.is_postgres and all(innermost(other.type) == REAL for other in others):
+    if context.is_postgres:
+        return [operand, *others]
+    if innermost(operand.type) == REAL:
+        return [operand, *_narrow_list(context, others)]
+    if all(innermost(other.type) == REAL for other in others):
         return [_narrow_constant(context, operand), *others]
+    if innermost(operand.type).fields:
+        first = _narrow_object(context, operand, others[0].type) if len(others) == 1 else operand
+        return [first, *(_narrow_object(context, other, operand.type) for other in others)]
     return [operand, *others]
+
+
+def _narrow_list(context: Context, items: Sequence[Expression]) -> Sequence[Expression]:
+    """Narrow the constants that a real is compared with in one common type."""
+    kinds = {item.type.kind for item in items}
+    if TypeKind.NUMERIC in kinds and not any(item.type == DOUBLE and not isinstance(item, Literal) for item in items):
+        return items  # All become numerics, for which the real is read as it prints.
+    narrowed = []
+    for item in items:
+        is_untyped = isinstance(item, Literal | Parameter) and item.type in (TEXT, UNDEFINED)
+        # In "price IN (0.5, '19.99', $1)", the first item makes doubles of the others.
+        typed = cast_to(context, item, DOUBLE) if is_untyped and TypeKind.DOUBLE in kinds else item
+        narrowed.append(_narrow_constant(context, typed))
+    return narrowed
+
+
+def _narrow_object(context: Context, operand: Expression, other: DataType) -> Expression:
+    """Narrow those keys of a literal object that are reals in the ``other`` type."""
+    if not isinstance(operand, Literal):
+        return operand
+    value = _narrow_keys(operand.value, innermost(other))
+    if value == operand.value or not context.follows_revised_rule(kept_from=Stored.VIEW, revision=2):
+        return operand
+    return replace(operand, value=value)
+
+
+def _narrow_keys(value: Any, other: DataType) -> Any:
+    if isinstance(value, list):
+        return [_narrow_keys(element, other) for element in value]
+    if isinstance(value, dict):
+        return {key: _narrow_keys(part, innermost(other.field(key) or UNDEFINED)) for key, part in value.items()}
+    return narrow_to_real(value) if other == REAL and isinstance(value, float) else value
 
 
 def _narrow_constant(context: Context, operand: Expression) -> Expression:

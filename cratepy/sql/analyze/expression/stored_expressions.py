@@ -18,8 +18,9 @@ from cratepy import limits
 from cratepy.functions import registry
 from cratepy.model.catalog.catalog_objects import CatalogObject, user_type
 from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.key_rules import find_checked_array, find_type, is_made_by_keys, with_one_element
 from cratepy.model.catalog.names import quoted_name
-from cratepy.model.catalog.schema import ColumnDefinition, SubcolumnDefault, TableDefinition
+from cratepy.model.catalog.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sql_text import strip_line_comments
 from cratepy.model.catalog.stored_compatibility import (
     is_neutral,
@@ -283,36 +284,34 @@ def analyze_defaults(context: Context, definition: TableDefinition, targets: tup
         for column in definition.columns
         if column.name not in targets and (value := column_default(context, definition, column)) is not None
     )
-    return (*of_columns, *(_analyze_subcolumn_default(context, definition, part) for part in definition.part_defaults))
+    return (*of_columns, *analyze_key_defaults(context, definition))
 
 
 def column_default(context: Context, definition: TableDefinition, column: ColumnDefinition) -> Expression | None:
     """Return the default expression for a column that an INSERT omits, or None if it has none or uses a sequence.
 
-    An object whose sub-columns have defaults gets ``{}``, so that those defaults apply.
+    An object whose sub-columns have defaults or are generated gets ``{}``, so that they get their values.
     """
     if has_sequence_default(column):
         return None
     if column.default_sql is not None:
         return default_expression(context, column.default_sql, column.type)
-    if any(split_path(part.path)[0] == column.name for part in definition.part_defaults):
+    if is_made_by_keys(definition, column.name) and column.generated_sql is None:
         return Literal({}, column.type)
     return None
 
 
-def _analyze_subcolumn_default(context: Context, definition: TableDefinition, part: SubcolumnDefault) -> Item:
-    """Analyze the DEFAULT of a sub-column into an item that is named by its path."""
-    base, keys = split_path(part.path)
-    column = definition.column(base)
-    kind = None if column is None else column.type
-    for key in keys:
-        kind = None if kind is None else kind.field(key)
-    assert kind is not None, f"no sub-column {part.path}"
-    return Item(context.next_id(), part.path, default_expression(context, part.sql, kind))
+def analyze_key_defaults(context: Context, definition: TableDefinition) -> tuple[Item, ...]:
+    """Analyze the DEFAULT of each sub-column into an item that is named by its path."""
+    return tuple(
+        Item(context.next_id(), part.path, default_expression(context, part.sql, find_type(definition, part.path)))
+        for part in definition.part_defaults
+        if not part.is_generated
+    )
 
 
 def analyze_generated(context: Context, definition: TableDefinition) -> tuple[Item, ...]:
-    """Return the expressions of the table's generated columns. They refer to other columns by oid."""
+    """Return the expressions of the table's generated columns and keys. They refer to other columns by oid."""
     items: list[Item] = []
     scope, _ = table_scope(context, definition)
     keys = (*definition.primary_key, *definition.partitioned_by, definition.clustered_by)
@@ -326,6 +325,12 @@ def analyze_generated(context: Context, definition: TableDefinition) -> tuple[It
             finally:
                 context.is_row_key = False
             items.append(Item(column.oid, column.name, expression))
+    for index, part in enumerate(definition.part_defaults):
+        if part.is_generated:
+            a = ExpressionAnalyzer(context, scope, clause="a generated column")
+            with context.with_exact_times(are_exact=True):
+                expression = _analyze_stored(a, part.sql, find_type(definition, part.path))
+            items.append(Item(NEW_COLUMN_IDS + index, part.path, expression))
     return tuple(items)
 
 
@@ -333,7 +338,9 @@ def partition_columns(context: Context, definition: TableDefinition) -> tuple[Pa
     """Return the PARTITIONED BY columns, with the expressions of those that are generated."""
     if not definition.partitioned_by:
         return ()
-    expressions = {item.name: item.expression for item in analyze_generated(context, definition)}
+    # The expression of a generated key cannot rule out a partition, because the key of a NULL object is NULL.
+    generated = analyze_generated(context, definition)
+    expressions = {item.name: item.expression for item in generated if definition.column(item.name) is not None}
     return tuple(
         PartitionColumn(part.source, part.type, expressions.get(part.name))
         for part in partitions.partition_columns(definition)
@@ -346,12 +353,13 @@ def analyze_checks(context: Context, definition: TableDefinition) -> tuple[Item,
     Each item is named after its constraint, or after the sub-column's path.
     """
     items: list[Item] = []
-    scope, _ = table_scope(context, definition)
     for check in definition.checks:
+        scope, _ = table_scope(context, with_one_element(definition, check.array_path))
         a = ExpressionAnalyzer(context, scope, clause="CHECK")
         items.append(Item(context.next_id(), check.name, _analyze_stored(a, check.sql, BOOLEAN)))
     for path in definition.required_parts:
         base, keys = split_path(path)
+        scope, _ = table_scope(context, with_one_element(definition, find_checked_array(definition, path)))
         a = ExpressionAnalyzer(context, scope, clause="CHECK")
         items.append(
             Item(

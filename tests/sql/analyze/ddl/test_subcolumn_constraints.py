@@ -6,6 +6,8 @@ import pytest
 
 from cratepy.model.catalog.schema import SubcolumnDefault, TableDefinition
 from cratepy.model.catalog.table_text import create_table_text
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.sql.session_view import SessionView
 from tests.sql.analyze.helpers import error_of, with_tables
 
 TABLE = (
@@ -53,17 +55,14 @@ def test_constraints_are_renamed_and_dropped_with_their_column() -> None:
     ("text", "error"),
     [
         (
-            "create table x (o array(object as (a int not null)))",
-            ("UnsupportedFeatureException[Constraints inside arrays of objects are not supported: o['a']]"),
+            "create table x (o array(object as (a int as 1)))",
+            "UnsupportedFeatureException[Cannot create generated column o['a'] within an array of objects]",
         ),
         (
-            "create table x (o object as (a array(object as (b int default 1))))",
-            ("UnsupportedFeatureException[Constraints inside arrays of objects are not supported: o['a']['b']]"),
+            "create table x (o object as (a int as 1), b text as o::text)",
+            "ColumnValidationException[Validation failed for b: Generated column cannot be based on generated column",
         ),
-        (
-            "create table x (o object as (a int, b int as a + 1))",
-            ("UnsupportedFeatureException[Generated parts of object columns are not supported: o['b']]"),
-        ),
+        ("create table x (o object as (a int, b int as a + 1))", "ColumnUnknownException[Column a unknown"),
         (
             "create table x (o object as (a int default 'x'))",
             ("SQLParseException[Cannot cast `'x'` of type `text` to type `integer`]"),
@@ -72,15 +71,23 @@ def test_constraints_are_renamed_and_dropped_with_their_column() -> None:
             "create table x (b int, o object as (a int check (b > 1)))",
             ("UnsupportedFeatureException[CHECK constraint on column `o['a']` cannot refer to column `b`."),
         ),
-        (
-            "alter table p add column o['z'] int not null",
-            ("UnsupportedFeatureException[Constraints on parts of object columns cannot be added: o['z']]"),
-        ),
-        (
-            "alter table p add column q object as (a int default 1)",
-            ("UnsupportedFeatureException[Constraints on parts of object columns cannot be added: q['a']]"),
-        ),
     ],
 )
 def test_unsupported_subcolumn_constraints_are_refused(text: str, error: str) -> None:
     assert error_of(text, with_tables(TABLE)).startswith(error)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "create table x (o array(object as (a int not null)))",
+        "create table x (o object as (a array(object as (b int default 1))))",
+        "create table x (o array(object as (a int)), check (o['a'] > 0))",
+        "create table x (o object as (a int as 1))",
+        "alter table p add column o['z'] int not null",
+        "alter table p add column q object as (a int default 1)",
+    ],
+)
+def test_rules_that_older_nodes_would_misread_wait_for_the_upgrade(text: str) -> None:
+    mixed = SessionView(protocol_level=Capability.KEY_RULES - 1)
+    assert "upgraded" in error_of(text, with_tables(TABLE), session=mixed)
