@@ -62,7 +62,7 @@ _DUMP_MODE_SETTINGS: Final = {
     RESTORE: {COMPATIBILITY: POSTGRES},
 }
 #: The initial values that a saved session keeps. The others come from its user and its request again.
-_SAVED_INITIAL: Final = (TIME_ZONE, COMPATIBILITY, CLIENT_ENCODING)
+_SAVED_INITIAL: Final[tuple[str, ...]] = (TIME_ZONE, COMPATIBILITY, CLIENT_ENCODING)
 _BLOCK_IS_READ_ONLY: Final = "transaction_read_only"
 
 

@@ -41,8 +41,10 @@ class _Session(Protocol):
 
     backend_pid: int
     backend_secret: int
-    login_user: str
     terminate: Callable[[], None]
+
+    @property
+    def login_user(self) -> str: ...
 
     def cancel(self) -> bool: ...
 
