@@ -112,6 +112,8 @@ class RetentionSchedule:
         self._quiet = QuietPartitions(services)
         #: The latest measurement of this round. It serves all tables, but only to find those that are within limits.
         self._shard_sizes: ShardSizes | None = None
+        #: The uuids of the tables whose segments are being merged in order to be measured.
+        self._merging: set[str] = set()
         self._unfinished = TableFindings(_has_unfinished_expiry)
         self._seals_checked_at = -math.inf
         self._last_round_at = self._clock.monotonic()
@@ -309,10 +311,13 @@ class RetentionSchedule:
             return excess, wait
         tables = self._cluster.state.tables
         unmerged = [uuid for uuid in excess.size.unmerged_bytes if uuid in tables]
+        self._merging.add(table.uuid)
         try:
             await merge_partitions(self._services, table.name, unmerged)
         except CrateError as error:
-            return excess, wait or ("size", f"{_UNMERGED}: {describe_error(error)}"[: limits.RECORDED_ERROR_CHARS_MAX])
+            return excess, ("error", f"{_UNMERGED}: {describe_error(error)}"[: limits.RECORDED_ERROR_CHARS_MAX])
+        finally:
+            self._merging.discard(table.uuid)
         if _read_interval_s(self._cluster.state) <= 0:  # It may have been paused during the merges.
             return None, wait
         self._shard_sizes = None
@@ -457,6 +462,8 @@ class RetentionSchedule:
         if self._progress.get(str(table.oid), RetentionProgress()).delay is None:
             is_rewritten = table.resize is not None and not table.resize.failure
             reason = "Old rows are being removed" + (" while the table is rewritten or resized" if is_rewritten else "")
+            if table.uuid in self._merging:
+                reason = _UNMERGED
             self._set_delay(table, ("working", reason))
         await self._record_progress()
 
