@@ -29,7 +29,7 @@ from cratepy.model.plan.plans import (
 from cratepy.model.plan.relations import ColumnOrigin, Item, OutputColumn, Relation
 from cratepy.model.plan.row_conversions import RowUpdate
 from cratepy.model.settings.access_paths import PathNotes
-from cratepy.types.data_types import BIGINT, BOOLEAN, DataType
+from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, DataType
 from cratepy.types.display_scales import Scales
 
 #: CrateDB's messages (``VersioningValidationException``) for misuse of version columns in an UPDATE or DELETE.
@@ -48,6 +48,7 @@ VERSION_USAGE: Final = (
 SESSION_CALLS: Final[dict[str, tuple[tuple[str, ...], int, DataType]]] = {
     "nextval": (("regclass",), 1, BIGINT),
     "setval": (("regclass", "bigint", "boolean"), 2, BIGINT),
+    "set_config": (("text", "text", "boolean"), 3, TEXT),
     "pg_cancel_backend": (("integer",), 1, BOOLEAN),
     "pg_terminate_backend": (("integer", "bigint"), 1, BOOLEAN),
 }

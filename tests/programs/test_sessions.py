@@ -136,6 +136,21 @@ def test_a_local_identity_ends_with_its_block_or_message(connect, change):
     assert ask(session, "SELECT current_user") == "crate"
 
 
+def test_a_chained_block_stays_read_only_and_takes_a_local_role(connect):
+    session = connect()
+    session.execute("BEGIN READ ONLY; COMMIT AND CHAIN; SET LOCAL ROLE clerk")
+    assert (ask(session, "SELECT current_user"), ask(session, "SHOW transaction_read_only")) == ("clerk", "on")
+
+
+def test_a_role_can_come_from_a_row_on_any_node(connect):
+    session = connect()
+    session.execute("CREATE TABLE logins AS SELECT n, 'visitor' AS name FROM generate_series(1, 9) AS g(n)")
+    for number in range(1, 10):
+        session.execute("SELECT set_config('role', name, false) FROM logins WHERE n = %s", (number,))
+        assert ask(session, "SHOW role") == "visitor"
+        session.execute("RESET ROLE")
+
+
 def test_a_role_lifts_neither_a_denial_nor_a_ceiling(connect):
     admin = connect()
     admin.execute("CREATE USER temp WITH (max_statement_time = '300ms'); GRANT clerk, visitor TO temp")

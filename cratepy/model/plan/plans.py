@@ -647,6 +647,8 @@ class TransactionPlan(msgspec.Struct, frozen=True, tag_field="$", tag="transacti
     action: str
     name: str | None = None
     is_read_only: bool | None = None
+    #: True for AND CHAIN, which begins the next block at once.
+    is_chained: bool = False
 
 
 class KillPlan(msgspec.Struct, frozen=True, tag_field="$", tag="kill", kw_only=True):

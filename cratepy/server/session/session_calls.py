@@ -1,7 +1,7 @@
 """Evaluates the functions that executors cannot, because they wait for the master or act on other sessions.
 
 These are ``nextval``, ``setval``, ``pg_cancel_backend`` and ``pg_terminate_backend``, planned as a
-:class:`SessionCallsPlan`.
+:class:`SessionCallsPlan`. So is ``set_config`` with the values of a table, whose rows may be on other nodes.
 """
 
 from __future__ import annotations
@@ -41,10 +41,23 @@ async def run_session_calls(session: Session, compiled: CompiledStatement, param
         row = list(given)
         for index, name in plan.calls:
             arguments = msgspec.json.decode(row[index])
-            row[index] = None if None in arguments else await _call(session, context, name, arguments)
+            if name == "set_config":
+                row[index] = _set_config(session, context, *arguments)
+            else:
+                row[index] = None if None in arguments else await _call(session, context, name, arguments)
         rows.append(tuple(row))
         await trio.lowlevel.checkpoint()
-    return Result(columns=compiled.columns, rows=rows)
+    return Result(columns=compiled.columns, rows=rows, warnings=tuple(context.warnings))
+
+
+def _set_config(
+    session: Session, context: StatementContext, name: str | None, value: str | None, is_local: bool | None
+) -> str | None:
+    if name is None:
+        return None
+    if warning := session.change_setting(name, value, is_local=bool(is_local)):
+        context.warnings[warning] = None
+    return value
 
 
 async def _call(session: Session, context: StatementContext, name: str, arguments: list[Any]) -> Any:

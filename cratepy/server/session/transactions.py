@@ -32,7 +32,10 @@ async def run_transaction_statement(
     if status == "I" and plan.action not in ("begin", "set_default"):
         warning: str | None = "there is no transaction in progress"
     elif plan.action in ("commit", "rollback"):
+        was_read_only = session.settings.is_read_only
         warning = await _end_block(session, is_rollback=plan.action == "rollback" or status == "E")
+        if plan.is_chained:
+            _change_block(session, TransactionPlan(action="begin", is_read_only=was_read_only))
     elif plan.action == "set_snapshot":
         if session.settings.dump_mode != DUMP or session.services.dump_holds is None:
             raise UnsupportedFeature("SET TRANSACTION SNAPSHOT is supported only in the sessions of pg_dump")

@@ -340,6 +340,8 @@ class TransactionStatement(msgspec.Struct, frozen=True, kw_only=True):
     name: str | None = None
     isolation: str | None = None
     is_read_only: bool | None = None
+    #: True for AND CHAIN, which begins the next block at once.
+    is_chained: bool = False
 
 
 class KillStatement(msgspec.Struct, frozen=True):

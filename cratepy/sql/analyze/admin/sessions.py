@@ -98,7 +98,9 @@ def analyze_session_statement(context: Context, node: _Node) -> tuple[AnalyzedSt
                 context.notices.append(
                     f"isolation level {node.isolation} is not provided: other sessions see each write immediately"
                 )
-            block = TransactionPlan(action=node.action, name=node.name, is_read_only=node.is_read_only)
+            block = TransactionPlan(
+                action=node.action, name=node.name, is_read_only=node.is_read_only, is_chained=node.is_chained
+            )
             return wrap_plan(block, _TAGS[node.action])
         case statement_tree.ScriptNode():
             return wrap_plan(ScriptPlan(texts=node.texts, are_independent=node.are_independent), node.tag)

@@ -191,7 +191,7 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
         raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}. {FUNCTION_HINTS[plain]}")
     if plain in SIZE_FUNCTIONS:
         return a.analyze(rewrite_size_call(node))
-    if plain in SESSION_CALLS:
+    if plain in SESSION_CALLS and plain != "set_config":
         others = ", as a value of an INSERT and as a DEFAULT" if plain == "nextval" else ""
         raise UnsupportedFeature(f"{plain} is supported only as a whole item of the outermost select list{others}")
     if plain in _ADVISORY_LOCKS:

@@ -20,6 +20,8 @@ def extract_session_calls(context: Context, query: tree.Query) -> tuple[tree.Que
     These are calls of ``nextval``, ``setval``, ``pg_cancel_backend`` and ``pg_terminate_backend``. Only whole items
     before any ``*`` are replaced, and none in a SELECT DISTINCT or a set operation. Return the rewritten query, and the
     select list index and function name of each replaced call.
+
+    ``set_config`` is an ordinary function. It is replaced only in a query of tables, which other nodes may evaluate.
     """
     select = query.body
     if not isinstance(select, tree.Select) or select.is_distinct:
@@ -29,6 +31,8 @@ def extract_session_calls(context: Context, query: tree.Query) -> tuple[tree.Que
         match item.expression:
             case tree.Star():
                 break
+            case tree.Function((*schema, "set_config")) if not select.tables or schema not in ([], ["pg_catalog"]):
+                continue
             case tree.Function((*_, name), arguments, over=None) if name in SESSION_CALLS:
                 types, needed, _ = SESSION_CALLS[name]
                 if not needed <= len(arguments) <= len(types):
@@ -39,5 +43,5 @@ def extract_session_calls(context: Context, query: tree.Query) -> tuple[tree.Que
                 cast = tuple(map(tree.CastNode, arguments, map(tree.TypeName, types)))
                 items[index] = tree.SelectItem(tree.Function(("json_build_array",), cast), item.alias or name)
                 calls.append((index, name))
-                context.reads_catalog = True
+                context.reads_catalog |= name != "set_config"
     return replace(query, body=replace(select, items=tuple(items))), tuple(calls)

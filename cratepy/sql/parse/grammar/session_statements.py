@@ -176,21 +176,17 @@ def parse_transaction(cursor: Cursor) -> Statement:
         case "begin" | "start":
             return _parse_transaction_modes(cursor, "begin")
         case "commit" | "end":
-            _skip_and_chain(cursor)
-            return statement_tree.TransactionStatement(action="commit")
+            return statement_tree.TransactionStatement(action="commit", is_chained=_parse_chain(cursor))
         case _:
             if cursor.take("to"):
                 cursor.take("savepoint")
                 return statement_tree.TransactionStatement(action="rollback_to", name=cursor.name())
-            _skip_and_chain(cursor)
-            return statement_tree.TransactionStatement(action="rollback")
+            return statement_tree.TransactionStatement(action="rollback", is_chained=_parse_chain(cursor))
 
 
-def _skip_and_chain(cursor: Cursor) -> None:
-    """Skip an optional ``AND [NO] CHAIN``."""
-    if cursor.take_words("and", "no", "chain"):
-        return
-    cursor.take_words("and", "chain")
+def _parse_chain(cursor: Cursor) -> bool:
+    """Parse an optional ``AND [NO] CHAIN``, and return True for AND CHAIN."""
+    return not cursor.take_words("and", "no", "chain") and cursor.take_words("and", "chain")
 
 
 def parse_savepoint(cursor: Cursor) -> Statement:
