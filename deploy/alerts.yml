@@ -216,3 +216,31 @@ groups:
           severity: warning
         annotations:
           summary: "Materialized view {{ $labels.oid }} has not been refreshed for two days."
+      - alert: CratepyRulesFail
+        expr: max by (job) (cratepy_rules_failing) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Some alerting or recording rules keep failing. See sys.rules."
+      - alert: CratepyRulesOverdue
+        expr: max by (job) (cratepy_rule_groups_overdue) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Some rules are far behind their schedule. See sys.checks."
+      - alert: CratepyReceiverFails
+        expr: max by (job) (cratepy_receivers_failing) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A receiver does not get its alerts. See sys.receivers."
+      - alert: CratepyReceiverMissing
+        expr: max by (job) (cratepy_rule_groups_without_receiver) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A schema has alerting rules and no receiver. See sys.checks."

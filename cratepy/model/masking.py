@@ -55,7 +55,7 @@ _NAME_AND_PARAMETER: Final = re.compile(
 #: Every statement with a secret contains one of these substrings.
 _HINTS: Final = (
     *("pass", "pwd", "secret", "token", "key", "credential", "://"),
-    *("user", "role", "connection", "repository"),
+    *("user", "role", "connection", "repository", "receiver"),
 )
 _HINTS_IN_DATA: Final = ("password", "secret", "://", "=>")
 _DATA_STATEMENT: Final = re.compile(
@@ -224,17 +224,16 @@ def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Spa
     # The names in a GRANT are no options, even if one is ``server`` and the next ends in ``key``.
     is_grant = not _GRANT_WORDS.isdisjoint(words[:1]) and "create" not in words and "alter" not in words
     is_definition = subject in _OBJECTS_WITH_SECRETS and not is_grant
-    is_receiver = words[:2] in (["create", "receiver"], ["alter", "receiver"]) or words[1:4] == [
-        "or",
-        "replace",
-        "receiver",
-    ]
+    # EXPLAIN, PREPARE or a mistyped word may come first. In CREATE TABLE receiver, it is only a name.
+    is_receiver = not is_grant and next((word for word in words if word in ("receiver", subject)), "") == "receiver"
     is_definition |= is_receiver
     is_copy = "copy" in words[:4]
     takes_options = is_definition or is_copy or any(word.startswith("read_") for word in words)
     literals = [token for token in tokens if token.kind in ("string", "quoted", "address")]
     for token in literals:
         yield from _find_secrets_in_url(text, token.start, token.end - (text[token.end - 1] in "'\"`"))
+    if is_receiver:  # The path of a webhook is often its secret, even under a mistyped option.
+        yield from ((token.start, token.end, MASK) for token in literals if "://" in token.text)
     if takes_options and not _BUILDERS.isdisjoint(words):
         strings = [token for token in literals if token.kind == "string"]
         joined = "".join(token.text for token in strings)
@@ -254,7 +253,7 @@ def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Spa
             continue
         is_assigned = following.kind in ("sign", "word") and following.text in _ASSIGNMENTS
         is_secret = _SECRET_NAME.search(name.text[-40:]) or (is_definition and name.text in _SECRET_OPTIONS)
-        is_secret = is_secret or (is_receiver and name.text == "url")  # The path of a webhook is often its secret.
+        is_secret = is_secret or (is_receiver and name.text in ("url", "headers"))
         if subject in ("user", "role") and depth == 1 and following.text == "=":
             # An unknown option of a user is probably a mistyped password.
             is_secret = name.text != "jwt" and not _is_user_option(name.text, or_setting=True)

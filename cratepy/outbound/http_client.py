@@ -41,9 +41,13 @@ def send_post(
     outside: ExternalAccessPolicy,
     named_by: Authority,
     timeout_s: float,
+    tls: ssl.SSLContext | None = None,
 ) -> int:
-    """Send one POST request in the way of :func:`send_get`, and return the status of the response."""
-    with _send(url, headers, body, outside=outside, named_by=named_by, timeout_s=timeout_s) as response:
+    """Send one POST request in the way of :func:`send_get`, and return the status of the response.
+
+    Without ``tls``, the server's certificate must come from an authority that the system trusts.
+    """
+    with _send(url, headers, body, outside=outside, named_by=named_by, timeout_s=timeout_s, tls=tls) as response:
         return response.status
 
 
@@ -55,6 +59,7 @@ def _send(
     outside: ExternalAccessPolicy,
     named_by: Authority,
     timeout_s: float,
+    tls: ssl.SSLContext | None = None,
 ) -> http.client.HTTPResponse:
     parts = urlsplit(url)
     if parts.scheme not in ("http", "https") or not parts.hostname:
@@ -65,9 +70,9 @@ def _send(
     port = parts.port or (443 if is_secure else 80)
     plain = connect(parts.hostname, port, outside=outside, named_by=named_by, is_secure=is_secure, timeout_s=timeout_s)
     connection = http.client.HTTPConnection(parts.hostname, port)
-    connection.sock = (
-        ssl.create_default_context().wrap_socket(plain, server_hostname=parts.hostname) if is_secure else plain
-    )
+    connection.sock = plain
+    if is_secure:
+        connection.sock = (tls or ssl.create_default_context()).wrap_socket(plain, server_hostname=parts.hostname)
     # The response keeps the socket open until the response itself is closed.
     with connection.sock:
         target = quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), safe=string.punctuation)

@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import errno
-import json
 import re
 import shutil
-from collections.abc import Awaitable, Callable
-from typing import Any
 from unittest import mock
 
 import pytest
@@ -18,83 +15,14 @@ from cratepy.cluster.state.features import find_unknown_feature
 from cratepy.execution.scan import programs
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.rules.state_files import StateFiles
-from tests.simulation.database.disks import Disks
 from tests.simulation.nodes.postgres_tools import run_tool
-from tests.simulation.nodes.protocol_clients import HttpClient, Refused
-from tests.simulation.nodes.receivers import Receivers
+from tests.simulation.nodes.protocol_clients import HttpClient
+from tests.simulation.nodes.rule_scenes import Scene, play
 from tests.simulation.nodes.scenarios import find_master, isolate, wait_all_started, wait_members, wait_until
-from tests.simulation.nodes.world import World
-
-_FORM = {"Content-Type": "application/x-www-form-urlencoded"}
-
-
-class _Scene:
-    """A cluster with the table ``t``, a webhook and an Alertmanager."""
-
-    def __init__(self, seed: int, nodes: int) -> None:
-        self.disks = Disks()
-        self.world = World(seed, nodes=nodes, make_process=self.disks.make_process)
-        self.receivers = Receivers(lambda: self.world.first_wall_ms + self.world.now() * 1000)
-
-    async def start(self) -> None:
-        for name in self.world.names:
-            self.world.start(name)
-        await wait_members(self.world, len(self.world.names))
-        await wait_until(lambda: all(node.is_ready for node in self.world.living))
-
-    async def sql(self, *statements: str) -> Any:
-        return [await self.world.living[0].sql(statement) for statement in statements][-1]
-
-    async def sql_as(self, user: str, statement: str) -> Any:
-        return (await HttpClient(self.world.living[0], user).sql(statement))["rows"]
-
-    async def find_error(self, user: str, statement: str) -> str:
-        try:
-            await self.sql_as(user, statement)
-        except Refused as error:
-            return str(error)
-        return ""
-
-    async def ask(self, path: str, user: str = "crate") -> Any:
-        return json.loads(await HttpClient(self.world.living[0], user).post(f"/api/v1/{path}", b"", _FORM))["data"]
-
-    async def wait_for(self, query: str, *rows: tuple[Any, ...]) -> None:
-        for _ in range(60):
-            if await self.sql(query) == list(rows):
-                return
-            await trio.sleep(1)
-        assert await self.sql(query) == list(rows), await self.sql("SELECT name, last_error FROM sys.rules")
-
-    async def wait_changes(self, name: str, *states: str) -> None:
-        await wait_until(lambda: len(self.receivers.list_changes(name)) >= len(states))
-        assert self.receivers.list_changes(name) == list(states)
-
-    async def find_evaluator(self) -> str:
-        return (await self.sql("SELECT node_name FROM sys.rules"))[0][0]
-
-
-def _play(script: Callable[[_Scene], Awaitable[None]], *, nodes: int = 1, seed: int = 1) -> None:
-    scene = _Scene(seed, nodes)
-
-    async def run(world: World) -> None:
-        limits.DISK_WATCH_S = 2.0  # type: ignore[misc]  # The world has patched it, and restores it.
-        await scene.start()
-        await scene.sql(
-            "CREATE TABLE t (host text, value int) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = '0-all')",
-            "INSERT INTO t VALUES ('a', 7)",
-            "REFRESH TABLE t",
-            "CREATE RECEIVER hook TYPE webhook WITH (url = 'http://hook.invalid/hidden')",
-            "CREATE RECEIVER manager TYPE alertmanager WITH (url = 'http://manager.invalid')",
-        )
-        await wait_all_started(world)
-        await script(scene)
-
-    with scene.receivers.listen(), mock.patch.multiple(limits, RULE_HOLD_MS=8_000, ALERT_RESEND_S=10):
-        scene.world.run(run)
 
 
 def test_an_alert_is_pending_then_fires_and_ends() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         create = """CREATE OR REPLACE ALERT high WITH (interval = '1s', for = '5s', keep_firing_for = '4 seconds',
             labels = {severity = 'page'}, annotations = {text = '{{ $labels.host }} has {{ $value }}',
             other = '{{ query "vector(3)" | first | value }}'}) AS SELECT * FROM t WHERE value > 5"""
@@ -125,11 +53,11 @@ def test_an_alert_is_pending_then_fires_and_ends() -> None:
         assert 5_000 <= history[1][1] - history[0][1] < 6_000
         await wait_until(lambda: not scene.receivers.list_firing())
 
-    _play(script)
+    play(script)
 
 
 def test_pausing_and_dropping_end_alerts_and_a_snapshot_brings_rules_back() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         create = "CREATE OR REPLACE ALERT a WITH (interval = '1h') AS SELECT * FROM t"
         await scene.sql(create, "CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
         await scene.wait_changes("a", "firing")
@@ -143,11 +71,11 @@ def test_pausing_and_dropping_end_alerts_and_a_snapshot_brings_rules_back() -> N
         await scene.sql("RESTORE SNAPSHOT r.s METADATA WITH (wait_for_completion = true)")
         await scene.wait_for("SELECT name, state FROM sys.alerts", ("a", "firing"))
 
-    _play(script)
+    play(script)
 
 
 def test_rules_see_what_earlier_ones_have_recorded_and_series_end() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         await scene.sql(
             """CREATE RULE GROUP g WITH (interval = '5s', labels = {team = 'x'}) AS
             RECORD "t:value" AS (SELECT * FROM t), RECORD "t:twice" AS PROMQL 't:value * 2',
@@ -169,11 +97,11 @@ def test_rules_see_what_earlier_ones_have_recorded_and_series_end() -> None:
         await scene.wait_for(series)
         await scene.wait_changes("a", "firing", "resolved")
 
-    _play(script)
+    play(script)
 
 
 def test_a_failed_or_incomplete_query_resolves_nothing() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         await scene.sql(
             "CREATE USER u",
             "GRANT DQL, DDL ON SCHEMA doc, prometheus TO u",
@@ -200,13 +128,14 @@ def test_a_failed_or_incomplete_query_resolves_nothing() -> None:
                 await scene.sql(*repairs)
                 await scene.wait_for(query, ("firing", "ok"))
         assert scene.receivers.list_changes("rows") == scene.receivers.list_changes("series") == ["firing"]
-        assert (scene.receivers.list_firing(), scene.receivers.interrupted) == (["rows", "series"], [])
+        assert scene.receivers.list_firing() == ["CratepyRuleFailing", "rows", "series"]
+        assert set(scene.receivers.interrupted) == {"CratepyRuleFailing"}
 
-    _play(script)
+    play(script)
 
 
 def test_a_user_learns_nothing_about_another_schema() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         await scene.sql(
             "UPDATE t SET host = 'hidden'",
             "REFRESH TABLE t",
@@ -239,12 +168,12 @@ def test_a_user_learns_nothing_about_another_schema() -> None:
         assert logged
         assert "hidden" not in str(logged)
 
-    _play(script)
+    play(script)
 
 
 @pytest.mark.skipif(not (shutil.which("pg_dump") and shutil.which("psql")), reason="needs PostgreSQL's tools")
 def test_a_dump_has_the_rules_with_their_owners_and_no_receiver() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         await scene.sql("CREATE USER u", "GRANT ALL ON SCHEMA doc, prometheus TO u")
         await scene.sql_as(
             "u",
@@ -265,11 +194,11 @@ def test_a_dump_has_the_rules_with_their_owners_and_no_receiver() -> None:
         await run_tool(node, ["psql", "-Xq", "-vON_ERROR_STOP=1"], script=dump)
         assert await scene.sql(query) == before
 
-    _play(script)
+    play(script)
 
 
 def test_bad_statements_are_refused() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         await scene.sql("CREATE RULE GROUP two AS ALERT a AS PROMQL 'a', ALERT b AS PROMQL 'b'")
         for statement, message in {
             "CREATE ALERT a AS PROMQL 'up[5m]'": "instant vector",
@@ -294,11 +223,11 @@ def test_bad_statements_are_refused() -> None:
         with mock.patch.object(node.statements.for_sessions.compiler, "protocol_level", return_value=older):
             assert "upgraded" in await scene.find_error("crate", "CREATE ALERT a AS PROMQL 'up'")
 
-    _play(script)
+    play(script)
 
 
 def test_a_refused_message_holds_up_only_its_own_alerts() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         scene.receivers.refused = "a"
         await scene.sql("CREATE RULE GROUP g AS ALERT a AS (SELECT * FROM t), ALERT b AS (SELECT * FROM t)")
         await trio.sleep(10)
@@ -306,11 +235,11 @@ def test_a_refused_message_holds_up_only_its_own_alerts() -> None:
         await scene.wait_changes("a", "firing")
         assert [alert["labels"]["alertname"] for alert in scene.receivers.hooked] == ["b", "a"]
 
-    _play(script)
+    play(script)
 
 
 def test_a_writer_of_another_schema_cannot_silence_or_hide_an_alert() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         await scene.sql(
             "CREATE USER outsider",
             "CREATE USER reader",
@@ -343,11 +272,11 @@ def test_a_writer_of_another_schema_cannot_silence_or_hide_an_alert() -> None:
             await scene.sql(repair)
             await scene.wait_for(health, ("ok",))
 
-    _play(script)
+    play(script)
 
 
 def test_the_series_of_alerts_show_nothing_of_a_table_that_their_reader_may_not_read() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         await HttpClient(scene.world.living[0], "crate").post("/write?db=telegraf", b"pump,host=a speed=1", {})
         await scene.sql(
             "CREATE USER u",
@@ -361,11 +290,11 @@ def test_the_series_of_alerts_show_nothing_of_a_table_that_their_reader_may_not_
         await scene.wait_for("SELECT count(*) FROM sys.alerts", (3,))
         await scene.wait_for("SELECT labels['alertname'] FROM promql('ALERTS')", ("shown",))
 
-    _play(script)
+    play(script)
 
 
 def test_an_alert_ends_only_with_the_last_rule_that_fires_it() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         rule = "ALERT a AS (SELECT * FROM t)"
         await scene.sql(*(f"CREATE RULE GROUP {name} AS {rule}, {rule}" for name in ("dropped", "paused", "kept")))
         await scene.sql(f"CREATE RULE GROUP unsent WITH (receivers = []) AS {rule}")
@@ -381,11 +310,11 @@ def test_an_alert_ends_only_with_the_last_rule_that_fires_it() -> None:
         await scene.sql("DROP RULE GROUP kept")
         await wait_until(lambda: not scene.receivers.list_firing() and "resolved" in scene.receivers.list_changes("a"))
 
-    _play(script)
+    play(script)
 
 
 def test_columns_become_readable_labels_that_any_alertmanager_accepts() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         reply = await HttpClient(scene.world.living[0], "crate").sql(
             """CREATE ALERT a WITH (annotations = {"the.value" = '{{ $value }}'}) AS SELECT 0.1::real AS value,
             '2020-01-02'::date AS due, '2020-01-02 03:04'::timestamp AS since, INTERVAL '1 hour' AS late,
@@ -398,29 +327,29 @@ def test_columns_become_readable_labels_that_any_alertmanager_accepts() -> None:
         assert scene.receivers.managed[0]["labels"] == same | {"a_b_3": "0.1", "a_b": "true", "_5xx": "[1,2]"}
         assert scene.receivers.managed[0]["annotations"] == {"the_value": "0.1"}
 
-    _play(script)
+    play(script)
 
 
 def test_the_offset_moves_the_query_of_a_rule_and_not_those_of_its_templates() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         await scene.sql(
             """CREATE ALERT a WITH (query_offset = '2m', annotations = {now = '{{ query "time()" | first | value }}'})
             AS PROMQL 'time()'"""
         )
         await scene.wait_for("SELECT round(annotations['now']::double - value) FROM sys.alerts", (120,))
 
-    _play(script)
+    play(script)
 
 
 def test_an_alert_fires_although_an_annotation_has_too_many_queries() -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         calls = [f'{{{{ query "vector({number})" | first | value }}}}' for number in range(17)]
         annotations = f"{{eight = '{''.join(calls[:8])}', nine = '{''.join(calls[8:])}'}}"
         await scene.sql(f"CREATE ALERT a WITH (annotations = {annotations}) AS PROMQL '1'")
         shown = "SELECT state, annotations['eight'], left(annotations['nine'], 6) FROM sys.alerts"
         await scene.wait_for(shown, ("firing", "01234567", "<error"))
 
-    _play(script)
+    play(script)
 
 
 _SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 8))]
@@ -428,7 +357,7 @@ _SEEDS = [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 8
 
 @pytest.mark.parametrize("seed", _SEEDS)
 def test_failovers_neither_restart_nor_resolve_an_alert(seed: int) -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         world = scene.world
         await scene.sql("CREATE ALERT a WITH (interval = '3s', for = '15s') AS SELECT * FROM t")
         await scene.wait_for("SELECT state FROM sys.alerts", ("pending",))
@@ -453,18 +382,18 @@ def test_failovers_neither_restart_nor_resolve_an_alert(seed: int) -> None:
         for name in sorted(set(world.names) - {survivor}):
             world.crash(name, is_power_cut=True)
         await trio.sleep(50)
-        assert scene.receivers.list_firing() == ["a"]
+        assert scene.receivers.list_firing() == ["CratepyRulesStopped", "a"]
         world.crash(survivor, is_power_cut=True)
         await scene.start()
         await check()
         assert (scene.receivers.list_changes("a"), scene.receivers.interrupted) == (["firing"], [])
 
-    _play(script, nodes=3, seed=seed)
+    play(script, nodes=3, seed=seed)
 
 
 @pytest.mark.parametrize("seed", _SEEDS)
 def test_full_disks_and_an_outage_of_the_receivers_lose_no_alert(seed: int) -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         world, scene.receivers.is_down = scene.world, True
         await scene.sql("CREATE ALERT a WITH (interval = '3s') AS SELECT * FROM t")
         await scene.wait_for("SELECT passed FROM sys.checks WHERE id = 131", (False,))
@@ -487,16 +416,16 @@ def test_full_disks_and_an_outage_of_the_receivers_lose_no_alert(seed: int) -> N
             scene.receivers.is_down = False
             await scene.wait_changes("a", "firing", "resolved", "firing")
             await scene.wait_for("SELECT passed FROM sys.checks WHERE id = 131", (True,))
-            assert scene.receivers.list_firing() == ["a"]
+            assert scene.receivers.list_firing() == ["CratepyRuleFailing", "a"]
         scene.disks.is_full = False
         await scene.wait_changes("a", *("firing", "resolved") * 2)
 
-    _play(script, nodes=3, seed=seed)
+    play(script, nodes=3, seed=seed)
 
 
 @pytest.mark.parametrize("seed", _SEEDS)
 def test_a_node_that_was_cut_off_continues_from_the_newest_state(seed: int) -> None:
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         world = scene.world
         await scene.sql("CREATE ALERT a WITH (interval = '2s') AS SELECT * FROM t WHERE value > 7")
         await scene.wait_for("SELECT health FROM sys.rules", ("ok",))
@@ -513,14 +442,14 @@ def test_a_node_that_was_cut_off_continues_from_the_newest_state(seed: int) -> N
         await scene.sql(*(f"CREATE ALERT b{number} AS SELECT 1 AS value WHERE false" for number in range(16)))
         await scene.wait_for("SELECT count(DISTINCT node_name) FROM sys.rules", (3,))
 
-    _play(script, nodes=3, seed=seed)
+    play(script, nodes=3, seed=seed)
 
 
 def test_more_rules_than_the_cache_of_programs_holds_are_bound_only_once(monkeypatch) -> None:
     monkeypatch.setattr(limits, "PLAN_CACHE_ENTRIES_MAX", 2)
     rules = ", ".join(f"ALERT a{number} AS PROMQL 'a + b + c > {number}'" for number in range(6))
 
-    async def script(scene: _Scene) -> None:
+    async def script(scene: Scene) -> None:
         await scene.sql(
             "CREATE TABLE prometheus.samples (time timestamptz, metric text, labels object, value double)",
             f"CREATE RULE GROUP many WITH (interval = '1s') AS {rules}",
@@ -532,4 +461,4 @@ def test_more_rules_than_the_cache_of_programs_holds_are_bound_only_once(monkeyp
             await trio.sleep(3)
         assert not bind.called
 
-    _play(script)
+    play(script)

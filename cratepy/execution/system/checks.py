@@ -24,7 +24,7 @@ from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.invalid_settings import find_invalid_settings
 from cratepy.execution.system.large_targets import list_large_targets
 from cratepy.execution.system.placement_checks import list_blocked_shards
-from cratepy.execution.system.rules import find_receiver_errors, list_failing_rules
+from cratepy.execution.system.rules import list_failing_receivers, list_failing_rules
 from cratepy.execution.system.shown_names import ShownNames
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.catalog_objects import RuleGroup
@@ -425,7 +425,7 @@ def _check_rules(view: SystemView) -> Iterator[Check]:
     """Yield the checks of rules and receivers, if the user sees any rules."""
     if view.state.objects_of_kind(RuleGroup):
         yield _report(130, HIGH, "Every rule should be evaluated; see sys.rules.", list(list_failing_rules(view)))
-        failing = sorted(map(str, find_receiver_errors(view)))
+        failing = list_failing_receivers(view)
         yield _report(131, HIGH, "Every receiver should exist and accept its alerts; see sys.receivers.", failing)
 
 

@@ -5,27 +5,32 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from cratepy import limits
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rule_text import print_group
-from cratepy.model.cluster.rule_states import ShownGroup, show_groups
+from cratepy.model.cluster.rule_states import ShownGroup, index_receivers, is_overdue, lacks_receiver, show_groups
 
 
 def list_failing_rules(view: SystemView) -> Iterator[str]:
     """Yield the names of the rules that keep failing, and of the groups whose evaluation is overdue."""
     for shown in _show(view):
-        group, evaluated_ms = shown.group, shown.state.evaluated_ms
-        allowed_ms = 2 * group.options.interval_ms + limits.RULE_GAP_MS
-        if group.options.enabled and evaluated_ms is not None and view.context.now_ms - evaluated_ms > allowed_ms:
+        group = shown.group
+        if is_overdue(group, shown.state, view.context.now_ms):
             yield f"{group.name} (overdue)"
         for rule, state in shown.list_rules():
-            if state.failures >= limits.RULE_FAILURES_REPORTED:
+            if state.needs_attention:
                 yield f"{group.name} ({rule.name})"
 
 
-def find_receiver_errors(view: SystemView) -> dict[RelationName, str]:
+def list_failing_receivers(view: SystemView) -> list[str]:
+    """Return the names of the receivers that do not get their alerts, and of the schemas whose alerts have none."""
+    receivers = index_receivers(view.whole_state)
+    schemas = {group.name.schema for group, _ in _show(view) if lacks_receiver(group, receivers)}
+    return sorted([*map(str, _find_receiver_errors(view)), *(f"{schema} (no receiver)" for schema in schemas)])
+
+
+def _find_receiver_errors(view: SystemView) -> dict[RelationName, str]:
     """Return an error for each receiver that does not get the alerts of some group."""
     return {
         RelationName(group.name.schema, name): delivery.error
@@ -104,7 +109,7 @@ def _history(view: SystemView) -> Iterator[Row]:
 
 
 def _receivers(view: SystemView) -> Iterator[Row]:
-    errors = find_receiver_errors(view)
+    errors = _find_receiver_errors(view)
     for receiver in view.state.objects_of_kind(Receiver):
         yield {
             "schema_name": receiver.name.schema,

@@ -149,6 +149,18 @@ class Receiver(_NamedObject, frozen=True, kw_only=True, tag="receiver"):
     token: str = ""
     username: str = ""
     password: str = ""
+    headers: dict[str, str] = {}
+    #: These three are in the format PEM.
+    ca_certificate: str = ""
+    client_certificate: str = ""
+    client_key: str = ""
+    #: The labels that all its alerts get, and that no rule can override.
+    labels: dict[str, str] = {}
+
+    @property
+    def has_newer_options(self) -> bool:
+        """True if it has options that the first release with receivers would ignore."""
+        return bool(self.headers or self.ca_certificate or self.client_certificate or self.labels)
 
     @property
     def origin(self) -> str:

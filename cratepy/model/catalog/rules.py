@@ -29,7 +29,8 @@ class GroupOptions(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """The options of a group. Their names in SQL lack the suffix ``_ms``."""
 
     interval_ms: int = 60_000
-    query_offset_ms: int = 0
+    #: Without an offset, a rule over metrics runs a little behind the clock, so that it reads only whole scrapes.
+    query_offset_ms: int | None = None
     #: The most alerts or series of each rule, or 0 for the node's own limits.
     limit: int = 0
     labels: dict[str, str] = {}

@@ -13,11 +13,13 @@ from typing import Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from cratepy import limits
 from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.rules import Rule
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.settings.cluster_settings import EXTERNAL_LABELS, EXTERNAL_URL
 
 _HIDDEN_ERROR: Final = "The rule has failed. Its owner can see why."
 
@@ -36,6 +38,10 @@ class Alert(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: The numbers of the group's evaluations in which it fired and was resolved.
     fired_in: int = 0
     resolved_in: int = 0
+    #: The time since ``active_ms`` for which the rule had no data, and which does not count towards ``for``.
+    paused_ms: int = 0
+    #: The page of the console that shows its query. It is set only while the alert is being sent.
+    page: str = ""
 
     @property
     def state(self) -> str:
@@ -56,9 +62,11 @@ class RuleState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     alerts: tuple[Alert, ...] = ()
     evaluated_ms: int | None = None
+    #: The time for which it was evaluated, which is earlier if it has waited for data.
+    scheduled_ms: int | None = None
     duration_ms: float = 0.0
     error: str = ""
-    #: The evaluations in a row that have failed.
+    #: The evaluations in a row that have failed. An error without any is a warning about a result that counts.
     failures: int = 0
     #: When the query last had a result, and the time before which a missing row does not end an alert.
     answered_ms: int | None = None
@@ -66,12 +74,27 @@ class RuleState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: The tables that the query has read, and a checksum of that query and its sources.
     tables: tuple[RelationName, ...] = ()
     query_checksum: int = 0
+    #: The size of the alerts, and the number of further ones that have found no room.
+    size_bytes: int = 0
+    dropped: int = 0
+    #: True if the query reads nothing, so that its alert only shows that rules are running.
+    is_heartbeat: bool = False
+    #: True if the evaluation for the next time has failed in an outage, and is to be repeated.
+    is_retrying: bool = False
+    #: While it waits for a stalled sender: the time to which it has looked ahead, and the alerts that it has seen there.
+    ahead_ms: int = 0
+    seen_ahead: tuple[Alert, ...] = ()
 
     @property
     def state(self) -> str:
         if any(alert.fired_ms is not None for alert in self.alerts):
             return "firing"
         return "pending" if self.alerts else "inactive"
+
+    @property
+    def needs_attention(self) -> bool:
+        """True if it keeps failing or has a warning. A single failure may be due to a failover."""
+        return bool(self.error) and not 0 < self.failures < limits.RULE_FAILURES_REPORTED
 
     @property
     def health(self) -> str:
@@ -109,10 +132,24 @@ class GroupState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     #: All tables that the group has ever read. It is private if it has also read system tables, files or the like.
     tables: tuple[RelationName, ...] = ()
     is_private: bool = False
+    #: The firing alerts about the group's own problems, which only receivers get.
+    built_in: tuple[Alert, ...] = ()
+
+    def list_firing(self) -> list[Alert]:
+        """Return the firing alerts of all rules, and the built-in ones."""
+        of_rules = (alert for rule in self.rules.values() for alert in rule.alerts if alert.fired_ms is not None)
+        return [*of_rules, *self.built_in]
 
 
 NO_RULE_STATE: Final = RuleState()
 NO_GROUP_STATE: Final = GroupState()
+
+
+class Identity(NamedTuple):
+    """The labels and the address by which receivers know this cluster."""
+
+    labels: dict[str, str]
+    url: str
 
 
 class ShownGroup(NamedTuple):
@@ -180,3 +217,22 @@ def index_receivers(cluster: ClusterState) -> dict[str, dict[str, Receiver]]:
     for receiver in cluster.objects_of_kind(Receiver):
         found.setdefault(receiver.name.schema, {})[receiver.name.name] = receiver
     return found
+
+
+def lacks_receiver(group: RuleGroup, receivers: Mapping[str, Mapping[str, Receiver]]) -> bool:
+    """Return True if a group's alerts go nowhere, although it has not asked for that with an empty list."""
+    has_alerts = group.options.enabled and any(rule.kind == "alerting" for rule in group.rules)
+    return has_alerts and group.options.receivers is None and group.name.schema not in receivers
+
+
+def is_overdue(group: RuleGroup, state: GroupState, now_ms: int) -> bool:
+    """Return True if one of a group's rules is far behind its schedule."""
+    oldest_ms = now_ms - 2 * group.options.interval_ms - limits.RULE_GAP_MS
+    times = (rule.scheduled_ms or rule.evaluated_ms or now_ms for rule in state.rules.values())
+    return group.options.enabled and any(time_ms < oldest_ms for time_ms in times)
+
+
+def read_identity(state: ClusterState) -> Identity:
+    pairs = (pair.partition("=") for pair in str(state.setting(EXTERNAL_LABELS) or "").split(","))
+    labels = {name.strip(): value.strip() for name, _, value in pairs if name.strip() and value.strip()}
+    return Identity(labels, str(state.setting(EXTERNAL_URL) or ""))

@@ -227,7 +227,7 @@ def bind_execution(node: Node, values: Sequence[str], compute: Callable[[str, bo
             ]
             return replace(node, matchers=tuple(matchers))
         case _:
-            return _with_operands(node, operands)
+            return with_operands(node, operands)
 
 
 def with_replica_labels(node: Node, names: Sequence[str]) -> Node:
@@ -235,10 +235,11 @@ def with_replica_labels(node: Node, names: Sequence[str]) -> Node:
     if isinstance(node, Selector):
         kept = {NAME_LABEL, *(matcher.name for matcher in node.matchers)}
         return replace(node, replica_labels=tuple(name for name in names if name not in kept))
-    return _with_operands(node, tuple([with_replica_labels(operand, names) for operand in operands_of(node)]))
+    return with_operands(node, tuple([with_replica_labels(operand, names) for operand in operands_of(node)]))
 
 
-def _with_operands(node: Node, operands: tuple[Node, ...]) -> Node:
+def with_operands(node: Node, operands: tuple[Node, ...]) -> Node:
+    """Return an expression with other parts, which are in the order of :func:`operands_of`."""
     match node:
         case Number() | String() | Selector():
             return node

@@ -31,6 +31,7 @@ RECOGNIZE_RETRIES: Final = "ingest.recognize_retries"
 READ_LOG_BODIES: Final = "ingest.read_log_bodies"
 EXTERNAL_LABELS: Final = "alerts.external_labels"
 EXTERNAL_URL: Final = "alerts.external_url"
+SENDER_WAIT: Final = "alerts.max_sender_wait"
 SCHEMA_ORDER: Final = "promql.schema_order"
 REPLICA_LABEL: Final = "promql.replica_label"
 GROUPED_TARGETS: Final = "ingest.grouped_targets"
@@ -315,6 +316,11 @@ _DECLARATIONS: Final = (
         "The labels that are added to alerts when they are sent, such as `cluster=eu,env=prod`.",
     ),
     _declare(EXTERNAL_URL, "text", None, "The address of this cluster to which alerts link."),
+    _declare(
+        SENDER_WAIT, "time", "10m",
+        "How long rules wait for an agent whose metrics are late. With 0, they neither wait for one nor report it.",
+        minimum=0,
+    ),
     _declare(
         SCHEMA_ORDER, "text", "prometheus,otel,telegraf",
         "The schemas that come first when several have a metric and a PromQL query names none. Those of the default "

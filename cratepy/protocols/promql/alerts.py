@@ -83,7 +83,7 @@ def _describe_sent(alert: Alert, valid_until_ms: int | None, url: str) -> dict[s
         "annotations": alert.annotations,
         "startsAt": print_time(alert.fired_ms),
         "endsAt": print_time(valid_until_ms if alert.resolved_ms is None else alert.resolved_ms),
-        "generatorURL": url,
+        "generatorURL": f"{url.rstrip('/')}/#{alert.page}" if url and alert.page else url,
     }
 
 

@@ -237,7 +237,7 @@ def _load_rules(parsed: argparse.Namespace, client: NodeClient) -> None:
 
     options = {"interval": parsed.interval, "sources": parsed.source, "receivers": parsed.receiver}
     defaults = {name: value for name, value in options.items() if value is not None}
-    source = RuleSource(parsed.paths, parsed.set)
+    source = RuleSource(parsed.paths, parsed.set, interval=parsed.interval)
     load_rules(client, source, schema=parsed.schema, defaults=defaults, replaces=parsed.replace, is_check=parsed.check)
 
 

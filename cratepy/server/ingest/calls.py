@@ -40,7 +40,9 @@ from cratepy.server.ingest.forecast import Forecast
 from cratepy.server.ingest.future_rows import refuse_future_rows
 from cratepy.server.ingest.inserts import InsertPlans
 from cratepy.server.ingest.quotas import Quota, Quotas
+from cratepy.server.ingest.receipts import Receipts
 from cratepy.server.ingest.retries import identify_records
+from cratepy.server.ingest.statuses import is_outage
 from cratepy.server.ingest.tables import check_may_write, session_catalog
 from cratepy.server.ingest.trials import try_batches
 from cratepy.server.ingest.tuples import TupleWriter
@@ -79,6 +81,7 @@ class IngestLoad:
         self.tuples = TupleWriter(self.inserts)
         self.quotas = Quotas()
         self.forecast = Forecast()
+        self.receipts = Receipts()
         #: Requests get their memory for work one after the other, so that a large one is not starved.
         self.work_queue = add_lane("write memory", Lane(1))
         #: Whether the decoders of line protocol have been imported, which takes too long for the event loop.
@@ -370,6 +373,20 @@ class Call:
         given = await refuse_future_rows(self.session, await identify_records(self.session, given), outcome)
         if self._quota is not None:
             given = await self._quota.charge(given, outcome)
+        receipt = self.load.receipts.prepare(self.session, self.request, given, self.arrival_us // 1000)
+        try:
+            await self._write_admitted(given, outcome)
+        except CrateError as error:
+            if given and is_outage(error):
+                self.load.receipts.defer(self.session, outcome.failed_table or given[0].table, self.arrival_us // 1000)
+            raise
+        if self.load.receipts.deferrals:
+            self.load.receipts.end_deferrals(outcome)
+        if receipt is not None:
+            self.load.receipts.add(receipt, given[0].table, outcome, self.session.services.clock.wall_ms())
+        return outcome
+
+    async def _write_admitted(self, given: Sequence[Batch], outcome: Outcome) -> None:
         if is_doubtful := bool(self.load.forecast.find_doubtful(self.session, given, outcome)):
             given = [
                 batch.to_batch(range(len(batch.rows))) if isinstance(batch, TupleBatch) else batch for batch in given
@@ -380,7 +397,7 @@ class Call:
             batches[:0] = await self.load.tuples.write(self.session, tuples, outcome)
             if not batches:
                 outcome.is_complete = True
-                return outcome
+                return
         load, work = self.load, Allowance(self.load.work)
         make_plan = partial(plan_write, batches, bytes_max=work.bytes_max)
         is_quick = is_quick_to_plan(batches, bytes_max=work.bytes_max)
@@ -398,7 +415,6 @@ class Call:
             await write_batches(self.session, load.inserts, plan.batches, outcome)
         finally:
             load.release(work)
-        return outcome
 
     @asynccontextmanager
     async def _hold(self, lane: Lane) -> AsyncIterator[None]:

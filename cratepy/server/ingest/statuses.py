@@ -45,6 +45,10 @@ _OTHER_FAULTS: Final[_Faults] = (
 _LATE_ROWS: Final[_Faults] = (("cold partition", (errors.PartitionCold,)),)
 _FAULTS: Final = (*_LATE_ROWS, *_OTHER_FAULTS, *_DATA_FAULTS)
 _DATA_REASONS: Final = frozenset(reason for reason, _ in (*_LATE_ROWS, *_DATA_FAULTS))
+_OUTAGES: Final = (
+    *(errors.DiskFull, errors.ClusterBlock, errors.PartitionBlocked, errors.OperationOnInaccessibleRelation),
+    *(errors.ShardUnavailable, errors.NodeUnavailable, errors.NodeStopping, errors.NoMaster, errors.NotJoined),
+)
 _STATUSES: Final = {"too large": 413, "login": 401, "privilege": 403}
 #: The User-Agent of the senders that drop their data after 401 and 403: Telegraf's ``outputs.influxdb``, Prometheus,
 #: the distributions of the OpenTelemetry Collector, Vector, Fluent Bit and Loki's clients.
@@ -56,6 +60,11 @@ _DROPPING_PHRASES: Final = re.compile(
     "partial write|unable to parse|points beyond retention policy|retention policy not found|database not found"
     "|hinted handoff queue not empty"
 )
+
+
+def is_outage(error: CrateError) -> bool:
+    """Return True if the cluster cannot do what was asked for now, whoever asks."""
+    return isinstance(error, _OUTAGES) and not isinstance(error, errors.PartitionCold)
 
 
 def reason_of(error: CrateError) -> str:

@@ -34,7 +34,7 @@ from cratepy.model.settings.access_paths import AccessPath
 from cratepy.server.client_memory import ClientMemory
 from cratepy.server.monitoring.background_metrics import collect_background_metrics
 from cratepy.server.monitoring.cold_metrics import collect_cold_metrics
-from cratepy.server.monitoring.rule_metrics import collect_rule_metrics
+from cratepy.server.monitoring.rule_metrics import collect_rule_metrics, collect_rule_totals
 from cratepy.server.monitoring.statement_log_metrics import collect_audit_metrics, collect_jobs_log_metrics
 from cratepy.server.monitoring.task_metrics import collect_task_metrics
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
@@ -145,8 +145,10 @@ class Metrics:
         yield from collect_cold_metrics(self._cluster.state, self._services.store.cold)
         yield from collect_audit_metrics(self._services.for_sessions.audit)
         yield from collect_jobs_log_metrics(self._services.execution.jobs.log)
-        groups = show_groups(self._cluster.state, self._services.for_sessions.rule_states, user)
-        yield from collect_rule_metrics(groups, self._services.for_sessions.clock.wall_ms())
+        rule_states = self._services.for_sessions.rule_states
+        now_ms = self._services.for_sessions.clock.wall_ms()
+        yield from collect_rule_metrics(show_groups(self._cluster.state, rule_states, user), now_ms)
+        yield from collect_rule_totals(self._cluster.state, rule_states, now_ms)
         yield from self._collect_ingest_counters(user)
 
     def _collect_ingest_counters(self, user: str) -> Iterator[Any]:

@@ -2,10 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from cratepy.model.cluster.rule_states import ShownGroup
+from cratepy.model.catalog.catalog_objects import RuleGroup
+from cratepy.model.cluster.rule_states import (
+    NO_GROUP_STATE,
+    GroupState,
+    ShownGroup,
+    index_receivers,
+    is_overdue,
+    lacks_receiver,
+)
+from cratepy.model.cluster.state import ClusterState
 
 _DESCRIPTIONS: Final = {
     "evaluations_total": "Evaluations of a group of rules",
@@ -44,3 +53,35 @@ def collect_rule_metrics(groups: Iterable[ShownGroup], now_ms: int) -> Iterator[
         for name, value in values.items():
             families[name].add_sample(f"cratepy_rule_group_{name}", labels, float(value))
     yield from families.values()
+
+
+def collect_rule_totals(cluster: ClusterState, states: Mapping[str, GroupState], now_ms: int) -> Iterator[Any]:
+    """Yield the numbers of problems in all schemas. They name nothing, so they need no privilege on the rules."""
+    from prometheus_client.core import GaugeMetricFamily
+
+    groups = [(group, states.get(group.id, NO_GROUP_STATE)) for group in cluster.objects_of_kind(RuleGroup)]
+    receivers = index_receivers(cluster)
+    failing_receivers = {
+        (group.name.schema, name)
+        for group, state in groups
+        for name, delivery in state.deliveries.items()
+        if delivery.error
+    }
+    yield GaugeMetricFamily(
+        "cratepy_rules_failing",
+        "Rules that keep failing, or whose results are incomplete",
+        sum(rule.needs_attention for _, state in groups for rule in state.rules.values()),
+    )
+    yield GaugeMetricFamily(
+        "cratepy_rule_groups_overdue",
+        "Groups with a rule that is more than two intervals and a minute behind",
+        sum(is_overdue(group, state, now_ms) for group, state in groups),
+    )
+    yield GaugeMetricFamily(
+        "cratepy_rule_groups_without_receiver",
+        "Groups of alerting rules whose schema has no receiver",
+        sum(lacks_receiver(group, receivers) for group, _ in groups),
+    )
+    yield GaugeMetricFamily(
+        "cratepy_receivers_failing", "Receivers that are missing or do not accept their alerts", len(failing_receivers)
+    )

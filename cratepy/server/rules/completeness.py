@@ -50,6 +50,6 @@ def list_failed_recordings(cluster: ClusterState, states: Mapping[str, GroupStat
         state = states.get(group.id)
         if state is None or group.id == reader.id or group.name.schema != reader.name.schema:
             continue
-        if any(rule.error for rule in state.rules.values()):
+        if any(rule.failures for rule in state.rules.values()):
             rules = ShownGroup(group, state).list_rules()
-            yield from (rule.name for rule, outcome in rules if outcome.error and rule.kind == "recording")
+            yield from (rule.name for rule, outcome in rules if outcome.failures and rule.kind == "recording")

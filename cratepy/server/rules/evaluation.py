@@ -1,4 +1,4 @@
-"""Evaluates the rules of one group once, in their order.
+"""Evaluates those rules of a group that are due at one time, in their order.
 
 The series of all rules are written together at the end, or before a rule that may read them.
 """
@@ -7,8 +7,10 @@ from __future__ import annotations
 
 import logging
 import zlib
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property, partial
+from typing import Final
 
 import trio
 from msgspec.structs import replace
@@ -21,29 +23,39 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.rules import Rule
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.rule_states import NO_RULE_STATE, Alert, GroupState, RuleState, list_keyed_rules
-from cratepy.model.masking import mask_secrets
+from cratepy.model.cluster.rule_states import NO_RULE_STATE, Alert, GroupState, RuleState, read_identity
+from cratepy.model.masking import mask_prose
 from cratepy.model.plan.promql import NAME_LABEL
 from cratepy.server.ingest.calls import IngestLoad
+from cratepy.server.ingest.statuses import is_outage
 from cratepy.server.ingest.tables import session_catalog
 from cratepy.server.promql.api_calls import run_step
 from cratepy.server.rules.completeness import is_disk_full, is_withheld, list_failed_recordings, names_any
-from cratepy.server.rules.queries import Answer, find_rows_max, run_query
+from cratepy.server.rules.independence import find_partitioning, write_stopped_queries
+from cratepy.server.rules.profiles import Profile
+from cratepy.server.rules.queries import Answer, has_metrics, run_query
+from cratepy.server.rules.recorders import Recorders
 from cratepy.server.rules.series import ALERTS_METRIC, Values, describe_alerts, write_series
+from cratepy.server.rules.timing import Turn
 from cratepy.server.rules.transitions import (
+    FoundAlerts,
     LabelSet,
     QueriesNeeded,
+    Room,
     Sample,
     Transitions,
+    follow_ahead,
     make_alerts,
     make_series,
     measure_alert,
-    read_identity,
-    to_label_set,
 )
 from cratepy.server.session.session import Session
+from cratepy.sql.promql.parser import parse_query
 
 logger = logging.getLogger(__name__)
+
+_OTLP_METRICS: Final = RelationName("otel", "metrics")
+_CROWDED: Final = "The rule has exceeded its limit, so new alerts wait until earlier ones have ended"
 
 #: By the key of each rule, the series that it has written last.
 WrittenSeries = dict[str, tuple[LabelSet, ...]]
@@ -60,7 +72,9 @@ class Evaluation:
         before: GroupState,
         written: WrittenSeries,
         *,
+        profiles: Mapping[str, Profile],
         now_ms: int,
+        wall_ms: int,
     ) -> None:
         self._session = session
         self._services = session.services
@@ -69,72 +83,117 @@ class Evaluation:
         self._before = before
         self._written = written
         self._now_ms = now_ms
-        self._query_ms = now_ms - group.options.query_offset_ms
-        self._rules = dict(list_keyed_rules(group)) if group.options.enabled else {}
+        self._wall_ms = wall_ms
+        self._query_ms = now_ms - (group.options.query_offset_ms or 0)
+        self._profiles = profiles
+        self._rules = {key: profile.rule for key, profile in profiles.items()}
+        self._refreshed: set[RelationName] = set()
         #: By the key of each rule, the samples that are yet to be written.
         self._unwritten: dict[str, Values] = {}
-        self._room_bytes = limits.GROUP_ALERT_BYTES_MAX
-        #: The keys of the rules whose new alerts have found no room.
-        self._crowded: set[str] = set()
-        self._failed_metrics: set[str] = set()
         #: The tables that the current rule and its templates have read.
         self._rule_tables: set[RelationName] = set()
-        self.states: dict[str, RuleState] = {}
+        self.states = {key: state for key, state in before.rules.items() if key in profiles}
+        failed = (self._rules[key] for key, state in self.states.items() if state.failures)
+        self._failed_metrics = {rule.name for rule in failed if rule.kind == "recording"}
+        #: The keys of the rules that an outage has kept from recording, and that are evaluated for this time again.
+        self._retried: set[str] = set()
+        self.has_fired_ahead = False
         self.transitions = Transitions(before.evaluations + 1, now_ms)
         self.tables = set(before.tables)
         self.is_private = before.is_private
 
-    async def run(self) -> None:
-        """Evaluate all rules, and end the alerts and series of those that are gone or paused."""
+    async def run(self, turns: Mapping[str, Turn]) -> None:
+        """Evaluate the rules whose turn it is, and end the alerts of those that are gone or paused."""
         for key, gone in self._before.rules.items():
             if key not in self._rules:
-                await trio.to_thread.run_sync(self._end_rule, key, gone)
-        for key, rule in self._rules.items():
-            if self._must_write_before(rule):
+                await trio.to_thread.run_sync(self._end_alerts, gone)
+        self._failed_metrics -= {self._rules[key].name for key in turns}
+        for key, turn in turns.items():
+            if turn.stopped_ms:
+                await self._look_ahead(key, turn)
+                continue
+            if self._must_write_before(self._rules[key]):
                 await self._write()
             started = self._services.clock.monotonic()
             self.states[key] = old = self._before.rules.get(key, NO_RULE_STATE)
             try:
-                await self._evaluate(key, rule, old)
+                await self._evaluate(key, old, turn)
             except Exception as error:  # Not even a bug in one query may silence the other rules.
                 self._fail_with(key, error)
-            duration_ms = (self._services.clock.monotonic() - started) * 1000
-            self.states[key] = replace(self.states[key], evaluated_ms=self._now_ms, duration_ms=duration_ms)
+            self.states[key] = replace(
+                self.states[key],
+                evaluated_ms=self._wall_ms if self._profiles[key].reads_promql else self._now_ms,
+                scheduled_ms=self._now_ms,
+                is_retrying=False,
+                duration_ms=(self._services.clock.monotonic() - started) * 1000,
+            )
             await trio.lowlevel.checkpoint()
         await self._write()
+        for key in self._retried:
+            scheduled_ms = self._before.rules[key].scheduled_ms
+            self.states[key] = replace(
+                self.states[key], scheduled_ms=scheduled_ms, evaluated_ms=self._wall_ms, is_retrying=True
+            )
 
-    def _end_rule(self, key: str, gone: RuleState) -> None:
+    async def end_series(self, recorders: Recorders) -> None:
+        """End the series of the rules that are gone or paused, unless another group goes on recording them."""
+        schema = self._group.series_schema
+        # The markers must not bring back a table that was dropped with its schema.
+        has_table = self._services.cluster.state.table(RelationName(schema, "samples")) is not None
+        continued = [labels for key in self._rules for labels in self._written.get(key, ())]
+        for key in sorted(self._written.keys() - self._rules.keys()):
+            series = self._written.pop(key)
+            if has_table and not recorders.is_recorded(schema, key):
+                self._unwritten[key] = await trio.to_thread.run_sync(_make_markers, series, continued)
+        await self._write()
+
+    def _end_alerts(self, gone: RuleState) -> None:
         for alert in gone.alerts:
             self.transitions.end(alert)
-        # The markers must not bring back a table that was dropped with its schema.
-        if self._services.cluster.state.table(RelationName(self._group.series_schema, "samples")) is None:
-            self._written.pop(key, None)
-        self._queue(key, {})
 
-    async def _evaluate(self, key: str, rule: Rule, old: RuleState) -> None:
+    async def _evaluate(self, key: str, old: RuleState, turn: Turn) -> None:
         group, now_ms = self._group, self._now_ms
-        self._rule_tables.clear()
-        answer = await self._query(group, rule, self._query_ms)
+        profile = self._profiles[key]
+        rule = profile.rule
+        answer = await self._query(profile, old, turn)
         checksum = zlib.crc32(repr((rule.query, group.sources)).encode())
         # PromQL leaves out a table that is dropped, closed or forbidden, where SQL fails.
         is_comparable = rule.language == "promql" and checksum == old.query_checksum
         lost = [table for table in old.tables if table not in answer.tables] if is_comparable else []
         doubt = f"The rule cannot read {lost[0]} any more" if lost else self._find_doubt(rule, old, answer)
-        gap_ms = 0 if old.answered_ms is None else now_ms - old.answered_ms - group.options.interval_ms
+        elapsed_ms = 0 if old.answered_ms is None else now_ms - old.answered_ms
+        gap_ms = elapsed_ms - group.options.interval_ms
         held_until_ms = now_ms + limits.RULE_HOLD_MS
-        if not doubt and gap_ms <= limits.RULE_GAP_MS:
+        if not doubt and gap_ms <= limits.RULE_GAP_MS and not turn.is_in_hole:
             held_until_ms = min(old.held_until_ms, held_until_ms)
-        is_complete = now_ms >= held_until_ms
+        is_complete = now_ms >= held_until_ms and not answer.is_cut
+        dropped = size_bytes = 0
         alerts: tuple[Alert, ...] = ()
         if rule.kind == "recording":
             record = partial(self._record, key, rule, answer, is_complete=is_complete)
             has_held = await run_step(record, is_quick=len(answer.samples) <= limits.RULE_INLINE_ROWS)
         elif answer.samples or old.alerts or key in self._written:
-            found = await self._make_alerts(rule, answer.samples)
-            writes_series = self._writes_alert_series(rule, answer)
-            advance = partial(self._advance, key, old, found, is_complete=is_complete, writes_series=writes_series)
+            found, dropped = await self._make_alerts(key, old, answer.samples)
+            changes = Transitions(self._before.evaluations + 1, now_ms)
+            advance = partial(
+                changes.advance,
+                rule,
+                old.alerts,
+                found,
+                is_complete=is_complete,
+                may_fire=not turn.is_in_hole,
+                elapsed_ms=elapsed_ms,
+                skipped_ms=gap_ms if gap_ms > limits.RULE_TARDY_MS else 0,
+                ahead_ms=old.ahead_ms,
+            )
             is_quick = len(found) + len(old.alerts) <= limits.RULE_INLINE_ROWS // 4
-            alerts, has_held = await run_step(advance, is_quick=is_quick)
+            alerts = await run_step(advance, is_quick=is_quick)
+            size_bytes = await run_step(lambda: sum(map(measure_alert, alerts)), is_quick=is_quick)
+            if self._writes_alert_series(rule, answer):
+                await run_step(partial(self._queue_alerts, key, old, alerts), is_quick=is_quick)
+            self.transitions.events += changes.events
+            self.transitions.resolved += changes.resolved
+            has_held = changes.has_held
         else:
             has_held = False
         # A dropped table is forgotten once it is clear that the rule can do without it.
@@ -146,11 +205,75 @@ class Evaluation:
             held_until_ms=held_until_ms,
             tables=(*answer.tables, *lost) if is_missed else answer.tables,
             query_checksum=checksum,
+            size_bytes=size_bytes,
+            dropped=max(dropped, int(answer.is_cut)),
+            ahead_ms=old.ahead_ms if now_ms < old.ahead_ms <= self._wall_ms else 0,
+            seen_ahead=old.seen_ahead if now_ms < old.ahead_ms else (),
+            is_heartbeat=profile.is_constant,
+            error=_CROWDED if dropped or answer.is_cut else answer.warning,
         )
         if doubt and (has_held or is_missed):
             self._fail(key, f"{doubt}, so its result may be incomplete")
-        elif key in self._crowded:
-            self._fail(key, "The rule has exceeded its limit, so new alerts wait until earlier ones have ended")
+
+    async def _query(self, profile: Profile, old: RuleState, turn: Turn) -> Answer:
+        rule = profile.rule
+        self._rule_tables.clear()
+        # The samples of agents have long been visible, but rows and recorded series may have been written just now.
+        reads_other_groups = any(recorder.group.id != self._group.id for recorder in profile.recorders)
+        is_catching_up = turn.ready_ms - self._now_ms >= self._group.options.interval_ms
+        needs_refresh = rule.language == "sql" or reads_other_groups or is_catching_up
+        is_refreshed = needs_refresh and not self._refreshed.issuperset(profile.tables)
+        answer = await run_query(
+            self._session, self._group, rule, profile.scope, time_ms=self._query_ms, is_refreshed=is_refreshed
+        )
+        if is_refreshed and rule.language == "promql":  # SQL refreshes only the partitions that it scans.
+            self._refreshed.update(profile.tables)
+        is_shown = rule.kind == "alerting" and bool(answer.samples or old.alerts)
+        await self._note_tables(rule, answer, self._query_ms, is_shown=is_shown)
+        return answer
+
+    async def _look_ahead(self, key: str, turn: Turn) -> None:
+        """Fire the alerts of a waiting rule that its stalled senders cannot change. Everything else waits for them."""
+        profile = self._profiles[key]
+        old = self.states[key]
+        self.states[key] = replace(old, ahead_ms=self._now_ms, seen_ahead=())
+        with suppress(CrateError, Condition):  # The rule reports its errors when it gets to this time itself.
+            answer = await self._query(profile, old, turn)
+            if not answer.samples:
+                return
+            found, _ = await self._make_alerts(key, old, answer.samples)
+            seen, ripe = await trio.to_thread.run_sync(follow_ahead, profile.rule, old, found, self._now_ms)
+            self.states[key] = replace(self.states[key], seen_ahead=seen)
+            if not ripe or self._query_ms <= turn.stopped_ms:
+                return
+            samples = await self._select_final(profile, answer.samples, silent_ms=self._query_ms - turn.stopped_ms)
+            final, _ = await self._make_alerts(key, old, samples)
+            ripe = {labels: alert for labels, alert in ripe.items() if labels in final}
+            if ripe:
+                alerts = await trio.to_thread.run_sync(self.transitions.fire, old.alerts, ripe)
+                size_bytes = await trio.to_thread.run_sync(lambda: sum(map(measure_alert, alerts)))
+                self.states[key] = replace(self.states[key], alerts=alerts, size_bytes=size_bytes)
+                self.has_fired_ahead = True
+
+    async def _select_final(self, profile: Profile, samples: list[Sample], *, silent_ms: int) -> list[Sample]:
+        """Return the results that depend on no series which has had no sample for so long."""
+        query = await trio.to_thread.run_sync(parse_query, profile.rule.query)
+        partitioning = find_partitioning(query, profile.scope.external_labels)
+        texts = write_stopped_queries(query, partitioning, silent_ms=silent_ms)
+        if texts is None:
+            return []
+        group = replace(self._group, options=replace(self._group.options, limit=0))
+        stopped: list[Sample] = []
+        for text in texts:
+            # As a recording rule, it fails instead of returning a part of its result.
+            rule = replace(profile.rule, kind="recording", query=text)
+            stopped += (await run_query(self._session, group, rule, profile.scope, time_ms=self._query_ms)).samples
+
+        def select() -> list[Sample]:
+            partitions = {partitioning.project(series.labels) for series in stopped}
+            return [sample for sample in samples if partitioning.project(sample.labels) not in partitions]
+
+        return await trio.to_thread.run_sync(select)
 
     def _find_doubt(self, rule: Rule, old: RuleState, answer: Answer) -> str:
         """Return why the tables may lack their latest rows, or nothing."""
@@ -176,11 +299,26 @@ class Evaluation:
             self._unwritten[key] = series
         return any(labels not in series for labels in self._written.get(key, ()))
 
-    async def _make_alerts(self, rule: Rule, samples: list[Sample]) -> dict[LabelSet, Alert]:
+    async def _make_alerts(self, key: str, old: RuleState, samples: list[Sample]) -> FoundAlerts:
         """Expand a rule's templates on a worker thread, and again after running the queries that they call."""
         answers: dict[str, list[Sample] | None] = {}
         identity = read_identity(self._services.cluster.state)
-        make = partial(make_alerts, rule, samples, identity, answers, now_ms=self._now_ms, bytes_max=self._room_bytes)
+        profile = self._profiles[key]
+        # A large outage leaves a little room, so that it does not silence the group's other rules.
+        free_bytes = limits.GROUP_ALERT_BYTES_MAX - sum(state.size_bytes for state in self.states.values())
+        room = Room(limits.RULE_ALERTS_MAX, (free_bytes + old.size_bytes) * 15 // 16)
+        make = partial(
+            make_alerts,
+            profile.rule,
+            samples,
+            identity,
+            answers,
+            now_ms=self._now_ms,
+            active=old.alerts,
+            room=room,
+            aggregate_labels=profile.aggregate_labels,
+        )
+        scope = replace(profile.scope, schema="" if self._group.sources else self._group.name.schema)
         group, rows = replace(self._group, options=replace(self._group.options, limit=0)), 0
         for _ in range(limits.RULE_TEMPLATE_ROUNDS_MAX):
             try:
@@ -192,40 +330,34 @@ class Evaluation:
                 if len(answers) <= limits.RULE_TEMPLATE_QUERIES_MAX and rows <= limits.RULE_SERIES_MAX:
                     with suppress(CrateError):
                         # As in Prometheus, the group's offset does not apply here.
-                        answer = await self._query(group, replace(rule, language="promql", query=text), self._now_ms)
+                        asked = replace(profile.rule, language="promql", query=text)
+                        answer = await run_query(self._session, group, asked, scope, time_ms=self._now_ms)
+                        await self._note_tables(asked, answer, self._now_ms, is_shown=True)
                         answers[text], rows = answer.samples, rows + len(answer.samples)
         return await trio.to_thread.run_sync(partial(make, is_last_round=True))
 
-    async def _query(self, group: RuleGroup, rule: Rule, time_ms: int) -> Answer:
-        answer = await run_query(self._session, group, rule, time_ms)
-        self._rule_tables.update(answer.tables)
-        self.tables.update(answer.tables)
-        self.is_private |= answer.is_private
-        return answer
+    async def _note_tables(self, rule: Rule, answer: Answer, time_ms: int, *, is_shown: bool) -> None:
+        """Note the tables that a user must be able to read in order to see the alerts from an answer.
 
-    def _advance(
-        self, key: str, old: RuleState, found: dict[LabelSet, Alert], *, is_complete: bool, writes_series: bool
-    ) -> tuple[tuple[Alert, ...], bool]:
-        """Return a rule's new alerts, and whether an incomplete result lacks some."""
-        rule, changes = self._rules[key], Transitions(self._before.evaluations + 1, self._now_ms)
-        alerts = changes.advance(rule, old.alerts, found, is_complete=is_complete)
-        size_bytes = sum(map(measure_alert, alerts))
-        if len(alerts) > find_rows_max(self._group, rule) or size_bytes > self._room_bytes:
-            # The result is within the limits, but not together with the alerts that are kept without a row. Those must
-            # still be able to end, so only the new ones wait.
-            known = {to_label_set(alert.labels) for alert in old.alerts}
-            found = {labels: alert for labels, alert in found.items() if labels in known}
-            changes = Transitions(self._before.evaluations + 1, self._now_ms)
-            alerts = changes.advance(rule, old.alerts, found, is_complete=is_complete)
-            self._crowded.add(key)
-        self._room_bytes -= size_bytes
-        self.transitions.events += changes.events
-        self.transitions.resolved += changes.resolved
-        if writes_series:
-            if key not in self._written:  # Another node may have written them.
-                self._written[key] = tuple(describe_alerts(old.alerts))
-            self._queue(key, describe_alerts(alerts))
-        return alerts, changes.has_held
+        Every query without sources scans the metrics of OTLP, so that table counts only if it has one of the query's.
+        """
+        tables = set(answer.tables)
+        if rule.language == "promql" and not self._group.sources and _OTLP_METRICS in tables:
+            if not (is_shown and await has_metrics(self._session, _OTLP_METRICS.schema, rule.query, time_ms)):
+                tables.remove(_OTLP_METRICS)
+        self._rule_tables |= tables
+        self.tables |= tables
+        self.is_private |= answer.is_private
+
+    def _queue_alerts(self, key: str, old: RuleState, alerts: tuple[Alert, ...]) -> None:
+        if key not in self._written:  # Another node may have written them.
+            self._written[key] = tuple(describe_alerts(old.alerts))
+        if old.ahead_ms > self._now_ms:  # Some have fired ahead of this time.
+            begun = (alert for alert in alerts if alert.active_ms <= self._now_ms)
+            alerts = tuple(
+                replace(alert, fired_ms=None) if (alert.fired_ms or 0) > self._now_ms else alert for alert in begun
+            )
+        self._queue(key, describe_alerts(alerts))
 
     def _writes_alert_series(self, rule: Rule, answer: Answer) -> bool:
         """Return True if ``ALERTS`` was asked for, or has a table whose readers learn nothing of other tables."""
@@ -281,7 +413,13 @@ class Evaluation:
     def _fail_with(self, key: str, error: Exception, prefix: str = "") -> None:
         if not isinstance(error, CrateError | Condition) and not self._before.rules.get(key, NO_RULE_STATE).failures:
             logger.error("a rule of group %s has failed", self._group.name, exc_info=error)
-        self._fail(key, prefix + mask_secrets(describe_error(error)))
+        self._fail(key, prefix + mask_prose(describe_error(error)))
+        old = self._before.rules.get(key, NO_RULE_STATE)
+        is_passing = isinstance(error, Condition) or (isinstance(error, CrateError) and is_outage(error))
+        has_time = old.failures * limits.RULE_RETRY_MAX_S * 1000 < limits.SENDER_WAIT_MS
+        would_leave_hole = self._rules[key].kind == "recording" and self._profiles[key].is_repeatable
+        if is_passing and has_time and would_leave_hole and old.scheduled_ms is not None:
+            self._retried.add(key)
 
     def _fail(self, key: str, message: str) -> None:
         failures = self._before.rules.get(key, NO_RULE_STATE).failures + 1
@@ -290,3 +428,8 @@ class Evaluation:
         )
         if (rule := self._rules[key]).kind == "recording":
             self._failed_metrics.add(rule.name)
+
+
+def _make_markers(series: Iterable[LabelSet], continued: Iterable[LabelSet]) -> Values:
+    """Return the markers that end some series, apart from those that another rule of the group continues."""
+    return dict.fromkeys(sorted(set(series).difference(continued)))

@@ -6,11 +6,11 @@ import itertools
 import math
 import zlib
 from collections import defaultdict
-from collections.abc import Sequence
-from contextlib import aclosing, suppress
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import field
 from functools import partial
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 import trio
@@ -21,18 +21,29 @@ from cratepy.background import Pause
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, RemoteFailed, ResourceUnknown
 from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
-from cratepy.model.cluster.rule_states import Alert, AlertEvent, Delivery, GroupState
+from cratepy.model.catalog.rules import Rule
+from cratepy.model.cluster.rule_states import NO_GROUP_STATE, Alert, AlertEvent, Delivery, GroupState, read_identity
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.outbound.receivers import post
 from cratepy.records import dataclass
 from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.promql.api_calls import run_step
 from cratepy.server.rules import notifier
+from cratepy.server.rules.built_in_alerts import describe_rule_problems, describe_silent_sender
 from cratepy.server.rules.evaluation import Evaluation, WrittenSeries
-from cratepy.server.rules.placement import choose_node, find_next_slot
+from cratepy.server.rules.group_sources import GroupSources
+from cratepy.server.rules.placement import choose_node
+from cratepy.server.rules.profiles import Profile
 from cratepy.server.rules.queries import open_session
+from cratepy.server.rules.recorders import RecorderCache
+from cratepy.server.rules.sender_watch import SenderWatch, has_majority, read_sender_wait_ms
 from cratepy.server.rules.store import StateStore
-from cratepy.server.rules.transitions import measure_alert, read_identity
+from cratepy.server.rules.timing import Backlog, Timing, Turn, find_stopped_ms
+from cratepy.server.rules.transitions import LabelSet, Transitions, measure_alert, to_label_set
 from cratepy.server.session.session import SessionServices
+
+#: Built-in alerts fire and end without any delay.
+_BUILT_IN_RULE: Final = Rule(name="", kind="alerting", language="sql", query="")
 
 _Entry = TypeVar("_Entry", Alert, AlertEvent)
 
@@ -44,6 +55,8 @@ class RuleResources:
     cluster: ClusterService
     services: SessionServices
     store: StateStore
+    watch: SenderWatch
+    recorders: RecorderCache = field(default_factory=RecorderCache)
     load: IngestLoad
     outside: ExternalAccessPolicy
     takeovers: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(limits.RULE_TAKEOVERS_MAX))
@@ -69,6 +82,13 @@ class GroupRunner:
         #: The epoch in which this node has made sure that it has the newest state.
         self._fetched_in = -1
         self._written: WrittenSeries = {}
+        self._sources = GroupSources(resources.services, resources.watch, resources.recorders)
+        self._backlog = Backlog()
+        #: The last definition that this node has found to be new, and when it did.
+        self._changed_checksum: int | None = None
+        self._changed_ms = 0
+        #: Since when the group has been trying to complete a round.
+        self._busy_since: float | None = None
         self._retry_s: dict[str, float] = {}
         #: By receiver, the keys of the messages that it has accepted since it last had all.
         self._accepted: dict[str, set[object]] = {}
@@ -85,25 +105,109 @@ class GroupRunner:
         self._is_redefined.set()
         return True
 
+    @property
+    def is_stuck(self) -> bool:
+        """True if a takeover or an evaluation has not ended for minutes."""
+        return self._busy_since is not None and trio.current_time() - self._busy_since > limits.RULES_STUCK_S
+
     async def evaluate(self) -> Pause:
-        """Evaluate the group if that is due, and return the time until it is."""
+        """Evaluate the rules that are due and have their data, and return the time until others may be."""
         self._is_redefined = trio.Event()
         pause = partial(Pause, until=self._is_redefined.wait)
-        if not await self._take_over():
+        if self._busy_since is None:
+            self._busy_since = trio.current_time()
+        if not await self._take_over() or not self._resources.watch.is_informed:
             return pause(limits.RULE_RETRY_FIRST_S)
-        group, state, now_ms = self.group, self._store.get(self.group.id), self._clock.wall_ms()
-        interval_ms, due_ms = group.options.interval_ms, now_ms
-        if state.checksum == self._checksum and state.evaluated_ms is not None:
-            if not group.options.enabled:
-                return pause()
-            if state.evaluated_ms <= now_ms + limits.RULE_GAP_MS:  # Otherwise a clock was far ahead.
-                due_ms = find_next_slot(group, state.evaluated_ms)
-        if due_ms > now_ms:
-            return pause((due_ms - now_ms) / 1000)
-        async with self._resources.turns[group.owner]:
-            missed = max(self._clock.wall_ms() - due_ms, 0) // interval_ms
-            is_kept = await self._evaluate_at(due_ms + missed * interval_ms, missed=missed)
-        return pause(0 if is_kept else limits.RULE_RETRY_FIRST_S)
+        async with self._resources.turns[self.group.owner]:
+            wait_s = await self._run_round()
+        if wait_s is None:
+            return pause(limits.RULE_RETRY_FIRST_S)
+        self._busy_since = None
+        return pause(wait_s)
+
+    async def _run_round(self) -> float | None:
+        """Evaluate each rule at most once. Return the seconds until the next round, or None if it is discarded."""
+        group = self.group
+        checksum = self._checksum
+        await self._sources.update(group)
+        state = self._store.get(group.id)
+        now_ms = self._clock.wall_ms()
+        if checksum not in (state.checksum, self._changed_checksum):
+            self._changed_checksum = checksum
+            self._changed_ms = now_ms
+        has_ended_series = not self._written.keys() <= self._sources.profiles.keys()
+        if has_ended_series and now_ms >= self._changed_ms + limits.RULE_MOVE_MS:
+            await self._end_series(group, self._sources.profiles)
+        turns = await self._find_turns(group, now_ms)
+        by_time: dict[int, dict[str, Turn]] = {}
+        for key, turn in turns.items():
+            if turn.is_ready:
+                by_time.setdefault(turn.time_ms, {})[key] = turn
+        if not by_time:
+            known = {to_label_set(alert.labels) for alert in state.built_in}
+            if checksum != state.checksum or self._find_built_in(group, state).keys() != known:
+                by_time[now_ms] = {}
+        for time_ms in sorted(by_time):
+            if not await self._evaluate_at(group, checksum, time_ms, by_time[time_ms]):
+                return None
+        if by_time:
+            return 0
+        waits_s = [(turn.wake_ms - now_ms) / 1000 for turn in turns.values()]
+        waits_s = [wait_s if wait_s > 0 else limits.SENDER_EXCHANGE_S for wait_s in waits_s]
+        if has_ended_series or state.built_in:
+            waits_s.append(limits.RULE_RETRY_FIRST_S)
+        return min(waits_s, default=math.inf)
+
+    async def _find_turns(self, group: RuleGroup, now_ms: int) -> dict[str, Turn]:
+        timing = Timing(
+            group=group,
+            states=self._resources.services.rule_states,
+            now_ms=now_ms,
+            changed_ms=self._changed_ms,
+            resumed_ms=self._resources.watch.resumed_ms,
+            catch_up_ms=read_sender_wait_ms(self._cluster.state) + limits.RULE_CATCH_UP_MS,
+            is_overloaded=self._backlog.is_overloaded,
+        )
+        turns: dict[str, Turn] = {}
+        ahead: dict[str, Turn] = {}
+        for key, profile in self._sources.profiles.items():
+            sources = list(self._sources.find_progress(key).values())
+            turns[key] = timing.find_turn(key, profile, sources, turns)
+            if not turns[key].is_ready and (turn := timing.find_turn_ahead(key, profile, sources)) is not None:
+                ahead[key] = turn
+            if len(turns) % limits.RULE_INLINE_ROWS == 0:
+                await trio.lowlevel.checkpoint()
+        behind_ms = max((turn.ready_ms - turn.time_ms for turn in turns.values()), default=0)
+        self._backlog.note(now_ms=now_ms, behind_ms=behind_ms - group.options.interval_ms)
+        return turns | ahead
+
+    async def _is_stall_confirmed(self, turns: Mapping[str, Turn]) -> bool:
+        """Return False if a stalled sender may have delivered a part of its backlog while rules looked ahead."""
+        await trio.sleep(3 * limits.SENDER_EXCHANGE_S)  # Its receipts may be on their way.
+        for key, turn in turns.items():
+            sources = self._sources.find_progress(key).values()
+            is_moving = any(source.running_ms <= turn.time_ms for source in sources)
+            if turn.stopped_ms and (is_moving or find_stopped_ms(sources) != turn.stopped_ms):
+                return False
+        return True
+
+    def _find_built_in(self, group: RuleGroup, state: GroupState) -> dict[LabelSet, Alert]:
+        """Return the built-in alerts that should fire for a state."""
+        now_ms = self._clock.wall_ms()
+        alerts = list(describe_rule_problems(group, self._sources.profiles, state.rules, now_ms))
+        for source, sender in self._sources.list_silent():
+            alert = describe_silent_sender(group, source, sender, now_ms)
+            if any(known.labels == alert.labels for known in state.built_in) or not self._is_raised_elsewhere(alert):
+                alerts.append(alert)
+        return {to_label_set(alert.labels): alert for alert in alerts}
+
+    def _is_raised_elsewhere(self, alert: Alert) -> bool:
+        """Return True if another group tells all receivers of this one about an alert."""
+        for state in self._resources.services.rule_states.values():
+            if state.built_in and any(known.labels == alert.labels for known in state.built_in):
+                if all(name in state.deliveries and not state.deliveries[name].error for name in self.receivers):
+                    return True
+        return False
 
     async def notify(self, name: str) -> Pause:
         """Send a receiver what it lacks, and return the time until that has to be repeated."""
@@ -120,7 +224,8 @@ class GroupRunner:
             self._retry_s[name] = min(2 * wait_s, limits.RULE_RETRY_MAX_S)
         else:
             delivery = Delivery(max(_find_last_change(state), before.evaluation))
-            wait_s = limits.ALERT_RESEND_S if is_sent else math.inf
+            has_heartbeat = any(rule.is_heartbeat for rule in state.rules.values())  # It may have been left out.
+            wait_s = limits.ALERT_RESEND_S if is_sent or has_heartbeat else math.inf
             self._retry_s.pop(name, None)
         state = self._store.get(self.group.id)
         if delivery != state.deliveries.get(name) and self._is_in_charge():
@@ -141,20 +246,22 @@ class GroupRunner:
             state = await trio.to_thread.run_sync(
                 notifier.without_false_ends, cluster, known, receiver, self.group, state
             )
+        if receiver.type == "alertmanager":
+            oldest_ms = self._clock.wall_ms() - self.group.options.interval_ms - limits.RULE_GAP_MS
+            state = notifier.without_heartbeats(state, before_ms=oldest_ms if has_majority(self._cluster) else math.inf)
         encode = partial(
             notifier.encode_messages,
             delivered=_find_delivery(state, name).evaluation,
             now_ms=self._clock.wall_ms(),
-            interval_ms=self.group.options.interval_ms,
         )
-        messages = await trio.to_thread.run_sync(encode, receiver, state, read_identity(cluster))
+        messages = await trio.to_thread.run_sync(encode, receiver, self.group, state, read_identity(cluster))
         accepted = self._accepted[name] = self._accepted.get(name, set()) & {message.key for message in messages}
         refusal, refused_alerts, limiter = 0, set[str](), resources.senders[receiver.key]
         for body, key in messages:
             if key is not None and (key in accepted or key[0] in refused_alerts):
                 continue
-            post = partial(notifier.post, receiver, body, resources.outside, named_by)
-            status = await trio.to_thread.run_sync(post, limiter=limiter, abandon_on_cancel=True)
+            request = partial(post, receiver, body, resources.outside, named_by)
+            status = await trio.to_thread.run_sync(request, limiter=limiter, abandon_on_cancel=True)
             if 200 <= status < 300:
                 accepted.add(key)
                 continue
@@ -170,16 +277,24 @@ class GroupRunner:
 
     async def retire(self, before: GroupState) -> None:
         """End the alerts and series of a dropped group, and try once to tell each receiver."""
-        group = replace(self.group, options=replace(self.group.options, enabled=False))
-        state = await self._run_rules(group, before, self._clock.wall_ms())
+        now_ms = self._clock.wall_ms()
+        async with self._open_evaluation(self.group, before, {}, now_ms) as evaluation:
+            await evaluation.run({})
+        state = await trio.to_thread.run_sync(_conclude, evaluation, before, {}, now_ms)
         for name in self.receivers:
             with suppress(CrateError):
                 await self.send(name, state)
+        if self._written:
+            await trio.sleep(limits.RULE_MOVE_MS / 1000)
+            await self._end_series(self.group, {})
+
+    async def _end_series(self, group: RuleGroup, profiles: Mapping[str, Profile]) -> None:
+        recorders = await self._resources.recorders.get(self._cluster.state)
+        async with self._open_evaluation(group, NO_GROUP_STATE, profiles, self._clock.wall_ms()) as evaluation:
+            await evaluation.end_series(recorders)
 
     def _is_assigned(self) -> bool:
-        state = self._cluster.state
-        has_majority = self._cluster.has_master or len(state.nodes) == 1
-        return has_majority and choose_node(state, self.group) == self._cluster.node_id
+        return has_majority(self._cluster) and choose_node(self._cluster.state, self.group) == self._cluster.node_id
 
     def _is_in_charge(self) -> bool:
         """Return True if no other node can have a newer state, as far as this node knows."""
@@ -195,11 +310,22 @@ class GroupRunner:
                         await self._store.commit(self.group.id, state, is_durable=False)  # For a new member.
         return self._is_in_charge()
 
-    async def _evaluate_at(self, now_ms: int, *, missed: int) -> bool:
-        """Evaluate the group and commit the outcome. Return False if it had to be discarded."""
-        group, checksum, before = self.group, self._checksum, self._store.get(self.group.id)
-        state = await self._run_rules(group, before, now_ms)
+    async def _evaluate_at(self, group: RuleGroup, checksum: int, time_ms: int, turns: Mapping[str, Turn]) -> bool:
+        """Evaluate some rules for a time, and commit the outcome. Return False if it had to be discarded."""
+        before = self._store.get(group.id)
+        resumed_ms = self._resources.watch.resumed_ms
+        async with self._open_evaluation(group, before, self._sources.profiles, time_ms) as evaluation:
+            await evaluation.run(turns)
+        if resumed_ms != self._resources.watch.resumed_ms:
+            return False  # What has failed during an outage is tried again.
+        if evaluation.has_fired_ahead and not await self._is_stall_confirmed(turns):
+            return False
+        built_in = self._find_built_in(group, replace(before, rules=evaluation.states))
+        conclude = partial(_conclude, evaluation, before, built_in, self._clock.wall_ms())
+        state = await run_step(conclude, is_quick=not evaluation.transitions.events)
+        missed = max((turn.missed for turn in turns.values()), default=0)
         has_events = state.history is not before.history
+        has_events |= built_in.keys() != {to_label_set(alert.labels) for alert in before.built_in}
         if has_events and len(self._cluster.state.nodes) > 1:
             try:  # A node that is cut off without knowing it has read outdated replicas.
                 await self._cluster.catch_up()
@@ -217,19 +343,25 @@ class GroupRunner:
             self._announce()
         return True
 
-    async def _run_rules(self, group: RuleGroup, before: GroupState, now_ms: int) -> GroupState:
-        async with aclosing(open_session(self._resources.services, group)) as session:
-            evaluation = Evaluation(session, self._resources.load, group, before, self._written, now_ms=now_ms)
-            await evaluation.run()
-        conclude = partial(_conclude, evaluation, before, now_ms)
-        return await run_step(conclude, is_quick=not evaluation.transitions.events)
+    @asynccontextmanager
+    async def _open_evaluation(
+        self, group: RuleGroup, before: GroupState, profiles: Mapping[str, Profile], time_ms: int
+    ) -> AsyncIterator[Evaluation]:
+        load = self._resources.load
+        wall_ms = self._clock.wall_ms()
+        async with aclosing(open_session(self._resources.services, group, time_ms)) as session:
+            yield Evaluation(
+                session, load, group, before, self._written, profiles=profiles, now_ms=time_ms, wall_ms=wall_ms
+            )
 
     def _announce(self) -> None:
         self._has_news.set()
         self._has_news = trio.Event()
 
 
-def _conclude(evaluation: Evaluation, before: GroupState, now_ms: int) -> GroupState:
+def _conclude(
+    evaluation: Evaluation, before: GroupState, built_in: Mapping[LabelSet, Alert], now_ms: int
+) -> GroupState:
     """Return the state after an evaluation, without the resolved alerts that no receiver needs any more."""
     changes, history = evaluation.transitions, before.history
     delivered = min((delivery.evaluation for delivery in before.deliveries.values()), default=math.inf)
@@ -238,8 +370,13 @@ def _conclude(evaluation: Evaluation, before: GroupState, now_ms: int) -> GroupS
     if changes.events:
         history = _keep_newest((*history, *changes.events), limits.GROUP_HISTORY_BYTES_MAX)
         resolved = _keep_newest((*resolved, *changes.resolved), limits.GROUP_ALERT_BYTES_MAX)
+    problems = Transitions(before.evaluations + 1, now_ms)
+    firing = problems.advance(_BUILT_IN_RULE, before.built_in, built_in, is_complete=True)
+    if problems.resolved:
+        resolved = _keep_newest((*resolved, *problems.resolved), limits.GROUP_ALERT_BYTES_MAX)
     return replace(
         before,
+        built_in=firing,
         evaluations=before.evaluations + 1,
         evaluated_ms=now_ms,
         rules=evaluation.states,
@@ -262,7 +399,7 @@ def _find_delivery(state: GroupState, receiver: str) -> Delivery:
 
 def _find_last_change(state: GroupState) -> int:
     """Return the last evaluation in which one of the kept alerts has fired or was resolved, or 0."""
-    fired_in = max((alert.fired_in for rule in state.rules.values() for alert in rule.alerts), default=0)
+    fired_in = max((alert.fired_in for alert in state.list_firing()), default=0)
     return max(fired_in, state.resolved[-1].resolved_in if state.resolved else 0)
 
 

@@ -24,7 +24,9 @@ from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.promql.routes import load_promql
 from cratepy.server.rules.placement import choose_node
 from cratepy.server.rules.runner import GroupRunner, RuleResources
+from cratepy.server.rules.sender_watch import SenderWatch, has_majority
 from cratepy.server.rules.store import StateStore
+from cratepy.server.rules.watchdog import Watchdog
 from cratepy.server.session.session import SessionServices
 
 _Receivers = dict[str, Receiver | None]
@@ -40,12 +42,15 @@ class RuleSchedule:
         cluster: ClusterService,
         services: SessionServices,
         store: StateStore,
+        watch: SenderWatch,
         load: IngestLoad,
         outside: ExternalAccessPolicy,
     ) -> None:
         # Rules come round in a fixed order, so in the clients' cache they would evict all plans, including their own.
         services = dataclasses.replace(services, compiler=services.compiler.with_own_cache(limits.RULE_PLANS_MAX))
-        self._resources = RuleResources(cluster=cluster, services=services, store=store, load=load, outside=outside)
+        self._resources = RuleResources(
+            cluster=cluster, services=services, store=store, watch=watch, load=load, outside=outside
+        )
         self._cluster, self._store = cluster, store
         self._runners: dict[str, GroupRunner] = {}
         #: By the id of a group and the name of a receiver, or None for the group's evaluation.
@@ -57,10 +62,16 @@ class RuleSchedule:
         """Run until cancelled."""
         tasks = self._cluster.tasks
         await tasks.complete(Task.RULE_STATES, self._store.load)
+        await tasks.complete(Task.RULE_STATES, self._resources.watch.load)
         await tasks.complete(Task.RULE_SCHEDULE, partial(trio.to_thread.run_sync, load_promql))
         async with trio.open_nursery() as nursery:
             nursery.start_soon(tasks.repeat, Task.RULE_STATES, self._store.save_changes)
             nursery.start_soon(tasks.repeat, Task.ALERT_DELIVERY, self._resend_without_master)
+            nursery.start_soon(
+                partial(tasks.repeat, Task.RULE_SCHEDULE, self._resources.watch.exchange, subject="senders")
+            )
+            watchdog = Watchdog(self._resources, self._runners)
+            nursery.start_soon(partial(tasks.repeat, Task.ALERT_DELIVERY, watchdog.check, subject="watchdog"))
             await tasks.repeat(Task.RULE_SCHEDULE, partial(self._follow_state, nursery))
 
     async def _follow_state(self, nursery: trio.Nursery) -> Pause:
@@ -112,9 +123,9 @@ class RuleSchedule:
             nursery.start_soon(run, self._scopes[key], f"task {self._started} of group {key[0]}")
 
     async def _resend_without_master(self) -> Pause:
-        """Keep the firing alerts of all groups from expiring in Alertmanager while no node can evaluate them."""
+        """Keep the firing alerts, except heartbeats, from expiring in Alertmanager while no node can evaluate them."""
         state, wait_for = self._cluster.state, partial(self._cluster.wait_for, timeout_s=math.inf)
-        if self._cluster.has_master or len(state.nodes) == 1:
+        if has_majority(self._cluster):
             self._resends_without_master = 0
             return Pause(limits.ALERT_RESEND_S)
         self._resends_without_master += 1

@@ -11,6 +11,7 @@ from cratepy.background import Task
 from cratepy.cluster.service import ClusterService
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.server.ingest.calls import IngestLoad
+from cratepy.server.rules.sender_watch import SenderWatch
 from cratepy.server.rules.state_files import StateFiles
 from cratepy.server.rules.store import StateStore
 from cratepy.server.statement_services import StatementServices
@@ -26,14 +27,16 @@ class RuleService:
         self._outside = statements.outside
         files = StateFiles(statements.files, statements.store.path)
         self._store = StateStore(cluster, self._services.rule_states, files)
+        self._watch = SenderWatch(cluster, self._services.clock, load.receipts, files)
 
     async def run(self) -> None:
         """Evaluate this node's share of the rules until cancelled."""
         self._store.start()
+        self._watch.start()
         await self._cluster.tasks.complete(Task.RULE_SCHEDULE, self._load_when_needed)
         from cratepy.server.rules.schedule import RuleSchedule
 
-        await RuleSchedule(self._cluster, self._services, self._store, self._load, self._outside).run()
+        await RuleSchedule(self._cluster, self._services, self._store, self._watch, self._load, self._outside).run()
 
     async def _load_when_needed(self) -> None:
         await self._cluster.wait_for(lambda state: bool(state.objects_of_kind(RuleGroup)), timeout_s=math.inf)

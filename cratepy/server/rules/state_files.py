@@ -1,6 +1,7 @@
 """Keeps the state of each group in a file of the node, so that it survives a restart of the whole cluster.
 
-A file is named by the group's id. It has the CRC-32 of the rest in four bytes, and the state as MessagePack.
+A file is named by the group's id. It has the CRC-32 of the rest in four bytes, and the state as MessagePack. The file
+``senders`` next to that directory has the same form.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ import logging
 import zlib
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
@@ -21,28 +22,33 @@ logger = logging.getLogger(__name__)
 
 _TEMPORARY: Final = "unfinished"
 
+_Saved = TypeVar("_Saved")
+
 
 class StateFiles:
-    """The directory ``rules`` of a node. The methods block, and only one thread may call them at a time."""
+    """The directory ``rules`` of a node. The methods block, and only one thread may call each at a time."""
 
     def __init__(self, files: FileSystem, node_path: Path) -> None:
         self._files = files
         self._directory = node_path / "rules"
+        self._senders = node_path / "senders"
 
     def load(self) -> dict[str, GroupState]:
         """Return the states that can be read, by the ids of their groups."""
         files, states = self._files, {}
         for name in files.names(self._directory) if files.exists(self._directory) else ():
-            if name == _TEMPORARY:
-                continue
-            try:
-                data = files.read(self._directory / name)
-                if data[:4] != _compute_checksum(data[4:]):
-                    raise ValueError("its checksum is wrong")
-                states[name] = make_msgpack_decoder(GroupState).decode(data[4:])
-            except (OSError, ValueError, msgspec.DecodeError) as error:
-                logger.warning("the state of alerts in %s is ignored: %s", self._directory / name, error)
+            if name != _TEMPORARY and (state := self._read(self._directory / name, GroupState)) is not None:
+                states[name] = state
         return states
+
+    def load_senders(self, kind: type[_Saved]) -> _Saved | None:
+        """Return what the node knew about the senders of metrics, if that can be read."""
+        return self._read(self._senders, kind) if self._files.exists(self._senders) else None
+
+    def save_senders(self, saved: msgspec.Struct) -> None:
+        """Replace the file of the senders. Raises OSError."""
+        self._write(self._senders, msgspec.msgpack.encode(saved), self._senders.with_suffix(f".{_TEMPORARY}"))
+        self._files.sync_directory(self._senders.parent)
 
     def save(self, states: Mapping[str, GroupState | None]) -> None:
         """Replace the files of these groups, and remove those without a state. Raises OSError."""
@@ -51,13 +57,23 @@ class StateFiles:
             files.make_directory(self._directory)
         for group_id, state in states.items():
             if state is not None:
-                self._write(self._directory / group_id, msgspec.msgpack.encode(state))
+                self._write(self._directory / group_id, msgspec.msgpack.encode(state), self._directory / _TEMPORARY)
             elif files.exists(self._directory / group_id):
                 files.unlink(self._directory / group_id)
         files.sync_directory(self._directory)
 
-    def _write(self, path: Path, data: bytes) -> None:
-        files, temporary = self._files, self._directory / _TEMPORARY
+    def _read(self, path: Path, kind: type[_Saved]) -> _Saved | None:
+        try:
+            data = self._files.read(path)
+            if data[:4] != _compute_checksum(data[4:]):
+                raise ValueError("its checksum is wrong")
+            return make_msgpack_decoder(kind).decode(data[4:])
+        except (OSError, ValueError, msgspec.DecodeError) as error:
+            logger.warning("the state of alerts in %s is ignored: %s", path, error)
+            return None
+
+    def _write(self, path: Path, data: bytes, temporary: Path) -> None:
+        files = self._files
         if files.exists(temporary):
             files.unlink(temporary)
         file = files.create(temporary)

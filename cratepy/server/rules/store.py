@@ -164,7 +164,9 @@ class StateStore:
     def _accept(self, group_id: str, state: GroupState) -> None:
         if state.version > (known := self.get(group_id)).version:
             self._states[group_id] = state
-            if state.durable_version != known.durable_version:
+            # After a restart of all nodes, the evaluations since the saved one are repeated, so it must not get old.
+            minutes = {(version.evaluated_ms or 0) // limits.RULE_GAP_MS for version in (state, known)}
+            if state.durable_version != known.durable_version or len(minutes) > 1:
                 self._mark_unsaved(group_id)
 
     def _mark_unsaved(self, group_id: str) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
@@ -12,10 +13,8 @@ from cratepy import limits
 from cratepy.errors import CircuitBreaking, Condition, CrateError, SQLParseError
 from cratepy.functions.templates.template import parse_template
 from cratepy.model.catalog.rules import Rule
-from cratepy.model.cluster.rule_states import Alert, AlertEvent
-from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.rule_states import Alert, AlertEvent, Identity, RuleState
 from cratepy.model.plan.promql import NAME_LABEL
-from cratepy.model.settings.cluster_settings import EXTERNAL_LABELS, EXTERNAL_URL
 
 #: The sorted names and values of the labels of an alert or series.
 LabelSet = tuple[tuple[str, str], ...]
@@ -28,21 +27,22 @@ class Sample(NamedTuple):
     value: float
 
 
-class Identity(NamedTuple):
-    """The labels and the address by which receivers know this cluster."""
+class Room(NamedTuple):
+    """What the alerts of a rule may take."""
 
-    labels: dict[str, str]
-    url: str
+    alerts_max: int
+    bytes_max: int
+
+
+class FoundAlerts(NamedTuple):
+    """The alerts of a result, and the number of further rows that have found no room."""
+
+    alerts: dict[LabelSet, Alert]
+    dropped: int
 
 
 class QueriesNeeded(Exception):
     """Raised if templates call ``query`` with the texts in ``args``, for which there are no answers yet."""
-
-
-def read_identity(state: ClusterState) -> Identity:
-    pairs = (pair.partition("=") for pair in str(state.setting(EXTERNAL_LABELS) or "").split(","))
-    labels = {name.strip(): value.strip() for name, _, value in pairs if name.strip() and value.strip()}
-    return Identity(labels, str(state.setting(EXTERNAL_URL) or ""))
 
 
 def to_label_set(labels: Mapping[str, str]) -> LabelSet:
@@ -69,15 +69,20 @@ def make_series(rule: Rule, samples: Sequence[Sample]) -> dict[LabelSet, float]:
 
 def make_alerts(
     rule: Rule,
-    samples: Iterable[Sample],
+    samples: Sequence[Sample],
     identity: Identity,
     answers: Mapping[str, list[Sample] | None],
     *,
     now_ms: int,
-    bytes_max: int,
+    active: Sequence[Alert],
+    room: Room,
+    aggregate_labels: Sequence[str] = (),
     is_last_round: bool = False,
-) -> dict[LabelSet, Alert]:
-    """Return a new, pending alert for each sample. Raises CrateError and QueriesNeeded.
+) -> FoundAlerts:
+    """Return a new, pending alert for each sample that has room. Raises CrateError and QueriesNeeded.
+
+    The ``active`` alerts keep their places, so a lack of room ends none. A sample continues one of them even if it has
+    other ``aggregate_labels``.
 
     ``answers`` has the results of the queries in templates, with None for one that has failed. In the last round,
     a query that it lacks counts as failed too.
@@ -112,19 +117,39 @@ def make_alerts(
         except CrateError as error:  # As in Prometheus, the alert matters more than its text.
             return f"<error expanding template: {error.message}>"
 
-    alerts, size_bytes = {}, 0
+    known = {to_label_set(alert.labels): alert for alert in active}
+    blanks = dict.fromkeys(aggregate_labels, "")
+    similar = {to_label_set(alert.labels | blanks): key for key, alert in known.items() if blanks}
+    rows = Counter(to_label_set(sample.labels | blanks) for sample in samples if blanks)
+    alerts: dict[LabelSet, Alert] = {}
+    dropped = 0
+    free_places = room.alerts_max - len(known)
+    free_bytes = room.bytes_max - sum(map(measure_alert, active))
     for sample in samples:
         added = {name: expand(text, sample, is_label=True) for name, text in rule.labels.items()}
         key = to_label_set(sample.labels | added | {NAME_LABEL: "", "alertname": rule.name})
+        if blanks and rows[to_label_set(sample.labels | blanks)] == 1:  # Otherwise they are what tells rows apart.
+            key = similar.get(to_label_set(dict(key) | blanks), key)
         if key in alerts and not needed:
             raise SQLParseError("The query has returned several rows with the same labels, after applying the rule's")
+        old = known.get(key)
+        if old is None and (dropped or free_places <= 0):
+            dropped += 1
+            continue
         annotations = {name: expand(text, sample, is_label=False) for name, text in rule.annotations.items()}
-        alerts[key] = Alert(labels=dict(key), annotations=annotations, value=sample.value, active_ms=now_ms)
-        if (size_bytes := size_bytes + measure_alert(alerts[key])) > bytes_max:
-            raise CircuitBreaking(f"The alerts of the group would exceed {limits.GROUP_ALERT_BYTES_MAX:,} bytes")
+        alert = Alert(labels=dict(key), annotations=annotations, value=sample.value, active_ms=now_ms)
+        growth_bytes = measure_alert(alert) - (0 if old is None else measure_alert(old))
+        if growth_bytes <= max(free_bytes, 0):
+            alerts[key] = alert
+            free_bytes -= growth_bytes
+            free_places -= old is None
+        elif old is None:
+            dropped += 1
+        else:
+            alerts[key] = replace(alert, annotations=old.annotations)
     if needed:
         raise QueriesNeeded(*needed)
-    return alerts
+    return FoundAlerts(alerts, dropped)
 
 
 class Transitions:
@@ -139,28 +164,54 @@ class Transitions:
         self.has_held = False
 
     def advance(
-        self, rule: Rule, before: Iterable[Alert], found: Mapping[LabelSet, Alert], *, is_complete: bool
+        self,
+        rule: Rule,
+        before: Iterable[Alert],
+        found: Mapping[LabelSet, Alert],
+        *,
+        is_complete: bool,
+        may_fire: bool = True,
+        elapsed_ms: int = 0,
+        skipped_ms: int = 0,
+        ahead_ms: int = 0,
     ) -> tuple[Alert, ...]:
-        """Return a rule's alerts after its query has ``found`` these. An incomplete result ends none."""
+        """Return a rule's alerts after its query has ``found`` these. An incomplete result ends none.
+
+        ``elapsed_ms`` have passed since the last result, and ``skipped_ms`` of them were not evaluated. Only the time
+        in which an alert was seen counts towards ``for``. One that has fired at a later time, up to which the rule
+        has looked ahead (``ahead_ms``), stays.
+        """
         known, alerts, now_ms = {to_label_set(alert.labels): alert for alert in before}, [], self._now_ms
         for key, new in found.items():
             old = known.pop(key, None)
             alert = new if old is None else replace(old, annotations=new.annotations, value=new.value, missing_ms=None)
-            if alert.fired_ms is None and now_ms - alert.active_ms >= rule.for_ms:
+            if old is not None:
+                alert = _pause(alert, skipped_ms)
+            if may_fire and alert.fired_ms is None and _is_ripe(rule, alert, now_ms):
                 alert = replace(alert, fired_ms=now_ms, fired_in=self._evaluation)
             if old is None or alert.state != old.state:
                 self.events.append(AlertEvent(now_ms, alert.state, alert.labels, alert.value))
             alerts.append(alert)
         for alert in known.values():
             missing_ms = now_ms if alert.missing_ms is None else min(alert.missing_ms, now_ms)
-            if not is_complete:
-                self.has_held = True
+            if now_ms <= (alert.fired_ms or 0) <= ahead_ms:
                 alerts.append(alert)
+            elif not is_complete:
+                self.has_held = True
+                alerts.append(_pause(alert, elapsed_ms))
             elif alert.fired_ms is not None and now_ms - missing_ms < rule.keep_firing_for_ms:
                 alerts.append(replace(alert, missing_ms=missing_ms))
             else:
                 self.end(alert)
         return tuple(alerts)
+
+    def fire(self, before: Iterable[Alert], ripe: Mapping[LabelSet, Alert]) -> tuple[Alert, ...]:
+        """Return a rule's alerts after these have fired."""
+        alerts = {to_label_set(alert.labels): alert for alert in before}
+        for key, alert in ripe.items():
+            alerts[key] = replace(alert, fired_ms=self._now_ms, fired_in=self._evaluation)
+            self.events.append(AlertEvent(self._now_ms, "firing", alert.labels, alert.value))
+        return tuple(alerts.values())
 
     def end(self, alert: Alert) -> None:
         state = "inactive" if alert.fired_ms is None else "resolved"
@@ -169,3 +220,25 @@ class Transitions:
             # Another node's clock may be ahead, and Alertmanager refuses an alert that ends before it starts.
             resolved_ms = max(self._now_ms, alert.fired_ms)
             self.resolved.append(replace(alert, resolved_ms=resolved_ms, resolved_in=self._evaluation))
+
+
+def follow_ahead(
+    rule: Rule, old: RuleState, found: Mapping[LabelSet, Alert], now_ms: int
+) -> tuple[tuple[Alert, ...], dict[LabelSet, Alert]]:
+    """Return the alerts that a look ahead has found and that do not fire yet, and those whose ``for`` has passed."""
+    firing = {to_label_set(alert.labels) for alert in old.alerts if alert.fired_ms is not None}
+    before = old.seen_ahead if old.ahead_ms > (old.scheduled_ms or 0) else old.alerts
+    waiting = {key: alert for key, alert in found.items() if key not in firing}
+    seen = Transitions(0, now_ms).advance(rule, before, waiting, is_complete=True, may_fire=False)
+    seen = tuple(alert for alert in seen if alert.fired_ms is None)
+    return seen, {to_label_set(alert.labels): alert for alert in seen if _is_ripe(rule, alert, now_ms)}
+
+
+def _is_ripe(rule: Rule, alert: Alert, now_ms: int) -> bool:
+    return now_ms - alert.active_ms - alert.paused_ms >= rule.for_ms
+
+
+def _pause(alert: Alert, pause_ms: int) -> Alert:
+    if pause_ms <= 0 or alert.fired_ms is not None:
+        return alert
+    return replace(alert, paused_ms=alert.paused_ms + pause_ms)

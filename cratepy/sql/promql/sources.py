@@ -51,6 +51,9 @@ _SERIES_COLUMNS: Final = frozenset({"time", "metric", "labels"})
 #: The tables whose rows hold the names of their metrics, each with the columns of its values.
 _STORED: Final[Mapping[str, Sequence[str]]] = {"samples": ("value",), "histograms": HISTOGRAM_FIELDS, "metrics": ()}
 
+#: How the warning of :func:`describe_untrusted` begins.
+UNTRUSTED_WARNING: Final = "The rule does not read"
+
 #: The types of a relation's columns by their names.
 Columns = Mapping[str, DataType]
 
@@ -91,11 +94,12 @@ def find_sources(
     check_may_read(catalog, schemas)
     stored = {source.table: (source, columns) for source, columns in _find_stored(catalog, schemas, matchers, describe)}
     measurements = find_measurements(catalog, schemas, matchers)
+    found = FoundSources(sources=[], yielding=set(), warnings=[])
     if rule_schema:
         for table in catalog.state.look_up(list_untrusted, tuple(measurements), rule_schema):
-            del measurements[table]
+            if describe_fields(catalog, table, measurements.pop(table), matchers):
+                found.warnings.append(describe_untrusted(table))
     tables = list(dict.fromkeys((*stored, *measurements)))
-    found = FoundSources(sources=[], yielding=set(), warnings=[])
     groups = [TableGroup(tables=tables, preferred=[])] if schemas else group_by_precedence(catalog, tables)
     for group in groups:
         preferred = group.preferred
@@ -123,6 +127,14 @@ def find_sources(
                         (source, Precedence(offered=(*source.fields,), preferred=queries) if queries else None)
                     )
     return replace(found, sources=_mark_shared_series(found.sources))
+
+
+def describe_untrusted(table: RelationName) -> str:
+    """Return the warning that a rule leaves a table out."""
+    return (
+        f"{UNTRUSTED_WARNING} {table}, which other users may write. "
+        "To read it, name its schema in the option 'sources' or in the setting promql.schema_order."
+    )
 
 
 def find_schemas_for_any_name(catalog: CatalogView, schemas: Sequence[str], metrics: Sequence[str]) -> Sequence[str]:

@@ -9,8 +9,6 @@ import contextlib
 import json
 import random
 import re
-import shutil
-import subprocess
 import time
 import urllib.request
 from collections.abc import Iterator
@@ -19,9 +17,10 @@ from pathlib import Path
 import pytest
 
 from cratepy.server.cli import main
-from harness.processes import START_TIMEOUT_S, Cluster, free_ports, polls
+from harness.processes import Cluster, polls
 from harness.prometheus import HEADERS, compress, encode_series
 from tests import effort
+from tests.processes.promql.peers import serve
 
 pytestmark = pytest.mark.processes
 
@@ -30,24 +29,6 @@ RULES = (ROOT / "tests/promql/alert_rules.yml").read_text()
 FIRING = {name for name in re.findall(r"alert: (\w+)", RULES) if not name.startswith("Never")}
 HOSTS = [{"job": "node", "instance": f"host-{number}.test:9100"} for number in range(8)]
 PODS = [{"namespace": f"team-{number % 2}", "pod": f'<b>"é{number}" {{{{ $value }}}}\\'} for number in range(8)]
-
-
-@contextlib.contextmanager
-def serve(name: str, directory: Path, config: dict, *flags: str) -> Iterator[str]:
-    """Run Prometheus or Alertmanager, and yield its address."""
-    program = shutil.which(name) or pytest.skip(f"needs apt-get install -y {name}")
-    address = f"127.0.0.1:{free_ports(1)[0]}"
-    (directory / f"{name}.yml").write_text(json.dumps(config))
-    command = [program, f"--config.file={name}.yml", f"--web.listen-address={address}", *flags]
-    with subprocess.Popen(command, cwd=directory) as process:
-        try:
-            for _ in polls(START_TIMEOUT_S, interval_s=0.05):
-                assert process.poll() is None
-                with contextlib.suppress(OSError), urllib.request.urlopen(f"http://{address}/-/ready", timeout=5):
-                    break
-            yield address
-        finally:
-            process.kill()
 
 
 def draw_shares(draw: random.Random) -> list[float]:
@@ -91,6 +72,8 @@ def wait_for_equal_alerts(alertmanager: str, broken: list[int], ever_broken: lis
         with urllib.request.urlopen(f"http://{alertmanager}/api/v2/alerts", timeout=30) as reply:
             for alert in json.load(reply):
                 labels = alert["labels"]
+                if labels["alertname"] == "CratepyRuleFailing" and labels["rule"].startswith("Never"):
+                    continue
                 sent[labels.pop("sender")].append((sorted(labels.items()), sorted(alert["annotations"].items())))
                 instances.setdefault(labels["alertname"], set()).add(labels.get("instance"))
         is_current = (
@@ -106,7 +89,11 @@ def wait_for_equal_alerts(alertmanager: str, broken: list[int], ever_broken: lis
 @pytest.mark.parametrize("seed", effort.seeds(short=1, long=4))
 def test_alertmanager_gets_the_same_alerts_from_both(seed: int, tmp_path: Path) -> None:
     draw = random.Random(seed)
-    (tmp_path / "rules.yml").write_text(re.sub("SHARE", lambda _: f"{draw.uniform(0.3, 0.6):.3f}", RULES))
+    rules = re.sub("SHARE", lambda _: f"{draw.uniform(0.3, 0.6):.3f}", RULES)
+    (tmp_path / "rules.yml").write_text(rules)
+    # Each request has all samples of its time, so the short form need not wait for the rest of a scrape.
+    prompt = rules.replace("    rules:", "    query_offset: 0s\n    rules:")
+    (tmp_path / "ours.yml").write_text(effort.choose(short=prompt, long=rules))
     with contextlib.ExitStack() as stack:
         config = {"route": {"receiver": "none"}, "receivers": [{"name": "none"}]}
         flags = ("--cluster.listen-address=", "--storage.path=alerts")
@@ -131,7 +118,7 @@ def test_alertmanager_gets_the_same_alerts_from_both(seed: int, tmp_path: Path) 
         broken = draw.sample(range(8), 4)
         write(*encode_steady_series(draw), *encode_gauges(random.Random(seed), broken[:2]))
         node.sql("REFRESH TABLE prometheus.samples")
-        assert main(["rules", str(tmp_path / "rules.yml"), "--url", node.url, "--interval=1s"]) == 0
+        assert main(["rules", str(tmp_path / "ours.yml"), "--url", node.url, "--interval=1s"]) == 0
         wait_for_equal_alerts(alertmanager, broken[:2], broken[:2])
         # New annotations of an alert that goes on firing are sent only after a minute, so the short form has none.
         write(*encode_gauges(draw if effort.is_long else random.Random(seed), broken[2:]))

@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Any
 from unittest import mock
 
-from cratepy.server.rules import notifier
+from cratepy.outbound import receivers
 
 
 class Receivers:
@@ -39,7 +39,7 @@ class Receivers:
 
     @contextmanager
     def listen(self) -> Iterator[Receivers]:
-        with mock.patch.object(notifier, "send_post", self._receive):
+        with mock.patch.object(receivers, "send_post", self._receive):
             yield self
 
     def _receive(self, url: str, _headers: dict[str, str], body: bytes, **_options: Any) -> int:

@@ -20,6 +20,8 @@ from cratepy.server.cli.commands.yaml_texts import read_documents
 _GROUP_FIELDS: Final = ("name", "rules", "interval", "query_offset", "limit", "labels")
 _RULE_OPTIONS: Final = {"alert": ("for", "keep_firing_for", "labels", "annotations"), "record": ("labels",)}
 _ZERO: Final = re.compile(r"0++(?:ms|[smhdwy])?")
+#: Matches the end of a subquery that has no step. The group matches the strings and comments in which none counts.
+_MISSING_STEP: Final = re.compile(r"""("(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+'|`[^`]*+`|#.*+)|:\s*+\]""")
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,8 +39,11 @@ class RuleGroup:
         return f"CREATE OR REPLACE RULE GROUP {quote_name(schema, name)}{options} AS\n" + ",\n".join(self.rules)
 
 
-def read_rule_file(path: Path) -> list[RuleGroup]:
-    """Return the groups of a file that have rules. Raises OSError, or BadRequest with the place of a mistake."""
+def read_rule_file(path: Path, step: str = "") -> list[RuleGroup]:
+    """Return the groups of a file that have rules. Raises OSError, or BadRequest with the place of a mistake.
+
+    A subquery such as ``[5m:]`` gets the ``step``, as it gets the ``evaluation_interval`` in Prometheus.
+    """
     groups: dict[str, RuleGroup] = {}
     with path.open("rb") as file, _located(str(path)):
         if len(data := file.read(limits.RULE_FILE_BYTES_MAX + 1)) > limits.RULE_FILE_BYTES_MAX:
@@ -49,7 +54,7 @@ def read_rule_file(path: Path) -> list[RuleGroup]:
             _check_fields(document := document or {}, ("groups",))
             for number, fields in enumerate(_read(document, "groups", list), 1):
                 with _located(f"group {_find_name(fields, 'name') or number}"):
-                    group = _read_group(path, fields)
+                    group = _read_group(path, fields, step)
                     if groups.setdefault(group.name, group) is not group:
                         raise BadRequest("the name is repeated in the same file")
     return [group for group in groups.values() if group.rules]
@@ -67,37 +72,40 @@ def _find_name(fields: Any, key: str) -> str:
     return f'"{fields[key]}"' if isinstance(fields, dict) and isinstance(fields.get(key), str) and fields[key] else ""
 
 
-def _read_group(path: Path, fields: Any) -> RuleGroup:
+def _read_group(path: Path, fields: Any, step: str) -> RuleGroup:
     _check_fields(fields, _GROUP_FIELDS)
     rules = []
     for number, rule in enumerate(_read(fields, "rules", list), 1):
         with _located(f"rule {_find_name(rule, 'alert') or _find_name(rule, 'record') or number}"):
-            rules.append(_translate_rule(rule))
+            rules.append(_translate_rule(rule, step))
     return RuleGroup(path, _require(fields, "name", str), _read_options(fields, _GROUP_FIELDS[2:]), rules)
 
 
-def _translate_rule(fields: Any) -> str:
+def _translate_rule(fields: Any, step: str) -> str:
     _check_fields(fields, ("alert", "record", "expr", *_RULE_OPTIONS["alert"]))
     if bool(fields.get("alert")) == bool(fields.get("record")):
         raise BadRequest("a rule needs either alert or record")
     kind = "alert" if fields.get("alert") else "record"
     options = _read_options(fields, _RULE_OPTIONS["alert"])
     _check_fields(options, _RULE_OPTIONS[kind])
-    name, query = quote_name(_require(fields, kind, str)), format_constant(_require(fields, "expr", str))
-    return f"{kind.upper()} {name}{_format_options(options)} AS PROMQL {query}"
+    name = quote_name(_require(fields, kind, str))
+    query = _require(fields, "expr", str)
+    if step:
+        query = _MISSING_STEP.sub(lambda found: found[1] or f":{step}]", query)
+    return f"{kind.upper()} {name}{_format_options(options)} AS PROMQL {format_constant(query)}"
 
 
 def _read_options(fields: Mapping[str, Any], names: Collection[str]) -> dict[str, Any]:
-    """Return the options that are set. As in Prometheus, an empty value or zero stands for the default."""
+    """Return the options that are set. As in Prometheus, zero stands for the default, except in an offset."""
     options: dict[str, Any] = {}
     for name in names:
         if name in ("labels", "annotations"):
             if texts := _read(fields, name, dict):
                 options[name] = {key: _read(texts, key, str) for key in sorted(texts)}
-        elif (text := _read(fields, name, str)) and not _ZERO.fullmatch(text):
+        elif (text := _read(fields, name, str)) and (name == "query_offset" or not _ZERO.fullmatch(text)):
             if name == "limit" and not re.fullmatch("[0-9]{1,18}", text):
                 raise BadRequest(f'limit has to be a whole number, not "{text}"')
-            if name != "limit" and parse_units_ms(text) is None:
+            if name != "limit" and text != "0" and parse_units_ms(text) is None:
                 raise BadRequest(f'{name} has to be a duration such as 1m30s, not "{text}"')
             options[name] = int(text) if name == "limit" else text
     return options

@@ -15,7 +15,8 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from cratepy.errors import BadRequest
+from cratepy.errors import BadRequest, SQLParseError
+from cratepy.protocols.promql.parameters import parse_units_ms
 from cratepy.server.cli.commands.client import NodeClient, RequestFailed
 from cratepy.server.cli.commands.rule_files import RuleGroup, format_constant, quote_name, read_rule_file
 from cratepy.server.monitoring.logs import escape_unprintable
@@ -26,7 +27,7 @@ _SUFFIXES: Final = (".yml", ".yaml", ".rules")
 class RuleSource:
     """The files and directories of one run. Raises BadRequest if one cannot be read."""
 
-    def __init__(self, paths: Sequence[Path], set_name: str | None) -> None:
+    def __init__(self, paths: Sequence[Path], set_name: str | None, *, interval: str | None = None) -> None:
         if set_name is not None and (not set_name or ":" in set_name or "/" in set_name):
             raise BadRequest("--set needs a name without colons and slashes")
         self._set_name = set_name
@@ -34,7 +35,7 @@ class RuleSource:
         self._paths = {Path(os.path.abspath(path)) for path in paths}
         try:
             files = sorted({file for path in self._paths for file in _list_files(path)})
-            self.groups = [group for file in files for group in read_rule_file(file)]
+            self.groups = [group for file in files for group in read_rule_file(file, _format_step(interval))]
         except OSError as error:
             raise BadRequest(f"{error.filename}: {error.strerror}") from None
         self._root = os.path.commonpath([file.parent for file in files])
@@ -63,6 +64,18 @@ class RuleSource:
                 raise BadRequest(f'{group.path}: group "{group.name}": another file has a group of this name')
             named[next((name for name in free if loaded.get(name) == self.format_origin(group)), free[0])] = group
         return named
+
+
+def _format_step(interval: str | None) -> str:
+    """Return an interval as a duration of PromQL. It may also be written as in SQL, like '30 seconds'."""
+    if not interval or parse_units_ms(interval) is not None:
+        return interval or ""
+    from cratepy.model.catalog.retention import parse_age_ms
+
+    try:
+        return f"{parse_age_ms('interval', interval)}ms"
+    except SQLParseError:
+        return ""  # The node says what is wrong with it.
 
 
 def _is_rule_file(path: Path) -> bool:
@@ -100,7 +113,8 @@ def load_rules(
             )
         statements[name] = group.format_statement(schema, name, {**defaults, "file": source.format_origin(group)})
         for warning in _execute(client, f"EXPLAIN {statements[name]}", place).get("warnings", ()):
-            _warn(f"{place}: {warning}")
+            if "has a receiver" not in warning:  # That is said once for all groups.
+                _warn(f"{place}: {warning}")
     if any(rule.startswith("ALERT") for group in source.groups for rule in group.rules):
         _warn_without_receiver(client, schema)
     removed = sorted(loaded.keys() - statements.keys())
@@ -109,6 +123,8 @@ def load_rules(
             print(escape_unprintable(f"would remove {name}"))
         print(f"Groups: {len(statements)} valid. Nothing was changed.")
         return
+    # A rule that moves to a new group is there before it leaves the old one, so that its series do not end.
+    statements = dict(sorted(statements.items(), key=lambda item: item[0] in origins))
     statements |= {name: f"DROP RULE GROUP IF EXISTS {quote_name(schema, name)}" for name in removed}
     counts = Counter(created=0, changed=0, removed=0, unchanged=0)
     for name, statement in statements.items():

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import contextlib
+import re
 from collections.abc import Collection, Sequence
 from typing import Any, Final
 from urllib.parse import urlsplit
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
+from cratepy.model.catalog.catalog_objects import Receiver
 from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.catalog.rules import GroupOptions
 from cratepy.model.plan.promql import NAME_LABEL
@@ -21,7 +23,13 @@ from cratepy.sql.parse import tree
 #: The fields that the options of each kind of object set.
 GROUP_FIELDS: Final = GroupOptions.__struct_fields__
 ALERT_FIELDS: Final = ("for_ms", "keep_firing_for_ms", "labels", "annotations")
-RECEIVER_FIELDS: Final = ("url", "token", "username", "password")
+RECEIVER_FIELDS: Final = (
+    *("url", "token", "username", "password", "headers", "labels"),
+    *("ca_certificate", "client_certificate", "client_key"),
+)
+#: The name of a header by RFC 9110, and the headers that say where a request ends.
+_HEADER_NAME: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
+_FRAMING_HEADERS: Final = ("connection", "content-length", "host", "transfer-encoding")
 
 
 def read_options(context: Context, written: Sequence[tuple[str, tree.Node]], fields: Collection[str]) -> dict[str, Any]:
@@ -43,7 +51,45 @@ def find_field(option: str, fields: Collection[str]) -> str:
     return by_option[option]
 
 
+def check_certificates(receiver: Receiver) -> None:
+    """Raise SQLParseError if a receiver has certificates that cannot be used."""
+    if not (receiver.ca_certificate or receiver.client_certificate or receiver.client_key):
+        return
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+    from cryptography.x509 import load_pem_x509_certificates
+
+    if urlsplit(receiver.url).scheme != "https":
+        raise SQLParseError("A receiver with certificates needs an https address")
+    name = "ca_certificate"
+    try:
+        if receiver.ca_certificate:
+            load_pem_x509_certificates(receiver.ca_certificate.encode("ascii"))
+        if receiver.client_certificate or receiver.client_key:
+            name = "client_certificate"
+            public_key = load_pem_x509_certificates(receiver.client_certificate.encode())[0].public_key()
+            name = "client_key"
+            if load_pem_private_key(receiver.client_key.encode(), None).public_key() != public_key:
+                raise SQLParseError("Setting 'client_key' does not belong to 'client_certificate'")
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        raise SQLParseError(f"Setting '{name}' must be the text of a PEM file, without a passphrase") from None
+
+
+def _read_headers(value: Any) -> dict[str, str]:
+    if not isinstance(value, dict):
+        raise SQLParseError("""Setting 'headers' must be an object, such as {"X-Scope-OrgID" = 'shop'}""")
+    headers = {name: _read_text("headers", value[name]) for name in sorted(value)}
+    for name, text in headers.items():
+        if not (_HEADER_NAME.fullmatch(name) and text.isascii() and text.isprintable()):
+            raise SQLParseError("Setting 'headers' must have valid names, and values of printable ASCII characters")
+        if name.lower() in _FRAMING_HEADERS:
+            raise SQLParseError(f"Setting 'headers' cannot set any of: {', '.join(_FRAMING_HEADERS)}")
+    return headers
+
+
 def _read_value(name: str, value: Any) -> Any:
+    if name == "headers":
+        return _read_headers(value)
     if name in ("labels", "annotations"):
         if not isinstance(value, dict):
             raise SQLParseError(f"Setting '{name}' must be an object, such as {{severity = 'page'}}")

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import CrateError, ResourceUnknown, SQLParseError, UnsupportedFeature
+from cratepy.functions.registry import is_aggregate
 from cratepy.functions.templates.template import parse_template
 from cratepy.model.catalog.catalog_objects import CatalogObject, Receiver, RuleGroup
 from cratepy.model.catalog.names import SUPERUSER, RelationName, check_relation_name
@@ -18,20 +19,28 @@ from cratepy.model.catalog.rules import VALUE_COLUMN, GroupOptions, Rule
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
 from cratepy.model.cluster.commands import DropObjects, PutObjects
-from cratepy.model.cluster.rule_states import reads_all_of_owner
+from cratepy.model.cluster.rule_states import index_receivers, lacks_receiver, may_see_definitions, reads_all_of_owner
 from cratepy.model.plan.plans import CommandPlan, Plan
 from cratepy.model.plan.promql import list_selectors, type_of
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.ddl.rule_options import ALERT_FIELDS, GROUP_FIELDS, RECEIVER_FIELDS, find_field, read_options
+from cratepy.sql.analyze.ddl.rule_options import (
+    ALERT_FIELDS,
+    GROUP_FIELDS,
+    RECEIVER_FIELDS,
+    check_certificates,
+    find_field,
+    read_options,
+)
 from cratepy.sql.analyze.expression.stored_expressions import to_stored_query
 from cratepy.sql.analyze.query.queries import analyze_query
+from cratepy.sql.analyze.view_binding import walk_syntax
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.statement_tree import RuleNode, RuleStatement
 from cratepy.sql.promql.line_sources import find_measurements
 from cratepy.sql.promql.parser import parse_query
 from cratepy.sql.promql.precedence import list_untrusted
-from cratepy.sql.promql.sources import check_may_read
+from cratepy.sql.promql.sources import check_may_read, describe_untrusted
 
 _AGGREGATES: Final = ("count", "sum", "avg", "min", "max")
 
@@ -70,6 +79,19 @@ def analyze_rule_statement(context: Context, node: RuleStatement) -> Plan:
     return CommandPlan(command=PutObjects(objects=(made,), if_exists=if_exists))
 
 
+def list_aggregate_columns(query: object) -> tuple[str, ...]:
+    """Return the names that the syntax tree of a query gives to counts, sums and the like, apart from the value."""
+    names = []
+    for item in walk_syntax(query):
+        if isinstance(item, tree.SelectItem) and item.alias and item.alias != VALUE_COLUMN:
+            parts = list(walk_syntax(item.expression))
+            # CASE WHEN count(*) > 100 THEN 'page' … is a class, and is meant to be a label.
+            if not any(isinstance(part, tree.CaseNode) for part in parts[:1]):
+                if any(isinstance(part, tree.Function) and is_aggregate(part.name[-1]) for part in parts):
+                    names.append(item.alias)
+    return tuple(names)
+
+
 def _check_name(name: RelationName) -> None:
     check_relation_name(RelationName(name.schema, "rule"))
     if name.schema == PG_TEMP or is_temporary(name.schema):
@@ -86,7 +108,27 @@ def _build_receiver(context: Context, node: RuleStatement, blank: Receiver) -> R
         raise SQLParseError("A receiver needs the setting 'url'")
     if (receiver.token and receiver.username) or (receiver.password and not receiver.username):
         raise SQLParseError("A receiver logs in either with 'token', or with 'username' and 'password'")
+    check_certificates(receiver)
+    if receiver.has_newer_options:
+        context.require(Capability.DATA_AGE, "A receiver with labels, headers or certificates")
+    _warn_of_shared_receiver(context, receiver)
     return receiver
+
+
+def _warn_of_shared_receiver(context: Context, receiver: Receiver) -> None:
+    """Warn if another schema sends to the same Alertmanager, and no label keeps the alerts of the two apart."""
+    for other in context.catalog.state.objects_of_kind(Receiver):
+        if other.name.schema == receiver.name.schema or not may_see_definitions(
+            context.catalog.access, other.name.schema
+        ):
+            continue
+        is_shared = receiver.type == other.type == "alertmanager" and receiver.origin == other.origin
+        if is_shared and all(other.labels.get(name, value) == value for name, value in receiver.labels.items()):
+            context.notices.append(
+                f"The receiver {other.name} sends to the same Alertmanager, so each schema can resolve the other's "
+                "alerts. To prevent that, give the two receivers different labels, as in labels = {team = 'shop'}."
+            )
+            return
 
 
 def _build_group(context: Context, node: RuleStatement, blank: RuleGroup, known: RuleGroup | None) -> RuleGroup:
@@ -143,6 +185,11 @@ def _adopt(context: Context, group: RuleGroup, known: RuleGroup | None) -> RuleG
     for rule in group.rules:
         if rule.kind == "alerting":
             _check_templates(rule.name, (*(group.options.labels | rule.labels).items(), *rule.annotations.items()))
+    receivers = index_receivers(catalog.state)
+    if lacks_receiver(group, receivers) and any(may_see_definitions(catalog.access, schema) for schema in receivers):
+        context.notices.append(
+            f"No alert is sent until the schema '{group.name.schema}' has a receiver. Those of other schemas get none."
+        )
     if known is not None and reads_all_of_owner(catalog.state, catalog.access, known):
         return replace(group, owner=context.session.user, id=known.id)
     return replace(group, owner=context.session.user, id=context.new_uuid())
@@ -157,10 +204,7 @@ def _warn_of_untrusted_tables(context: Context, group: RuleGroup) -> None:
         selectors = list_selectors(parse_query(rule.query))
         tables = {table for selector, _ in selectors for table in find_measurements(catalog, (), selector.matchers)}
         if left_out := tables & untrusted:
-            context.notices.append(
-                f"Rule '{rule.name}' does not read {min(left_out)}, which other users may write. "
-                "To read it, name its schema in the option 'sources' or in the setting promql.schema_order."
-            )
+            context.notices.append(f"Rule '{rule.name}': {describe_untrusted(min(left_out))}")
 
 
 def _restore_owner(context: Context, group: RuleGroup, owner: str, known: RuleGroup | None) -> RuleGroup:
@@ -219,6 +263,12 @@ def _check_sql(context: Context, node: RuleNode, query: tree.Query) -> None:
         raise SQLParseError(f"The columns of rule '{node.name}' must have different names")
     if not (types[VALUE_COLUMN].is_numeric if VALUE_COLUMN in types else not node.is_recording):
         raise SQLParseError(f"Rule '{node.name}' needs a number in the column '{VALUE_COLUMN}'")
+    for name in list_aggregate_columns(query):
+        if name in types and types[name].is_numeric:
+            context.notices.append(
+                f"The column {name} of rule '{node.name}' is a label, although it changes with the rows. "
+                f"Write AS {VALUE_COLUMN} if it is the value."
+            )
     for name, data_type in types.items():
         if data_type.is_timestamp:
             context.notices.append(

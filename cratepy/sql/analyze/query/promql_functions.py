@@ -83,9 +83,9 @@ PROMQL_FUNCTIONS: Final = {
     ),
     "promql_series": (LABEL_SETS, (_LABELS,), (3,)),
 }
-_LOOKBACK_MS: Final = 300_000
-#: The internal option with the schema of a rule that names no sources.
-RULE_SCHEMA_OPTION: Final = "_rule_schema"
+LOOKBACK_MS: Final = 300_000
+#: The internal option with the `RuleScope` of a rule.
+RULE_OPTION: Final = "_rule"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,7 +98,7 @@ class _Arguments:
     step: Expression | None
     lookback: Expression
     schemas: tuple[str, ...]
-    rule_schema: str
+    rule_scope: str
     label_values: tuple[Expression, ...]
     listed_label: str | None
     lists_names: bool
@@ -119,6 +119,7 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     """Return the operator for a call of one of the PROMQL_FUNCTIONS."""
     from cratepy.sql.promql.parser import parse_query, parse_selector
     from cratepy.sql.promql.precedence import list_names
+    from cratepy.sql.promql.rule_scopes import choose_schemas, match_without_external_labels, read_scope
     from cratepy.sql.promql.sources import find_sources
 
     context.require(Capability.PROMQL, "PromQL")
@@ -135,6 +136,9 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     is_listing = output == LABEL_SETS
     if not is_listing and (replica_labels := context.catalog.state.setting(REPLICA_LABEL)):
         expression = promql.with_replica_labels(expression, [name.strip() for name in str(replica_labels).split(",")])
+    scope = read_scope(arguments.rule_scope)
+    if scope.external_labels:
+        expression = match_without_external_labels(expression, scope)
     scans: list[tuple[Relation, SeriesInput]] = []
     precedences: list[SeriesPrecedence] = []
     with _as_generated_sql(context):
@@ -148,11 +152,11 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
             is_exclusive = selector is not expression and list_names(selector.matchers) is None
             found = find_sources(
                 context.catalog,
-                arguments.schemas,
+                choose_schemas(selector, arguments.schemas, scope),
                 selector.matchers,
                 partial(_describe, context),
                 is_exclusive=is_exclusive,
-                rule_schema=arguments.rule_schema,
+                rule_schema=scope.schema,
             )
             context.notices += map(WarningText, found.warnings)
             wanted += [
@@ -218,7 +222,7 @@ def _analyze_arguments(context: Context, call: tree.Function) -> _Arguments:
     for argument in call.arguments:
         match argument:
             case tree.Binary("=>", tree.Name((option,)), value):
-                if option not in (*known, RULE_SCHEMA_OPTION) or option in options:
+                if option not in (*known, RULE_OPTION) or option in options:
                     listed = f"{', '.join(known[:-1])} and {known[-1]}"
                     raise SQLParseError(f"The options of {name} are {listed}, each at most once: {option}")
                 options[option] = value
@@ -230,7 +234,7 @@ def _analyze_arguments(context: Context, call: tree.Function) -> _Arguments:
     a = ExpressionAnalyzer(context, Scope(), clause=f"the arguments of {name}")
     times = [Cast(cast_to(context, _analyze_constant(a, node), TIMESTAMPTZ), BIGINT) for node in written[1:3]]
     times = times or [Cast(cast_to(context, a.call("now", [], call), TIMESTAMPTZ), BIGINT)]
-    lookback, rule_schema = options.get("lookback"), options.get(RULE_SCHEMA_OPTION)
+    lookback, rule_scope = options.get("lookback"), options.get(RULE_OPTION)
     listed_label, lists_names = _evaluate_listed(context, options)
     return _Arguments(
         listed_label=listed_label,
@@ -239,9 +243,9 @@ def _analyze_arguments(context: Context, call: tree.Function) -> _Arguments:
         start=times[0],
         end=times[-1],
         step=_analyze_duration(a, written[3]) if len(written) > 3 else None,
-        lookback=Literal(_LOOKBACK_MS, BIGINT) if lookback is None else _analyze_duration(a, lookback),
+        lookback=Literal(LOOKBACK_MS, BIGINT) if lookback is None else _analyze_duration(a, lookback),
         schemas=_evaluate_schemas(context, options["schema"]) if "schema" in options else (),
-        rule_schema="" if rule_schema is None else str(evaluate_constant(context, rule_schema)),
+        rule_scope="" if rule_scope is None else str(evaluate_constant(context, rule_scope)),
         label_values=_analyze_label_values(a, options["label_values"]) if "label_values" in options else (),
     )
 

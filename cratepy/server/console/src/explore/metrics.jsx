@@ -134,7 +134,7 @@ export function SqlMetrics({ table, time, query, range, round, user, change, onZ
 export function Promql({ query, range, round, user, change, onZoom, onLoading }) {
   const text = query.get("promql") ?? "";
   const step = chooseStep(range, POINTS_MAX);
-  const statement = text.trim() && promqlQuery(text, range, step);
+  const statement = text.trim() && promqlQuery(text, range, step, query.getAll("source"));
   const answer = useResult(statement, round, { isPromql: true, range, step });
   onLoading(answer.isLoading);
   const listLabels = useLabels(range);

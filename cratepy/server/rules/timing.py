@@ -1,0 +1,157 @@
+"""Decides for which time each rule of a group is evaluated next, and whether its sources have data up to that time.
+
+Each rule follows the group's schedule at its own pace. While a sender stalls, the rules that read its table stay
+behind, and a heartbeat or a rule over an ordinary table goes on. Nothing here does I/O.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from cratepy import limits
+from cratepy.model.catalog.catalog_objects import RuleGroup
+from cratepy.model.cluster.rule_states import NO_GROUP_STATE, NO_RULE_STATE, GroupState, RuleState
+from cratepy.records import dataclass
+from cratepy.server.rules.placement import find_next_slot
+from cratepy.server.rules.profiles import Profile
+from cratepy.server.rules.senders import Progress
+
+
+class Turn(NamedTuple):
+    """The next evaluation of one rule."""
+
+    time_ms: int
+    #: The latest time for which the rule has its data.
+    ready_ms: int
+    #: When it is worth looking again whether it has.
+    wake_ms: int
+    #: The times of the schedule that are left out before this one.
+    missed: int
+    #: True if samples of this time are lost, so that no alert may fire or end.
+    is_in_hole: bool
+    #: If this turn only looks ahead of stalled senders: the newest time that they have sent.
+    stopped_ms: int = 0
+
+    @property
+    def is_ready(self) -> bool:
+        return self.time_ms <= self.ready_ms
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Timing:
+    """All that the turns of a group's rules depend on."""
+
+    group: RuleGroup
+    #: The states of all groups, by their ids.
+    states: Mapping[str, GroupState]
+    now_ms: int
+    #: When the group's definition was changed, and when the node came back from its last outage.
+    changed_ms: int
+    resumed_ms: int
+    #: How far back evaluations are made up for, unless the node cannot keep up with them.
+    catch_up_ms: int
+    is_overloaded: bool
+
+    def find_turn(self, key: str, profile: Profile, sources: list[Progress], earlier: Mapping[str, Turn]) -> Turn:
+        """Return the turn of a rule, given the progress of its tables and the turns of the rules before it."""
+        options = self.group.options
+        last_ms = self._find_last_time(self.group, key)
+        is_delayed = bool(sources) and profile.reads_promql and options.query_offset_ms is None
+        delay_ms = limits.RULE_DELAY_MS if is_delayed else 0
+        bounds = [self.now_ms - delay_ms, self._bound_by_recorders(profile, earlier)]
+        for source in sources:
+            watermark_ms = source.watermark_ms if is_delayed else source.stalled_ms
+            bounds.append(watermark_ms - 1 + (options.query_offset_ms or 0))
+        ready_ms = int(min(bounds))
+        if last_ms is None:
+            return Turn(ready_ms, ready_ms, self.now_ms, missed=0, is_in_hole=False)
+        if profile.reads_agents and last_ms < self.resumed_ms <= self.now_ms < self.resumed_ms + limits.RULE_RESUME_MS:
+            # Agents retry after a pause, and not all of them are known as senders.
+            if self.changed_ms < self.resumed_ms:
+                ready_ms = min(ready_ms, last_ms)
+
+        state = self._get_state(self.group, key)
+        if state.is_retrying and 0 <= self.now_ms - (state.evaluated_ms or 0) < 1000 * limits.RULE_RETRY_MAX_S:
+            ready_ms = min(ready_ms, last_ms)
+
+        time_ms = find_next_slot(self.group, last_ms)
+        reach_ms = self.catch_up_ms if profile.is_repeatable and not self.is_overloaded else limits.RULE_TARDY_MS
+        # A time is left out only if a later one is ready.
+        too_old = math.ceil((self.now_ms - reach_ms - time_ms) / options.interval_ms)
+        missed = max(min(too_old, (ready_ms - time_ms) // options.interval_ms), 0)
+        time_ms += missed * options.interval_ms
+        if last_ms < self.changed_ms < time_ms and not missed:
+            time_ms = self.changed_ms
+        is_caught_up = time_ms + options.interval_ms > ready_ms
+        is_in_hole = not is_caught_up and self._is_in_hole(time_ms, profile, sources)
+        return Turn(time_ms, ready_ms, time_ms + delay_ms, missed, is_in_hole)
+
+    def find_turn_ahead(self, key: str, profile: Profile, sources: list[Progress]) -> Turn | None:
+        """Return the turn in which a waiting rule looks for the alerts of the senders that go on, if one is due."""
+        stopped_ms = find_stopped_ms(sources)
+        running_ms = min((source.running_ms for source in sources), default=math.inf)
+        is_plain_alert = profile.rule.kind == "alerting" and profile.rule.language == "promql" and not profile.recorders
+        last_ms = self._find_last_time(self.group, key)
+        if not stopped_ms or running_ms == math.inf or not is_plain_alert or last_ms is None:
+            return None
+        time_ms = find_next_slot(self.group, max(last_ms, self._get_state(self.group, key).ahead_ms))
+        ready_ms = int(min(self.now_ms - limits.RULE_DELAY_MS, running_ms - 1))
+        turn = Turn(time_ms, ready_ms, self.now_ms, missed=0, is_in_hole=False, stopped_ms=stopped_ms)
+        return turn if turn.is_ready else None
+
+    def _get_state(self, group: RuleGroup, key: str) -> RuleState:
+        return self.states.get(group.id, NO_GROUP_STATE).rules.get(key, NO_RULE_STATE)
+
+    def _find_last_time(self, group: RuleGroup, key: str) -> int | None:
+        """Return the time for which a rule was evaluated last, unless that came from a clock that was far ahead."""
+        state = self._get_state(group, key)
+        last_ms = state.scheduled_ms or state.evaluated_ms
+        return None if last_ms is None or last_ms > self.now_ms + limits.RULE_GAP_MS else last_ms
+
+    def _bound_by_recorders(self, profile: Profile, earlier: Mapping[str, Turn]) -> float:
+        """Return the time up to which the rules have come whose series a rule reads.
+
+        The rule that is furthest behind never waits, so rules that read each other's series cannot block each other.
+        """
+        bound_ms = math.inf
+        for group, key, _ in profile.recorders:
+            if group.id == self.group.id and key in earlier:
+                turn = earlier[key]
+                bound_ms = min(bound_ms, turn.time_ms if turn.is_ready else turn.time_ms - 1)
+            elif (last_ms := self._find_last_time(group, key)) is not None:
+                bound_ms = min(bound_ms, max(find_next_slot(group, last_ms), self.now_ms - self.catch_up_ms))
+        return bound_ms
+
+    def _is_in_hole(self, time_ms: int, profile: Profile, sources: list[Progress]) -> bool:
+        if profile.reads_promql and time_ms < self.resumed_ms and self.changed_ms < self.resumed_ms:
+            if all(source.watermark_ms == math.inf for source in sources):
+                return True  # No sender vouches for the time of the node's own outage.
+        query_ms = time_ms - (self.group.options.query_offset_ms or 0)
+        return any(start_ms < query_ms < end_ms for source in sources for start_ms, end_ms in source.holes)
+
+
+def find_stopped_ms(sources: Iterable[Progress]) -> int:
+    """Return the newest time that the stalled senders of some tables have sent, or 0 if there are none."""
+    return max((source.stopped_ms for source in sources), default=0)
+
+
+class Backlog:
+    """Notices that a group does not catch up. Its alerts would otherwise be late for as long as the node is busy."""
+
+    def __init__(self) -> None:
+        self.is_overloaded = False
+        #: When the current measurement began, and how far the group was behind its data then.
+        self._start: tuple[int, int] | None = None
+
+    def note(self, *, now_ms: int, behind_ms: int) -> None:
+        """Take note of how far the group's slowest rule is behind the data that it has."""
+        self.is_overloaded = False
+        if behind_ms <= 0:
+            self._start = None
+        elif self._start is None:
+            self._start = now_ms, behind_ms
+        elif now_ms - self._start[0] >= limits.RULE_GAP_MS:
+            self.is_overloaded = behind_ms >= self._start[1]
+            self._start = now_ms, behind_ms
