@@ -27,6 +27,15 @@ class Scene:
         self.world = World(seed, nodes=nodes, make_process=self.disks.make_process)
         self.receivers = Receivers(lambda: self.world.first_wall_ms + self.world.now() * 1000)
 
+    @property
+    def now_ms(self) -> int:
+        return int(self.world.first_wall_ms + self.world.now() * 1000)
+
+    async def send_otlp_gauge(self, name: str) -> None:
+        metric = {"name": name, "gauge": {"dataPoints": [{"timeUnixNano": f"{self.now_ms}000000", "asDouble": 1}]}}
+        body = json.dumps({"resourceMetrics": [{"scopeMetrics": [{"metrics": [metric]}]}]}).encode()
+        await HttpClient(self.world.living[0], "crate").post("/v1/metrics", body, {"Content-Type": "application/json"})
+
     async def start(self) -> None:
         for name in self.world.names:
             self.world.start(name)
