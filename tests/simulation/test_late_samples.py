@@ -12,7 +12,7 @@ import pytest
 import trio
 
 from tests import effort
-from tests.simulation.nodes.protocol_clients import HttpClient
+from tests.simulation.nodes.protocol_clients import HttpClient, Refused
 from tests.simulation.nodes.rule_scenes import Scene, play
 from tests.simulation.nodes.scenarios import wait_members, wait_until
 from tests.simulation.nodes.scrapers import SCRAPE_S, Scraper
@@ -49,7 +49,11 @@ def _list_sent(scene: Scene) -> dict[str, list[str]]:
 
 async def _go_through(scene: Scene, fault: str, scrapers: list[Scraper], draw: random.Random) -> None:
     world = scene.world
-    killed = {"restart": world.names, "quorum": world.names[1:], "failover": [await scene.find_evaluator()]}
+    killed = {
+        "restart": world.names,
+        "quorum": world.names[1:],
+        "failover": [await scene.find_evaluator()],
+    }
     for scraper in {"all stall": scrapers, "stall": scrapers[:1], "restart": scrapers[:1]}.get(fault, ()):
         scraper.is_stalled = True
     for name in killed.get(fault, ()):
@@ -86,15 +90,17 @@ def test_stalls_and_outages_change_no_alert_and_no_recorded_series(seed: int) ->
                 ALERT steady AS PROMQL 'rate(accepted[30s]) > 0.9',
                 ALERT summed AS PROMQL 'max_over_time(total[20s]) > 1.9',
                 ALERT broken AS PROMQL 'broken == 1',
+                ALERT slow AS PROMQL 'sum by (site) (rate(stored[40s])) < 0.8',
                 ALERT brief WITH (for = '35s') AS PROMQL 'blip == 1',
                 ALERT never AS PROMQL 'accepted != stored or absent_over_time(stored{site="east"}[30s])'""",
             )
-            for fault in effort.choose(short=_FAULTS[:3], long=draw.sample(_FAULTS, len(_FAULTS))):
+            for fault in effort.choose(short=_FAULTS[:2], long=draw.sample(_FAULTS, len(_FAULTS))):
                 gauges["east"]["blip"] = 1
                 nursery.start_soon(end_blip, gauges["east"])
                 await trio.sleep(draw.uniform(11, 15))
-                gauges["east"]["broken"] = 1 - gauges["east"]["broken"]
-                expected.setdefault("broken east", []).append("firing" if gauges["east"]["broken"] else "resolved")
+                for site, values in gauges.items():
+                    values["broken"] = 1 - values["broken"]
+                    expected.setdefault(f"broken {site}", []).append("firing" if values["broken"] else "resolved")
                 await _go_through(scene, fault, scrapers, draw)
                 end_ms = scene.now_ms
                 await trio.sleep(55)
@@ -107,7 +113,7 @@ def test_stalls_and_outages_change_no_alert_and_no_recorded_series(seed: int) ->
         assert max(later[0] - earlier[0] for earlier, later in pairwise(rows)) == 13_000
         assert [value for _, value in rows] == pytest.approx([2.0] * len(rows))
 
-    play(script, nodes=3, seed=seed)
+    play(script, nodes=effort.choose(short=1, long=3), seed=seed)
 
 
 def test_a_vanished_target_fires_and_a_silent_sender_is_reported_and_given_up() -> None:
@@ -120,6 +126,7 @@ def test_a_vanished_target_fires_and_a_silent_sender_is_reported_and_given_up() 
                 ALERT target AS PROMQL 'absent_over_time(spare[20s])',
                 ALERT site AS PROMQL 'absent_over_time(stored{site="east"}[20s])',
                 ALERT broken WITH (for = '30s') AS PROMQL 'broken == 1',
+                ALERT summed AS PROMQL 'sum(broken) + count(stored) > 2',
                 ALERT rows AS (SELECT * FROM t WHERE value > 7)""",
                 "CREATE ALERT other WITH (interval = '10s') AS PROMQL 'stored < 0'",
             )
@@ -130,17 +137,20 @@ def test_a_vanished_target_fires_and_a_silent_sender_is_reported_and_given_up() 
             await trio.sleep(30)
             gauges["west"]["broken"] = 1
             await scene.sql("UPDATE t SET value = 8")
-            await trio.sleep(55)
-            assert scene.receivers.list_firing() == ["CratepySenderSilent", "rows", "target"]
-            await trio.sleep(60)
-            assert scene.receivers.list_firing() == ["CratepySenderSilent", "broken", "rows", "site", "target"]
+            await trio.sleep(80)
+            firing = {"broken", "rows", "target"}  # These do not depend on the silent sender.
+            assert set(scene.receivers.list_firing()) == {*firing, "CratepySenderSilent"}
+            await trio.sleep(35)
+            assert set(scene.receivers.list_firing()) == {*firing, "CratepySenderSilent", "site", "summed"}
             east.is_scraping = True
-            await wait_until(lambda: scene.receivers.list_firing() == ["broken", "rows", "target"])
+            await wait_until(lambda: set(scene.receivers.list_firing()) == {*firing, "summed"})
+            assert scene.receivers.list_changes("broken") == ["firing"]
             await scene.wait_changes("CratepySenderSilent", "firing", "resolved")
 
     play(script)
 
 
+@pytest.mark.long
 def test_a_stalled_collector_holds_up_only_the_rules_that_read_its_metrics() -> None:
     async def script(scene: Scene) -> None:
         gauges = {"east": {"broken": 0.0}}
@@ -174,5 +184,25 @@ def test_windows_that_equal_the_interval_miss_no_record() -> None:
             await trio.sleep(0.3)
         await scene.wait_for("SELECT count(DISTINCT labels['body']) FROM sys.alert_history", (30,))
         assert await scene.sql("SELECT count(DISTINCT value::bigint % 2500) FROM sys.alert_history") == [(1,)]
+
+    play(script)
+
+
+def test_refused_records_resolve_no_alert() -> None:
+    async def script(scene: Scene) -> None:
+        client = HttpClient(scene.world.living[0], "crate")
+        await client.post("/jsonlines", b'{"message": "panic"}', {})
+        await scene.sql(
+            """CREATE ALERT panic WITH (interval = '5s') AS SELECT DISTINCT body FROM otel.logs
+            WHERE time > now() - INTERVAL '15 seconds'""",
+            'ALTER TABLE otel.logs SET ("blocks.write" = true)',
+        )
+        for _ in range(14):
+            with pytest.raises(Refused, match="503"):
+                await client.post("/jsonlines", b'{"message": "panic"}', {})
+            await trio.sleep(5)
+        assert scene.receivers.list_firing() == ["CratepySenderSilent", "panic"]
+        await scene.sql('ALTER TABLE otel.logs RESET ("blocks.write")')
+        await wait_until(lambda: not scene.receivers.list_firing())
 
     play(script)

@@ -81,7 +81,7 @@ class RuleState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_heartbeat: bool = False
     #: True if the evaluation for the next time has failed in an outage, and is to be repeated.
     is_retrying: bool = False
-    #: While it waits for a stalled sender: the time to which it has looked ahead, and the alerts that it has seen there.
+    #: While it waits for a stalled sender: the time to which it has looked ahead, and the alerts that it saw there.
     ahead_ms: int = 0
     seen_ahead: tuple[Alert, ...] = ()
 

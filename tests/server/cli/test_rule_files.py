@@ -65,3 +65,12 @@ def test_empty_files_and_manifests_of_the_operator_are_read(tmp_path: Path) -> N
 def test_a_mistake_is_named_with_its_place(text: str, message: str, tmp_path: Path) -> None:
     with pytest.raises(BadRequest, match=rf"rules\.yml: .*{message}"):
         read(tmp_path, text)
+
+
+def test_a_subquery_gets_the_interval_as_its_step_and_an_offset_of_zero_is_kept(tmp_path: Path) -> None:
+    path = tmp_path / "rules.yml"
+    rule = """{alert: A, expr: 'delta(a{b=~"[[:digit:]]"}[1m: ]) + delta(c[1m:2s])'}"""
+    path.write_text(f"groups: [{{name: g, query_offset: 0s, rules: [{rule}]}}]")
+    (group,) = read_rule_file(path, "5s")
+    assert 'delta(a{b=~"[[:digit:]]"}[1m:5s]) + delta(c[1m:2s])' in group.rules[0]
+    assert group.options == {"query_offset": "0s"}
