@@ -11,6 +11,7 @@ from itertools import pairwise
 import pytest
 import trio
 
+from harness.prometheus import HEADERS, compress, encode_series
 from tests import effort
 from tests.simulation.nodes.protocol_clients import HttpClient, Refused
 from tests.simulation.nodes.rule_scenes import Scene, play
@@ -204,5 +205,20 @@ def test_refused_records_resolve_no_alert() -> None:
         assert scene.receivers.list_firing() == ["CratepySenderSilent", "panic"]
         await scene.sql('ALTER TABLE otel.logs RESET ("blocks.write")')
         await wait_until(lambda: not scene.receivers.list_firing())
+
+    play(script)
+
+
+def test_series_that_move_into_larger_requests_leave_no_silent_sender_behind() -> None:
+    async def script(scene: Scene) -> None:
+        async def send(numbers: range) -> None:
+            series = (encode_series({"__name__": "m", "n": str(number)}, [(scene.now_ms, 1)]) for number in numbers)
+            await HttpClient(scene.world.living[0], "crate").post("/api/v1/write", compress(b"".join(series)), HEADERS)
+
+        await scene.sql("CREATE ALERT a WITH (interval = '20s') AS PROMQL 'count(m) > 300'")
+        for numbers in [range(1)] * 4 + [range(300)] * 3 + [range(301)] * 5:
+            await send(numbers)
+            await trio.sleep(10)
+        assert scene.receivers.list_firing() == ["a"]
 
     play(script)

@@ -62,12 +62,16 @@ class Receipts:
         self._connections: WeakKeyDictionary[Session, str] = WeakKeyDictionary()
         #: When this node last began to write current samples to each table.
         self.written_ms: dict[RelationName, int] = {}
+        #: Some series of the senders that are overdue. A request with one of them shows that its sender is the same.
+        self.missed_ids: list[int] = []
         self.deferrals: dict[RelationName, Deferral] = {}
 
     def prepare(self, session: Session, request: Request, batches: Sequence[Batch], now_ms: int) -> Receipt | None:
         """Return the receipt for batches that are about to be written, or None if they need none of their own."""
         if not batches or session.protocol == "rule":
             return None
+        if batches[0].sent is not None or batches[0].ids is not None:
+            return None  # These are log records.
         connection = self._connections.get(session)
         if connection is None:
             connection = self._connections[session] = _name_connection(session, request)
@@ -76,11 +80,11 @@ class Receipts:
         if connection:
             connection += forwarded
         known = self._waiting.get((now_ms // 1000, connection or session.user, batches[0].table))
-        if known is not None and known.newest_ms > now_ms - 1000:
+        if known is not None and known.newest_ms > now_ms - 1000 and not self.missed_ids:
             known.has_several_requests = True
             return None
         for batch in batches:
-            receipt = _read_batch(batch, now_ms, reads_series=known is None)
+            receipt = _read_batch(batch, now_ms, self.missed_ids, reads_series=known is None)
             if receipt is not None:
                 break
         else:
@@ -103,6 +107,7 @@ class Receipts:
         if known is not None:
             known.arrived_ms = now_ms
             known.newest_ms = max(known.newest_ms, receipt.newest_ms)
+            known.series_ids += set(self.missed_ids).intersection(receipt.series_ids).difference(known.series_ids)
             known.is_final &= receipt.is_final
             known.has_several_requests = True
             return
@@ -146,7 +151,7 @@ def _name_connection(session: Session, request: Request) -> str:
     return f"{session.services.cluster.node_id} {session.started_ms} {session.id} "
 
 
-def _read_batch(batch: Batch, now_ms: int, *, reads_series: bool) -> Receipt | None:
+def _read_batch(batch: Batch, now_ms: int, missed_ids: Sequence[int], *, reads_series: bool) -> Receipt | None:
     """Return the times and some series of a batch, or None if it has no samples. Decoders give microseconds."""
     if isinstance(batch, TupleBatch):
         columns = batch.point_columns or tuple(batch.list_columns())
@@ -155,18 +160,22 @@ def _read_batch(batch: Batch, now_ms: int, *, reads_series: bool) -> Receipt | N
         time_index = columns.index(TIME_COLUMN)
         id_index = columns.index(SERIES_ID)
         row_times = [row[time_index] for row in batch.rows]
-        lowest = sorted([row[id_index] for row in batch.rows])[: limits.RECEIPT_SERIES]
+        row_ids = {row[id_index] for row in batch.rows}
+        lowest = [*sorted(row_ids)[: limits.RECEIPT_SERIES], *row_ids.intersection(missed_ids)]
         return Receipt(now_ms, min(row_times) // 1000, max(row_times) // 1000, lowest)
     rows = batch.rows
     if not isinstance(rows, DecodedSeries) or not rows.num_rows:
         return None
     times = view_numbers(rows.points.column(TIME_COLUMN))
     receipt = Receipt(now_ms, int(times[times.argmin()]) // 1000, int(times[times.argmax()]) // 1000, [])
+    ids = rows.series_ids[: limits.INGEST_BLOCK_ROWS]
+    if missed_ids:
+        missed = np.array(missed_ids, np.int64)
+        receipt.series_ids += missed[(missed[:, None] == ids).any(axis=1)].tolist()
     if reads_series:
-        ids = rows.series_ids[: limits.INGEST_BLOCK_ROWS]
         if len(ids) > limits.RECEIPT_SERIES:
             ids = np.partition(ids, limits.RECEIPT_SERIES)[: limits.RECEIPT_SERIES]
-        receipt.series_ids = ids.tolist()
+        receipt.series_ids += ids.tolist()
         if "is_stale" in batch.derived:
             receipt.is_final = rows.points.column("is_stale").true_count == rows.num_rows
     return receipt

@@ -153,6 +153,7 @@ class SenderWatch:
             self._saved = SavedSenders(now_ms, msgspec.msgpack.encode(self._senders.list_all()))
             with suppress(OSError):  # Alerts have to work on a full disk.
                 self._files.save_senders(self._saved)
+        self._receipts.missed_ids = self._senders.list_missed_ids(now_ms)
         # An older node reports no receipts, so an agent that has moved to it would seem to be silent.
         wait_ms = read_sender_wait_ms(state) if state.all_nodes_have(Capability.DATA_AGE) else 0
         return self._senders.assess(now_ms, wait_ms=wait_ms)

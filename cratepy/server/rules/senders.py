@@ -180,6 +180,18 @@ class Senders:
                 by_table.setdefault((sender.schema, name), []).extend(parts)
         return {RelationName(*table): _combine(parts) for table, parts in by_table.items()}
 
+    def list_missed_ids(self, now_ms: int) -> list[int]:
+        """Return some series of the senders that have lately become overdue.
+
+        Such a sender may only be a part of another one, whose batches were cut differently for a while.
+        """
+        missed: list[int] = []
+        for sender in self._senders:
+            if sender.is_regular and sender.is_overdue(now_ms):
+                if now_ms < sender.expected_ms + 2 * limits.SENDER_SILENT_MS:
+                    missed += [link for link in sender.links if isinstance(link, int)][-2:]
+        return missed[-limits.RECEIPT_SERIES :]
+
     def _merge(self, senders: list[Sender]) -> Sender:
         """Make one sender of several that a request has shown to be the same."""
         kept, *others = sorted(senders, key=lambda sender: sender.first_arrived_ms)
@@ -233,7 +245,10 @@ def _advance(sender: Sender, receipt: Receipt, newest_ms: int) -> None:
     # Of a burst of requests, only the first says something about the pace.
     is_burst = now_ms // 1000 <= sender.arrived_ms // 1000
     if newest_ms > sender.newest_ms and not was_recovering and not is_burst:
-        sender.ages_ms.append(now_ms - sender.newest_ms)
+        age_ms = now_ms - sender.newest_ms
+        if sender.is_regular:  # A slower pace shows as a gap between samples, whereas a stall must not become usual.
+            age_ms = min(age_ms, gap_ms + sender.usual_age_ms + limits.SENDER_BATCH_MS)
+        sender.ages_ms.append(age_ms)
     sender.gaps_ms.append(0 if receipt.has_several_requests else gap_ms)
     del sender.ages_ms[: -limits.SENDER_HISTORY]
     del sender.gaps_ms[: -limits.SENDER_HISTORY]
