@@ -193,6 +193,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "CREATE [OR REPLACE] ALERT vault.made AS SELECT 1 AS value",
         "CREATE OR REPLACE RULE GROUP vault.siren AS ALERT a AS (SELECT 1 AS value)",
         "ALTER ALERT vault.siren [RESUME|SET (interval = '1h')]",
+        "ALTER RECEIVER vault.pager TEST",
         "DROP [ALERT vault.siren|RULE GROUP IF EXISTS vault.siren|RECEIVER vault.pager]",
         "SELECT 1 AS id INTO vault.made",
         "CREATE TABLE [IF NOT EXISTS] vault.made [(id int)|AS SELECT 1 AS id|(LIKE own.decoy)]",

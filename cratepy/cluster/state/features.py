@@ -229,6 +229,11 @@ FEATURES: Final = (
         "rules or receivers",
         lambda state: any(isinstance(known, RuleGroup | Receiver) for known in state.objects.values()),
     ),
+    StateFeature(
+        Capability.RECEIVER_OPTIONS,
+        "receivers with labels, headers or certificates",
+        lambda state: any(receiver.has_newer_options for receiver in state.objects_of_kind(Receiver)),
+    ),
 )
 
 

@@ -53,6 +53,7 @@ EVENTS_BY_PLAN: Final[dict[type, AuditEvent]] = {
         (
             *(plans.PutRepositoryPlan, plans.CreateSnapshotPlan, plans.DropSnapshotPlan, plans.RestoreSnapshotPlan),
             *(plans.SubscribePlan, plans.ClusterPlan, plans.KillPlan, plans.CopyToPlan, plans.ReleaseLostClusterPlan),
+            plans.ReceiverTestPlan,
         ),
         AuditEvent.ADMINISTRATION,
     ),

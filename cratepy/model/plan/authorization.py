@@ -124,6 +124,8 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
         case plans.ImportSchemaPlan():
             access.require("AL")
             refuse_denied_name(access, RelationName(plan.schema, ""))
+        case plans.ReceiverTestPlan():
+            access.require("DDL", plan.name.schema)
         case plans.ClusterPlan() | plans.SubscribePlan():
             access.require("AL")
         case plans.ScriptPlan() | plans.PreparePlan() | plans.ExecutePlan() | plans.CopyStreamPlan():

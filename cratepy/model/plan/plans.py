@@ -651,6 +651,12 @@ class TransactionPlan(msgspec.Struct, frozen=True, tag_field="$", tag="transacti
     is_chained: bool = False
 
 
+class ReceiverTestPlan(msgspec.Struct, frozen=True, tag_field="$", tag="receiver_test", kw_only=True):
+    """ALTER RECEIVER … TEST, which sends an alert from the handler node."""
+
+    name: RelationName
+
+
 class KillPlan(msgspec.Struct, frozen=True, tag_field="$", tag="kill", kw_only=True):
     """The plan of KILL. A job id of None means KILL ALL."""
 
@@ -809,6 +815,7 @@ Plan = (
     | ShowPlan
     | TransactionPlan
     | KillPlan
+    | ReceiverTestPlan
     | RolePlan
     | ResizePlan
     | RewritePlan

@@ -91,6 +91,8 @@ class Capability(IntEnum):
     TERM_TESTS = 18  # Has ``_has_term``, ``_compare_field``, ``field_text`` and ``search_record``.
     RULES = 18  # Knows groups of rules and receivers, evaluates its share of them, and keeps their state.
     COMPLETE_RESTORES = 19  # Restores sequences and schemas, and holds rules and settings back until a restore ends.
+    SENDER_RECEIPTS = 19  # Tells the other nodes how far the agents have come that write to it.
+    RECEIVER_OPTIONS = 19  # Sends alerts with the labels, headers and certificates of their receiver.
     DATA_AGE = 19  # Knows ``RecordDataAge``, and keeps its time in the cluster state.
     VIEW_BARRIERS = 19  # Keeps and obeys the option ``security_barrier`` of views.
     SECOND_REVISION = 19  # Obeys the comment ``revised rules 2`` in stored SQL, and has ``_narrow_to_real``.

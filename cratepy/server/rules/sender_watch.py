@@ -155,7 +155,7 @@ class SenderWatch:
                 self._files.save_senders(self._saved)
         self._receipts.missed_ids = self._senders.list_missed_ids(now_ms)
         # An older node reports no receipts, so an agent that has moved to it would seem to be silent.
-        wait_ms = read_sender_wait_ms(state) if state.all_nodes_have(Capability.DATA_AGE) else 0
+        wait_ms = read_sender_wait_ms(state) if state.all_nodes_have(Capability.SENDER_RECEIPTS) else 0
         return self._senders.assess(now_ms, wait_ms=wait_ms)
 
     def _note_deferrals(self, reported: list[Deferral]) -> None:
@@ -168,7 +168,7 @@ class SenderWatch:
 
     def _list_peers(self) -> list[str]:
         nodes = self._cluster.state.nodes.values()
-        able = (node.id for node in nodes if node.protocol_level >= Capability.DATA_AGE)
+        able = (node.id for node in nodes if node.protocol_level >= Capability.SENDER_RECEIPTS)
         return [node_id for node_id in able if node_id != self._cluster.node_id]
 
     async def _send(self, node_id: str, request: PutReceipts) -> None:

@@ -20,7 +20,7 @@ from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
 from cratepy.model.cluster.commands import DropObjects, PutObjects
 from cratepy.model.cluster.rule_states import index_receivers, lacks_receiver, may_see_definitions, reads_all_of_owner
-from cratepy.model.plan.plans import CommandPlan, Plan
+from cratepy.model.plan.plans import CommandPlan, Plan, ReceiverTestPlan
 from cratepy.model.plan.promql import list_selectors, type_of
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
@@ -60,6 +60,8 @@ def analyze_rule_statement(context: Context, node: RuleStatement) -> Plan:
         raise SQLParseError(f"The {group.key} is not a single alert. Write RULE GROUP instead of ALERT.")
     if node.action == "drop":
         return CommandPlan(command=DropObjects(objects=(blank,)))
+    if node.action == "alter" and node.kind == "receiver":
+        return ReceiverTestPlan(name=name)
     _check_name(name)
     made: CatalogObject
     if isinstance(blank, Receiver):
@@ -110,7 +112,7 @@ def _build_receiver(context: Context, node: RuleStatement, blank: Receiver) -> R
         raise SQLParseError("A receiver logs in either with 'token', or with 'username' and 'password'")
     check_certificates(receiver)
     if receiver.has_newer_options:
-        context.require(Capability.DATA_AGE, "A receiver with labels, headers or certificates")
+        context.require(Capability.RECEIVER_OPTIONS, "A receiver with labels, headers or certificates")
     _warn_of_shared_receiver(context, receiver)
     return receiver
 

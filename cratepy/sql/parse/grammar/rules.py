@@ -16,7 +16,7 @@ def parse_rule_statement(cursor: Cursor, action: str, *, or_replace: bool = Fals
     """Parse what follows CREATE, ALTER or DROP. Return None if the statement is about something else."""
     if cursor.take_words("rule", "group"):
         kind = "rule group"
-    elif cursor.key == "alert" or (cursor.key == "receiver" and action != "alter"):
+    elif cursor.key in ("alert", "receiver"):
         kind = cursor.key
         cursor.advance()
     else:
@@ -29,6 +29,9 @@ def parse_rule_statement(cursor: Cursor, action: str, *, or_replace: bool = Fals
     name = (first, cursor.name()) if cursor.take(".") else (first,)
     node = RuleStatement(action=action, kind=kind, name=name, is_optional=is_optional, or_replace=or_replace)
     if action == "drop":
+        return node
+    if action == "alter" and kind == "receiver":
+        cursor.expect("test")
         return node
     if action == "alter":
         return _parse_change(cursor, node)
