@@ -3,7 +3,7 @@
 The scan is replaced by one row for each partition, so that any kind of subquery works::
 
     DELETE FROM loads WHERE batch IN (SELECT …)
-    SELECT uuid FROM (VALUES ('3f…', 10), ('a1…', 20)) AS loads (uuid, batch) WHERE batch IN (SELECT …)
+    SELECT uuid FROM unnest(['3f…', 'a1…'], [10, 20]) AS loads (uuid, batch) WHERE batch IN (SELECT …)
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from cratepy.model.plan.relations import (
     Relation,
     Scan,
     ScanColumn,
-    Values,
+    TableFunction,
     children,
     with_children,
 )
@@ -26,8 +26,7 @@ from cratepy.model.plan.walk import column_ids, expressions_of, identity_items, 
 from cratepy.plan_analysis.partition_pruning import list_partition_entries
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.analyzed_statements import AnalyzedQuery
-from cratepy.types.data_types import TEXT
-from cratepy.work_budget import spend_steps
+from cratepy.types.data_types import TEXT, array_of
 
 
 def build_partition_query(find: AnalyzedQuery, state: ClusterState) -> AnalyzedQuery | None:
@@ -54,14 +53,15 @@ def build_partition_query(find: AnalyzedQuery, state: ClusterState) -> AnalyzedQ
     return AnalyzedQuery(relation=Project(relation, identity_items((uuid,))), columns=(uuid,), tables=find.tables)
 
 
-def _list_partitions(state: ClusterState, scan: Scan, uuid: OutputColumn, read: list[ScanColumn]) -> Values:
+def _list_partitions(state: ClusterState, scan: Scan, uuid: OutputColumn, read: list[ScanColumn]) -> Relation:
     """Return the uuid and the ``read`` columns of each partition. A closed one is left out, as no subquery sees it."""
     indexes = {column.source: index for index, column in enumerate(scan.partition_columns)}
     entries = list_partition_entries(state, scan.table_uuid, scan.partition_columns)
-    spend_steps(len(entries))
-    rows = tuple(
-        (Literal(entry.uuid, TEXT), *(Literal(entry.values[indexes[column.source]], column.type) for column in read))
-        for entry in entries
-        if not state.tables[entry.uuid].definition.is_closed
-    )
-    return Values(rows=rows, columns=(uuid, *(OutputColumn(column.id, column.name, column.type) for column in read)))
+    entries = [entry for entry in entries if not state.tables[entry.uuid].definition.is_closed]
+    # Unlike rows of VALUES, arrays cost the optimizer the same however many partitions there are.
+    arrays = [Literal([entry.uuid for entry in entries], array_of(TEXT))]
+    columns = [uuid]
+    for column in read:
+        arrays.append(Literal([entry.values[indexes[column.source]] for entry in entries], array_of(column.type)))
+        columns.append(OutputColumn(column.id, column.name, column.type))
+    return TableFunction(function="unnest", arguments=tuple(arrays), columns=tuple(columns))
