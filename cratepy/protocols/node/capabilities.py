@@ -98,6 +98,7 @@ class Capability(IntEnum):
     SECOND_REVISION = 19  # Obeys the comment ``revised rules 2`` in stored SQL, and has ``_narrow_to_real``.
     FUZZY_VALUES = 19  # Has ``_is_similar``, for a fuzzy MATCH on a column without a full-text index.
     KEY_RULES = 19  # Computes generated keys, applies the rules of keys in arrays, and adds keys with rules.
+    SESSION_ROLES = 19  # Obeys the settings ``role`` and ``rollback_after_writes`` of a user.
 
 
 #: The protocol level of this node.

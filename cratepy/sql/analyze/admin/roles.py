@@ -47,6 +47,8 @@ from cratepy.model.settings.session_settings import (
     MAX_ROWS_PER_SECOND,
     MAX_STATEMENT_MEMORY,
     MAX_STATEMENT_TIME,
+    ROLE,
+    ROLLBACK_AFTER_WRITES,
     TIME_ZONE,
     USER_SQL_SETTINGS,
 )
@@ -242,6 +244,8 @@ def _analyze_options(
             settings[name] = parse_user_setting(name, evaluate_session_value(context, name, node))
             if name == COMPATIBILITY and settings[name] is not None:
                 context.require(Capability.POSTGRES_COMPATIBILITY, f"The {COMPATIBILITY} of a user")
+            if name in (ROLE, ROLLBACK_AFTER_WRITES) and settings[name] is not None:
+                context.require(Capability.SESSION_ROLES, f"The {name} of a user")
             if name in USER_SQL_SETTINGS and settings[name] is not None:
                 context.require(Capability.USER_SQL_SETTINGS, f"The {name} of a user")
     return password, jwt, settings
