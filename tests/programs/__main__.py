@@ -11,13 +11,14 @@ from pathlib import Path
 from harness.postgres import postgres_server
 from harness.processes import Cluster, checked_out
 from tests.programs.comparison import NODE_SETTINGS, comparing
-from tests.programs.generator import write_program
+from tests.programs.generator import USUAL_LENGTH, write_program
 
 
 def main():
     parser = argparse.ArgumentParser(prog="python -m tests.programs", description=__doc__)
     parser.add_argument("--programs", type=int, default=2000)
     parser.add_argument("--seed", type=int, default=0, help="the seed of the first program")
+    parser.add_argument("--length", type=int, default=USUAL_LENGTH, help="the number of parts of a program")
     parser.add_argument("--nodes", type=int, default=1)
     parser.add_argument("--seconds", type=float, default=math.inf, help="begin no program after this time")
     parser.add_argument("--commit", help="test this earlier commit, to see which of its faults the programs find")
@@ -36,7 +37,7 @@ def main():
             comparing(cluster, postgres, has_pools=True) as compare,
         ):
             for seed in range(options.seed, options.seed + options.programs):
-                differences = compare(write_program(seed))
+                differences = compare(write_program(seed, options.length))
                 for difference in differences:
                     kinds[difference.kind] += 1
                     if kinds[difference.kind] == 1:

@@ -9,6 +9,7 @@ from dataclasses import dataclass, replace
 
 NAMES = ("bolt", "nut", "washer", "pin")
 KEYS = range(1, 10)
+USUAL_LENGTH = 7
 DISCARD_ALL = "DISCARD ALL"
 _STATE = (
     "SELECT current_user::text, session_user::text, current_setting('role'), current_schema::text, "
@@ -115,9 +116,9 @@ SETTINGS = (
 )
 
 
-def write_program(seed):
-    """Return the program of a seed."""
-    return _Writer(seed).write()
+def write_program(seed, length=USUAL_LENGTH):
+    """Return the program of a seed. After its load, it has ``length`` parts, such as a batch or a whole block."""
+    return _Writer(seed).write(length)
 
 
 class _Writer:
@@ -126,12 +127,12 @@ class _Writer:
         self.random = random.Random(seed)
         self.user = self.random.choice(("app", "app", "app", "crate", "crate", "report"))
 
-    def write(self):
+    def write(self, length):
         pick = self.random
         options = (pick.choice((*SETTINGS, ("role", "writer"))),) if pick.random() < 0.3 else ()
         steps = self.load()
         parts = (self.change, self.failure, self.query, self.setting, self.role, self.reset, self.block, self.ddl)
-        for part in pick.choices(parts, (9, 2, 3, 2, 2, 3, 3, 0.25), k=7):
+        for part in pick.choices(parts, (9, 2, 3, 2, 2, 3, 3, 0.25), k=length):
             steps += part()
         return Program(self.seed, self.user, options, tuple(steps))
 
