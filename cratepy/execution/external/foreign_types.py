@@ -207,10 +207,10 @@ def describe_change(cells: Sequence[bytes | None], oid: int, declared: DataType,
         if remote.is_timestamp and declared.is_timestamp and not declared.has_micros:
             return CUT_DIGITS if (np.frombuffer(joined, ">i8") % 1000).any() else None
     if remote.element is not None and not is_crate:
-        one = struct.pack(">i", 1)
-        if any(value[_FIRST_INDEX] not in (one, b"") for value in values):
+        packed_1 = struct.pack(">i", 1)
+        if any(value[_FIRST_INDEX] not in (packed_1, b"") for value in values):
             return MOVED_BOUNDS
-        if declared.element == TEXT and any(value[_DIMENSIONS] > one for value in values):
+        if declared.element == TEXT and any(value[_DIMENSIONS] > packed_1 for value in values):
             return "the inner arrays became strings. Declare it as text[][] to keep them"
     return None
 

@@ -154,3 +154,15 @@ def test_the_error_for_an_unreachable_server_names_it(link):
         closed.bind(("127.0.0.1", 0))
         with pytest.raises(SqlError, match="server next"):
             link(closed.getsockname()[1], "nobody")
+
+
+@pytest.mark.parametrize("user", ["postgres", "crate"])
+def test_conditions_on_an_imported_timestamp_keep_their_microseconds(request, cluster, node, link, user):
+    postgres = request.getfixturevalue("postgres") if user == "postgres" else None
+    run = postgres.execute if postgres else node.sql
+    run("CREATE VIEW far.moments AS SELECT '2026-03-01 10:00:00.123456Z'::timestamptz(6) AS at")
+    link(postgres.info.port if postgres else cluster.node(1).psql_port, user)
+    for operator, micros, count in (("=", 123456, 1), ("=", 123000, 0), ("<", 123457, 1), (">", 123456, 0)):
+        query = f"SELECT count(*) FROM near.moments WHERE at {operator} '2026-03-01 10:00:00.{micros}Z'"
+        assert node.sql(query)["rows"] == [[count]], query
+    run("DROP VIEW far.moments")
