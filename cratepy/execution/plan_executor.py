@@ -18,7 +18,7 @@ from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.cold_moves import run_move
 from cratepy.execution.commands.key_updates import run_key_update
 from cratepy.execution.commands.passwords import run_role_command
-from cratepy.execution.commands.receivers import run_receiver_test
+from cratepy.execution.commands.receivers import ReceiverTests
 from cratepy.execution.commands.repositories import RepositoryStatements
 from cratepy.execution.commands.resizes import run_resize, run_rewrite
 from cratepy.execution.commands.snapshots import SnapshotStatements
@@ -178,7 +178,7 @@ class PlanExecutor:
         self._count = count
         self._value_of = value_of
         self._exporter = CopyToExecutor(cluster=cluster, run_query=run_query, outside=outside)
-        self._outside = outside
+        self._receiver_tests = ReceiverTests(outside)
         self._readers = readers
         self._external = external
         #: Set by the server once its sessions can run statements.
@@ -303,7 +303,7 @@ class PlanExecutor:
                 )
                 return Result(columns=compiled.columns, rows=[(answer,)])
             case ReceiverTestPlan():
-                return await run_receiver_test(plan, state, self._outside, now_ms=context.now_ms)
+                return await self._receiver_tests.run(plan, state, now_ms=context.now_ms)
             case KillPlan():
                 return await self._killer.kill(plan, context)
             case RolePlan():

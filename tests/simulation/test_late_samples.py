@@ -141,7 +141,7 @@ def test_a_vanished_target_fires_and_a_silent_sender_is_reported_and_given_up() 
             await trio.sleep(80)
             firing = {"broken", "rows", "target"}  # These do not depend on the silent sender.
             assert set(scene.receivers.list_firing()) == {*firing, "CratepySenderSilent"}
-            await trio.sleep(35)
+            await trio.sleep(55)
             assert set(scene.receivers.list_firing()) == {*firing, "CratepySenderSilent", "site", "summed"}
             east.is_scraping = True
             await wait_until(lambda: set(scene.receivers.list_firing()) == {*firing, "summed"})
@@ -222,3 +222,24 @@ def test_series_that_move_into_larger_requests_leave_no_silent_sender_behind() -
         assert scene.receivers.list_firing() == ["a"]
 
     play(script)
+
+
+def test_the_time_in_which_a_sender_was_down_fires_and_resolves_nothing() -> None:
+    async def script(scene: Scene) -> None:
+        gauges = {"east": {"blip": 1.0}}
+        async with _scrape(scene, gauges) as (east,):
+            await scene.sql(
+                """CREATE RULE GROUP g WITH (interval = '4s') AS ALERT steady AS PROMQL 'rate(stored[25s])',
+                ALERT brief WITH (for = '60s') AS PROMQL 'blip == 1',
+                ALERT gone AS PROMQL 'absent_over_time(blip[25s])'"""
+            )
+            east.is_scraping = False
+            await trio.sleep(55)
+            east.is_scraping = True
+            await trio.sleep(SCRAPE_S)
+            gauges["east"]["blip"] = 0
+            await trio.sleep(40)
+            assert await scene.sql("SELECT count(*) FROM sys.checks WHERE id = 130 AND passed") == [(1,)]
+            assert _list_sent(scene) == {"steady east": ["firing"]}
+
+    play(script, hold_ms=30_000)

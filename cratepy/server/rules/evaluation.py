@@ -164,7 +164,7 @@ class Evaluation:
         elapsed_ms = 0 if old.answered_ms is None else now_ms - old.answered_ms
         gap_ms = elapsed_ms - group.options.interval_ms
         held_until_ms = now_ms + limits.RULE_HOLD_MS
-        if not doubt and gap_ms <= limits.RULE_GAP_MS and not turn.is_in_hole:
+        if not doubt and gap_ms <= limits.RULE_GAP_MS and not turn.hole_ms:
             held_until_ms = min(old.held_until_ms, held_until_ms)
         is_complete = now_ms >= held_until_ms and not answer.is_cut
         dropped = size_bytes = 0
@@ -181,7 +181,8 @@ class Evaluation:
                 old.alerts,
                 found,
                 is_complete=is_complete,
-                may_fire=not turn.is_in_hole,
+                may_fire=not turn.hole_ms,
+                stale_ms=turn.hole_ms + group.options.interval_ms if turn.hole_ms else 0,
                 elapsed_ms=elapsed_ms,
                 skipped_ms=gap_ms if gap_ms > limits.RULE_TARDY_MS else 0,
                 ahead_ms=old.ahead_ms,

@@ -289,11 +289,17 @@ def _combine(senders: list[Progress]) -> Progress:
     stalled_ms = sorted([sender.stalled_ms for sender in senders])[ignored]
     if ignored and stalled_ms == math.inf:
         silent = []
+    holes = sorted((hole for sender in senders for hole in sender.holes), key=lambda hole: hole[1])
+    if len(holes) <= ignored:
+        holes = []
+    elif ignored:  # Only the time counts that more than those few have lost.
+        latest = holes[-ignored - 1 :]
+        holes = [(max(start_ms for start_ms, _ in latest), latest[0][1])]
     return Progress(
         watermark_ms=sorted([sender.watermark_ms for sender in senders])[ignored],
         stalled_ms=stalled_ms,
         stopped_ms=max([sender.stopped_ms for sender in senders]),
         running_ms=min([sender.running_ms for sender in senders]),
-        holes=tuple(sorted(hole for sender in senders for hole in sender.holes)[-limits.FLEET_SENDERS :]),
+        holes=tuple(holes[-limits.FLEET_SENDERS :]),
         silent=tuple(sorted(silent, key=lambda sender: sender.newest_ms)[-limits.FLEET_SENDERS :]),
     )

@@ -7,7 +7,7 @@ behind, and a heartbeat or a rule over an ordinary table goes on. Nothing here d
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from cratepy import limits
@@ -29,8 +29,8 @@ class Turn(NamedTuple):
     wake_ms: int
     #: The times of the schedule that are left out before this one.
     missed: int
-    #: True if samples of this time are lost, so that no alert may fire or end.
-    is_in_hole: bool
+    #: If samples of this time are lost, so that no alert may fire or end: when that began.
+    hole_ms: int = 0
     #: If this turn only looks ahead of stalled senders: the newest time that they have sent.
     stopped_ms: int = 0
 
@@ -66,7 +66,7 @@ class Timing:
             bounds.append(watermark_ms - 1 + (options.query_offset_ms or 0))
         ready_ms = int(min(bounds))
         if last_ms is None:
-            return Turn(ready_ms, ready_ms, self.now_ms, missed=0, is_in_hole=False)
+            return Turn(ready_ms, ready_ms, self.now_ms, missed=0)
         if profile.reads_agents and last_ms < self.resumed_ms <= self.now_ms < self.resumed_ms + limits.RULE_RESUME_MS:
             # Agents retry after a pause, and not all of them are known as senders.
             if self.changed_ms < self.resumed_ms:
@@ -84,9 +84,10 @@ class Timing:
         time_ms += missed * options.interval_ms
         if last_ms < self.changed_ms < time_ms and not missed:
             time_ms = self.changed_ms
-        is_caught_up = time_ms + options.interval_ms > ready_ms
-        is_in_hole = not is_caught_up and self._is_in_hole(time_ms, profile, sources)
-        return Turn(time_ms, ready_ms, time_ms + delay_ms, missed, is_in_hole)
+        hole_ms = self._find_hole(time_ms, profile, sources)
+        if time_ms + options.interval_ms > ready_ms + limits.RULE_GAP_MS:
+            hole_ms = 0  # The next evaluation is too far away to leave the decision to it.
+        return Turn(time_ms, ready_ms, time_ms + delay_ms, missed, hole_ms)
 
     def find_turn_ahead(self, key: str, profile: Profile, sources: list[Progress]) -> Turn | None:
         """Return the turn in which a waiting rule looks for the alerts of the senders that go on, if one is due."""
@@ -98,7 +99,7 @@ class Timing:
             return None
         time_ms = find_next_slot(self.group, max(last_ms, self._get_state(self.group, key).ahead_ms))
         ready_ms = int(min(self.now_ms - limits.RULE_DELAY_MS, running_ms - 1))
-        turn = Turn(time_ms, ready_ms, self.now_ms, missed=0, is_in_hole=False, stopped_ms=stopped_ms)
+        turn = Turn(time_ms, ready_ms, self.now_ms, missed=0, stopped_ms=stopped_ms)
         return turn if turn.is_ready else None
 
     def _get_state(self, group: RuleGroup, key: str) -> RuleState:
@@ -124,12 +125,27 @@ class Timing:
                 bound_ms = min(bound_ms, max(find_next_slot(group, last_ms), self.now_ms - self.catch_up_ms))
         return bound_ms
 
-    def _is_in_hole(self, time_ms: int, profile: Profile, sources: list[Progress]) -> bool:
+    def _find_hole(self, time_ms: int, profile: Profile, sources: list[Progress]) -> int:
+        """Return since when samples are lost if some of this time are, and otherwise 0."""
         if profile.reads_promql and time_ms < self.resumed_ms and self.changed_ms < self.resumed_ms:
             if all(source.watermark_ms == math.inf for source in sources):
-                return True  # No sender vouches for the time of the node's own outage.
+                return time_ms  # No sender vouches for the time of the node's own outage.
         query_ms = time_ms - (self.group.options.query_offset_ms or 0)
-        return any(start_ms < query_ms < end_ms for source in sources for start_ms, end_ms in source.holes)
+        holes = [hole for source in sources for hole in source.holes]
+        return find_hole_start(holes, time_ms=query_ms, interval_ms=self.group.options.interval_ms)
+
+
+def find_hole_start(holes: Sequence[tuple[int, int]], *, time_ms: int, interval_ms: int) -> int:
+    """Return the start of the hole in which a time lies, or 0.
+
+    If senders leave one after the other, their holes overlap, and could keep alerts from firing for good. The first
+    time after one hole therefore ignores the holes that have begun much later.
+    """
+    found_ms = min((start_ms for start_ms, end_ms in holes if start_ms < time_ms < end_ms), default=0)
+    just_ended = (start_ms for start_ms, end_ms in holes if 0 <= time_ms - end_ms < interval_ms)
+    if any(start_ms < found_ms - limits.RULE_GAP_MS for start_ms in just_ended):
+        return 0
+    return found_ms
 
 
 def find_stopped_ms(sources: Iterable[Progress]) -> int:

@@ -171,6 +171,7 @@ class Transitions:
         *,
         is_complete: bool,
         may_fire: bool = True,
+        stale_ms: int = 0,
         elapsed_ms: int = 0,
         skipped_ms: int = 0,
         ahead_ms: int = 0,
@@ -178,15 +179,17 @@ class Transitions:
         """Return a rule's alerts after its query has ``found`` these. An incomplete result ends none.
 
         ``elapsed_ms`` have passed since the last result, and ``skipped_ms`` of them were not evaluated. Only the time
-        in which an alert was seen counts towards ``for``. One that has fired at a later time, up to which the rule
-        has looked ahead (``ahead_ms``), stays.
+        in which an alert was seen counts towards ``for``. That excludes one that was active by ``stale_ms``, which may
+        be found only because the last samples before a hole are still within reach.
+
+        An alert stays if it has fired at a later time, up to which the rule has looked ahead (``ahead_ms``).
         """
         known, alerts, now_ms = {to_label_set(alert.labels): alert for alert in before}, [], self._now_ms
         for key, new in found.items():
             old = known.pop(key, None)
             alert = new if old is None else replace(old, annotations=new.annotations, value=new.value, missing_ms=None)
             if old is not None:
-                alert = _pause(alert, skipped_ms)
+                alert = _pause(alert, elapsed_ms if alert.active_ms <= stale_ms else skipped_ms)
             if may_fire and alert.fired_ms is None and _is_ripe(rule, alert, now_ms):
                 alert = replace(alert, fired_ms=now_ms, fired_in=self._evaluation)
             if old is None or alert.state != old.state:

@@ -12,7 +12,7 @@ from cratepy import limits
 from cratepy.model.catalog.names import RelationName
 from cratepy.server.ingest.receipts import Receipt
 from cratepy.server.rules.senders import Progress, Senders
-from cratepy.server.rules.timing import Backlog
+from cratepy.server.rules.timing import Backlog, find_hole_start
 from tests import effort
 
 TABLE = RelationName("prometheus", "samples")
@@ -112,3 +112,9 @@ def test_a_group_stops_catching_up_if_it_gains_nothing(behind_ms: int, is_overlo
     backlog.note(now_ms=0, behind_ms=100_000)
     backlog.note(now_ms=limits.RULE_GAP_MS, behind_ms=behind_ms)
     assert backlog.is_overloaded == is_overloaded
+
+
+def test_senders_that_leave_one_after_the_other_do_not_hold_alerts_for_good() -> None:
+    holes = [(1_000, 600_000), (5_000, 615_000), (300_000, 900_000)]
+    times_ms = range(10_000, 900_000, 10_000)
+    assert [ms for ms in times_ms if not find_hole_start(holes, time_ms=ms, interval_ms=10_000)] == [620_000]

@@ -73,7 +73,7 @@ class Scene:
         return (await self.sql("SELECT node_name FROM sys.rules"))[0][0]
 
 
-def play(script: Callable[[Scene], Awaitable[None]], *, nodes: int = 1, seed: int = 1) -> None:
+def play(script: Callable[[Scene], Awaitable[None]], *, nodes: int = 1, seed: int = 1, hold_ms: int = 8_000) -> None:
     scene = Scene(seed, nodes)
 
     async def run(world: World) -> None:
@@ -89,5 +89,5 @@ def play(script: Callable[[Scene], Awaitable[None]], *, nodes: int = 1, seed: in
         await wait_all_started(world)
         await script(scene)
 
-    with scene.receivers.listen(), mock.patch.multiple(limits, RULE_HOLD_MS=8_000, ALERT_RESEND_S=10):
+    with scene.receivers.listen(), mock.patch.multiple(limits, RULE_HOLD_MS=hold_ms, ALERT_RESEND_S=10):
         scene.world.run(run)
