@@ -19,6 +19,8 @@ from cratepy.model.catalog.retention import MAX_LOCAL_SIZE, MAX_SIZE
 from cratepy.model.catalog.roles import has_agent_credentials
 from cratepy.model.catalog.rollup_history import stores_documents
 from cratepy.model.catalog.schema import has_missing_values
+from cratepy.model.catalog.stored_compatibility import read_revision
+from cratepy.model.cluster.dependencies import list_expressions
 from cratepy.model.cluster.new_types import find_new_type, has_low_precision
 from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.model.cluster.schema_shards import has_shard_limits
@@ -70,6 +72,13 @@ def _limits_sizes(state: ClusterState) -> bool:
         or any(progress.delay is not None and progress.delay.cause == "size" for progress in state.retention.values())
         or any(state.setting(name) is not None for name in (INGEST_MAX_SIZE, INGEST_MAX_LOCAL_SIZE))
     )
+
+
+def _has_second_revision(state: ClusterState) -> bool:
+    """Return True if a view or an expression of a table is marked with rules that 0.4.0 does not have."""
+    texts = [view.sql for view in state.views.values()]
+    texts += [sql for table in state.tables.values() for _, sql in list_expressions(table.definition)]
+    return any(read_revision(sql) >= 2 for sql in texts)
 
 
 FEATURES: Final = (
@@ -209,6 +218,9 @@ FEATURES: Final = (
         Capability.AUDIT_LOG,
         "the audit log",
         lambda state: state.setting(AUDIT_ENABLED) is True or state.table(AUDIT_LOG) is not None,
+    ),
+    StateFeature(
+        Capability.SECOND_REVISION, "the revised rules for reals and LIKE ANY", _has_second_revision, marks_log=False
     ),
     StateFeature(
         Capability.KEY_RULES,

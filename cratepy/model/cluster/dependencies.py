@@ -35,7 +35,7 @@ def find_dependents(state: ClusterState, used: CatalogObject) -> Iterator[tuple[
         return
     for table in (table.definition for table in state.tables.values() if table.definition.is_relation):
         places = [f"column '{column.name}'" for column in table.columns if is_in(column.type)]
-        places += [place for place, text in _list_expressions(table) if used.sql_name in text]
+        places += [place for place, text in list_expressions(table) if used.sql_name in text]
         yield from ((table.name, f"{place} of table '{table.name}'") for place in places)
     yield from ((known.name, key) for key, known in state.objects.items() if any(map(is_in, known.types)))
 
@@ -47,7 +47,7 @@ def find_tables_with_default(state: ClusterState, sequences: Iterable[SequenceDe
     return [table for table in tables if any(column.default_sql in defaults for column in table.columns)]
 
 
-def _list_expressions(table: TableDefinition) -> Iterator[tuple[str, str]]:
+def list_expressions(table: TableDefinition) -> Iterator[tuple[str, str]]:
     """Yield a description and the SQL text of each default, generated column, check and query of a table."""
     yield from ((f"column '{c.name}'", c.generated_sql or c.default_sql or "") for c in table.columns)
     yield from ((f"column '{part.path}'", part.sql) for part in table.part_defaults)

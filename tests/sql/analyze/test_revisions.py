@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from cratepy.cluster.state.features import find_unknown_feature
 from cratepy.model.settings.session_settings import COMPATIBILITY, DUMP_MODE, POSTGRES, RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.session_view import SessionView
@@ -39,3 +40,9 @@ def test_dumps_postgres_and_mixed_clusters_store_no_narrowing(session: SessionVi
     text = "create table checked (fare real check (fare >= 19.99))"
     assert MARK in repr(analysis(text).statement)
     assert MARK not in repr(analysis(text, session=session).statement)
+
+
+def test_a_marked_definition_keeps_older_nodes_out() -> None:
+    earlier = Capability.SECOND_REVISION - 1
+    assert find_unknown_feature(with_tables("create table t (r real check (r > 0.5))"), earlier) is None
+    assert find_unknown_feature(with_tables("create table t (r real check (r > 0.1))"), earlier) is not None
