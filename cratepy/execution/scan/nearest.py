@@ -15,7 +15,7 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.errors import BadRequest
+from cratepy.errors import BadRequest, StaleRouting
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.scan.index_scans import SCORE, ScanReader, build_scan_reader
@@ -106,11 +106,18 @@ class _KnnSearch:
         if count is None or not 0 < count <= limits.NEAREST_ROWS_MAX:
             raise BadRequest(f"knn_match finds 1 to {limits.NEAREST_ROWS_MAX} neighbours, not {count}")
         blocks, source = shard.blocks(self._ranges), match.columns[0].source
-        if vector is None or not blocks:
+        if vector is None:
             return []
-        target, length = np.array(vector, np.float32), blocks[0].layout.type_of(source).length or 1
+        # The vector is checked even if no block is left. Otherwise the error would tell of rows that a view hides.
+        column = next((column for column in shard.definition.columns if f"c{column.oid}" == source), None)
+        if column is None:
+            raise StaleRouting("This node does not know the column of knn_match yet")
+        target = np.array(vector, np.float32)
+        length = column.type.length or 1
         if len(target) != length or not np.isfinite(target).all():
             raise BadRequest(f"knn_match needs a vector of {length} finite numbers, as its column has")
+        if not blocks:
+            return []
         has_index = any(source in block.live.segment.vector_files for block in blocks)
         reason = "" if has_index else "no segment is large enough to have an index"
         uses_index = take_path(AccessPath.VECTOR_INDEX, self._context, unless=reason)

@@ -172,7 +172,13 @@ def test_hidden_rows_change_neither_rows_nor_errors(readers: Connections, seed: 
 @pytest.mark.parametrize("view", VIEWS)
 def test_a_failing_constant_does_not_tell_whether_a_hidden_row_exists(readers: Connections, view: str) -> None:
     for guess in ("note = 'secret'", "id = 1", "id = 2"):
-        for failing in ("n < 1 / %(zero)s", "note LIKE %(like)s || '\\'", "note LIKE '%%\\'", "note ~ '('"):
+        for failing in (
+            "n < 1 / %(zero)s",
+            "note LIKE %(like)s || '\\'",
+            "note LIKE '%%\\'",
+            "note ~ '('",
+            "knn_match(v, [1], 1)",
+        ):
             query = f"SELECT id FROM {view} WHERE {guess} AND {failing}"
             assert _ask(readers["crowded"], query) == _ask(readers["alone"], query), query
 

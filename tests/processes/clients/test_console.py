@@ -21,6 +21,7 @@ from cratepy.functions.promql.ranges import RANGE_FUNCTIONS
 from harness.processes import Cluster, SqlError, polls
 from harness.shop import HOSTS, TROUBLED_HOST, encode_requests, observe
 from tests import effort
+from tests.processes.guides import sql_blocks
 from tests.processes.web import request
 
 CONSOLE = Path(__file__).parents[3] / "cratepy/server/console"
@@ -1069,3 +1070,19 @@ def test_explore_makes_alerts_and_their_text_stays_text(page, node):
         node.sql('DROP ALERT watched."{}"'.format(name.replace('"', '""')))
     node.sql("DROP TABLE watched.logs")
     sees(page, "No alert fires")
+
+
+@pytest.mark.long
+def test_a_tenant_explores_only_its_own_rows(page, node):
+    table, _, members, *_ = sql_blocks("guides/tenants.md")
+    for statement in (*table, *members):
+        node.sql(statement)
+    page.goto(node.url)
+    press(page, "Log out crate")
+    page.get_by_label("User").fill("acme")
+    page.get_by_label("Password").fill("the phrase of acme")
+    press(page, "Log in")
+    press(page, "Explore", "link")
+    expect(locate_lines(page)).to_have_text(["payment accepted"])
+    page.get_by_role("searchbox", name="Search").fill("payment path:")
+    expect(locate_suggestions(page)).to_have_text([re.compile("/cart")])
