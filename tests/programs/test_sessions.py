@@ -185,6 +185,57 @@ def test_discard_drops_the_temporary_tables_of_a_role(connect):
         session.execute("DISCARD ALL")
 
 
+def test_each_role_of_a_session_has_its_temporary_tables(connect):
+    session = connect(user="app")
+    session.execute("SET ROLE clerk; CREATE TEMP TABLE drafts AS SELECT 1 AS n")
+    session.execute("SET ROLE visitor; CREATE TEMP TABLE wishes AS SELECT 2 AS n")
+    with pytest.raises(errors.UndefinedTable):
+        session.execute("SELECT * FROM drafts")
+    session.execute("RESET ROLE; CREATE TEMP TABLE IF NOT EXISTS drafts (n int)")
+    assert ask(session, "SELECT drafts.n + wishes.n FROM drafts, pg_temp.wishes") == 3
+    schema = ask(session, "SELECT table_schema FROM information_schema.tables WHERE table_name = 'drafts'")
+    other = connect(options=f"-c role=clerk -c search_path={schema}")
+    for text in ("SELECT * FROM drafts", f"SELECT * FROM {schema}.drafts", f"DROP SCHEMA {schema} CASCADE"):
+        with pytest.raises((errors.UndefinedTable, errors.InvalidSchemaName)):
+            other.execute(text)
+    session.execute("SET ROLE visitor; DISCARD TEMP; RESET ROLE; CREATE TEMP TABLE drafts (n int)")
+
+
+def test_a_failed_message_or_pipeline_undoes_its_role(connect):
+    session = connect(prepare_threshold=0)
+    for text in ("SET ROLE app", "SET ROLE clerk"):
+        with session.pipeline():
+            session.execute(text)
+            session.execute("SELECT 1")
+    for text in ("SELECT 1 / 0", "RESET ROLE; SELECT 1 / 0; SET ROLE clerk", "SET ROLE NULL"):
+        with pytest.raises((errors.DivisionByZero, errors.SyntaxError)):
+            session.execute(text, prepare=False)
+        assert ask(session, "SELECT current_user") == "clerk"
+
+
+def test_set_config_takes_effect_only_if_a_row_reaches_it(connect):
+    session = connect()
+    session.execute("CREATE TABLE admins AS SELECT 'ann' AS name; SET ROLE clerk")
+    session.execute("SELECT CASE WHEN name = 'bob' THEN set_config('role', 'none', false) END FROM admins")
+    session.execute("SELECT length(set_config('role', 'none', false)) FROM admins WHERE name = 'bob'")
+    assert ask(session, "SELECT current_user") == "clerk"
+    assert session.warnings.pop().startswith("set_config has no effect")
+    session.execute("SELECT 1 FROM (SELECT set_config('role', 'app', false)) AS unread")
+    assert ask(session, "SELECT current_user") == "app"
+    session.execute("BEGIN; DECLARE named CURSOR FOR SELECT set_config('role', 'visitor', true); FETCH named")
+    assert ask(session, "SELECT current_user") == "visitor"
+
+
+def test_the_search_path_can_follow_the_role(connect):
+    session = connect()
+    session.execute('SET search_path = "$user", doc; SET ROLE clerk')
+    assert ask(session, "SELECT current_schema") == "doc"
+    connect().execute("CREATE SCHEMA clerk")
+    assert ask(session, "SELECT current_schema") == "clerk"
+    connect().execute('CREATE SCHEMA "$user"')
+    assert ask(session, "SELECT current_schema") == "$user"
+
+
 def test_the_audit_log_has_the_role_and_the_login(connect, cluster):
     admin, session = connect(), connect(user="app")
     admin.execute("SET GLOBAL audit.enabled = true")
@@ -247,6 +298,32 @@ def test_a_setting_that_is_not_obeyed_gives_a_warning(connect, text):
     for name, value in [("transform_null_equals", "on"), ("idle_session_timeout", "1s"), ("bytea_output", "escape")]:
         session.execute(text.format(name, value))
         assert session.warnings.pop().startswith(f"{name} {value} has no effect")
+
+
+def test_the_read_only_mode_of_a_block_or_message_ends_with_it(connect):
+    session = connect()
+    with pytest.raises(errors.ReadOnlySqlTransaction):
+        session.execute("SET TRANSACTION READ ONLY; DELETE FROM salaries")
+    for text, mode in [
+        ("BEGIN; SET transaction_read_only = on; COMMIT", "off"),
+        ("SET default_transaction_read_only = on", "on"),
+        ("BEGIN; SET transaction_read_only = off; COMMIT", "on"),
+    ]:
+        session.execute(text)
+        assert ask(session, "SHOW transaction_read_only") == mode, text
+
+
+def test_a_savepoint_restores_local_settings(connect):
+    session = connect()
+    session.execute("BEGIN; SET LOCAL app.tenant = 1; SAVEPOINT a; SET LOCAL app.tenant = 2; ROLLBACK TO a")
+    assert ask(session, "SHOW app.tenant") == "1"
+
+
+def test_discard_sequences_forgets_the_last_values(connect):
+    session = connect()
+    session.execute("CREATE SEQUENCE tickets; SELECT nextval('tickets'); DISCARD SEQUENCES")
+    with pytest.raises(errors.ObjectNotInPrerequisiteState):
+        session.execute("SELECT currval('tickets')")
 
 
 def test_the_timeout_applies_to_a_cursor(connect):

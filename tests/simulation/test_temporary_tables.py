@@ -22,7 +22,7 @@ def test_a_session_ends_when_the_master_dropped_its_temporary_table() -> None:
         isolate(world, node.name)
         await wait_until(lambda: len(master.cluster.state.nodes) == 2)
         # The simulation does not run the sweeper, which would send this command.
-        await master.sql(f"DROP SCHEMA {session.settings.temporary_schema} CASCADE")
+        await master.sql(f"DROP SCHEMA {session.settings.temporary_schemas[0]} CASCADE")
         world.cut({})
         await wait_members(world, 3)
         await wait_until(lambda: node.cluster.state.version == master.cluster.state.version)

@@ -182,7 +182,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         row=_set_config,
         takes_null=True,
         takes_context=True,
-        volatility=Volatility.STABLE,
+        volatility=Volatility.VOLATILE,
         has_side_effect=True,
     ),
     _declare_with_context("pg_backend_pid", "-> integer", lambda context: context.backend_pid),

@@ -193,13 +193,13 @@ class Access:
         """Return True if the user has the permission on the relation, on the schema, or (without names) the cluster.
 
         The superuser has all permissions, and everyone may read the schemas in ``OPEN_SCHEMAS``. In a temporary schema
-        its own user has all permissions except AL, and other users have none. Other users than the superuser can only
-        read the audit log, and only with a grant on that table itself.
+        its owner and the owner's members have all permissions except AL, and other users have none. Other users than
+        the superuser can only read the audit log, and only with a grant on that table itself.
         """
         if self.is_superuser or (permission == "DQL" and schema in OPEN_SCHEMAS):
             return True
         if is_temporary(schema):
-            return permission != "AL" and belongs_to(schema, self.user)
+            return permission != "AL" and any(belongs_to(schema, name) for name in self.roles())
         if relation == AUDIT_LOG.name and schema == AUDIT_LOG.schema:
             return permission == "DQL" and self._resolve(self.user, ("DQL",), schema, relation, levels=1) is True
         return self._decide(permission, schema, relation) is True

@@ -11,7 +11,6 @@ from typing import Final
 
 #: The name by which statements refer to their own session's temporary schema.
 PG_TEMP: Final = "pg_temp"
-DISCARD_TEMPORARY: Final = f"DROP SCHEMA IF EXISTS {PG_TEMP} CASCADE"
 _NAME: Final = re.compile(r"pg_temp_[0-9a-f]{16}_[0-9]+_[0-9a-f]{16}")
 
 

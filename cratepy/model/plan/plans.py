@@ -678,6 +678,8 @@ class DeallocatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="deallocate
 
     name: str | None
     discards_session: bool = False
+    #: "temporary" or "sequences" for a DISCARD of only those, which keeps the prepared statements.
+    only: str | None = None
 
 
 class DeclarePlan(msgspec.Struct, frozen=True, tag_field="$", tag="declare", kw_only=True):

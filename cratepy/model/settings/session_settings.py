@@ -133,6 +133,7 @@ def _declare_rule_setting(name: str) -> Setting:
 
 
 READ_OWN_WRITES: Final = "read_own_writes"
+TRANSACTION_READ_ONLY: Final = "transaction_read_only"
 ROLE: Final = "role"
 #: The value of ``role`` with which the session user is the current user.
 NO_ROLE: Final = "none"
@@ -243,7 +244,7 @@ _SILENT: Final = (
         "The time zone in which the session reads and shows timestamps, and in which its days begin.",
     ),
     _declare(
-        "transaction_read_only", "text", "off",
+        TRANSACTION_READ_ONLY, "text", "off",
         "Whether the session refuses writes.",
     ),
     _declare(

@@ -415,9 +415,7 @@ class PostgresConnection:
 
     async def _send_ready_for_query(self) -> None:
         """Send ReadyForQuery, after closing the portals unless a transaction block is open and has not failed."""
-        self.session.is_in_script = False
-        if self.session.has_local_settings and self.session.transaction_status == "I":
-            self.session.end_local_settings()
+        self.session.end_request()
         self._report_settings()
         if self._portals and self.session.transaction_status != "T":
             await self._close_portals()

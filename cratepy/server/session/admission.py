@@ -31,6 +31,7 @@ Preparation = Callable[[], Awaitable[None]]
 
 #: The statements by which a session can leave a role that it has lost.
 _PLANS_WITHOUT_PRIVILEGES: Final = (plans.SetPlan, plans.ResetPlan, plans.TransactionPlan, plans.DeallocatePlan)
+_SET_CONFIG_ADVICE: Final = "Make it an item of the select list"
 
 
 def admit(
@@ -76,9 +77,9 @@ def settle(
     if session.temporary_relations is not None and isinstance(plan, plans.CommandPlan | plans.CreateTableAsPlan):
         session.temporary_relations.record(plan.command, session.services.cluster.state)
     if bound.changes_settings_elsewhere:
-        context.warnings["set_config has no effect for the rows of other nodes. Make it an item of the select list"] = (
-            None
-        )
+        context.warnings[f"set_config has no effect for the rows of other nodes. {_SET_CONFIG_ADVICE}"] = None
+    elif bound.changes_settings and not context.written_settings:
+        context.warnings[f"set_config has no effect, because its value was not needed. {_SET_CONFIG_ADVICE}"] = None
     for name, (value, is_local) in context.written_settings.items():
         if warning := session.change_setting(name, value, is_local=is_local):
             context.warnings[warning] = None

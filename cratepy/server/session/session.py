@@ -94,6 +94,7 @@ from cratepy.model.settings.session_settings import (
     SQL_DIALECT,
     TIME_ZONE,
     TIMESTAMP_PRECISION,
+    TRANSACTION_READ_ONLY,
     UNENFORCED,
     VIEW_READS,
 )
@@ -123,6 +124,7 @@ from cratepy.server.session.splitting import split_statements
 from cratepy.server.session.temporary_relations import TemporaryRelations
 from cratepy.server.session.transaction_block import TransactionBlock
 from cratepy.server.session.unrefreshed_writes import UnrefreshedWrites
+from cratepy.sql.analyze.catalog import list_schemas
 from cratepy.sql.parse.parser import is_valid_without_nested_comments
 from cratepy.sql.session_view import SessionView
 from cratepy.types import intervals
@@ -360,8 +362,8 @@ class Session:
         self.own_writes = None if protocol == "http" else UnrefreshedWrites()
         #: True while a message with several statements runs, which is a transaction block of its own in PostgreSQL.
         self.is_in_script = False
-        #: True after SET LOCAL. Outside a transaction block, that lasts until the client's request has been answered.
-        self.has_local_settings = False
+        #: True after SET LOCAL or SET ROLE, until the end of the block or request decides what remains of them.
+        self.has_pending_settings = False
         self._reported: dict[str, str] = {}
         self._reported_version = -1
         self._view_version = -1
@@ -425,8 +427,10 @@ class Session:
         """
         if is_local and self.transaction_status == "I" and self.protocol != "psql":
             return None  # The request ends with this statement.
-        self.has_local_settings |= is_local
         name = name.lower()
+        if name == TRANSACTION_READ_ONLY and self.transaction_status != "I" and not self.settings.is_lasting(name):
+            is_local = True  # It is the mode of this block, which the next client of a pool must not inherit.
+        self.has_pending_settings |= is_local or (name == ROLE and self.protocol == "psql")
         if name not in (ROLE, SESSION_AUTHORIZATION):
             return self.settings.set_local(name, value) if is_local else self.settings.set(name, value)
         change = self.roles.set_role if name == ROLE else self.roles.set_session_user
@@ -434,9 +438,15 @@ class Session:
         self.follow_roles()
         return None
 
+    def end_request(self) -> None:
+        """End a message or pipeline of a PostgreSQL client. Outside a block, that is a transaction of its own."""
+        self.is_in_script = False
+        if self.has_pending_settings and self.transaction_status == "I":
+            self.end_local_settings()
+
     def end_local_settings(self) -> None:
-        """Undo what SET LOCAL has changed."""
-        self.has_local_settings = False
+        """Undo what SET LOCAL has changed, and keep the role of SET ROLE."""
+        self.has_pending_settings = False
         self.settings.end_local()
         self.roles.end_local()
         self.follow_roles()
@@ -450,12 +460,12 @@ class Session:
         self.user_id = find_role_id(self.services.cluster.state.roles, self.user)
         self.settings.version += 1
         self.last_statement = ""  # The other sessions of the new role can read it.
-        if self.temporary_relations is not None and self.temporary_relations.is_empty:
-            self.leave_temporary_schema()  # It is open only to the user who began it.
+        if self.temporary_relations is not None:
+            self.settings.use_temporary_schemas(self.temporary_relations.keep_used_schemas(self.user))
 
     def detach_from(self, role: Role) -> None:
         """Go on without any privileges if the session acts as this user or role, which has been dropped."""
-        if self.temporary_relations is not None and belongs_to(self.settings.temporary_schema or "", role.name):
+        if any(belongs_to(schema, role.name) for schema in self.settings.temporary_schemas):
             self.terminate()  # Its temporary tables would be open to the next user of the name.
         self.roles.detach_from(role)
         self.follow_roles()
@@ -473,6 +483,8 @@ class Session:
 
     def _update_view(self) -> None:
         """Recompute the compiler's view of the session and the plan cache key if the settings have changed."""
+        if self.settings.has_user_in_path:
+            self.settings.resolve_user_schema(self.user, list_schemas(self.services.cluster.state))
         if self._view_version != self.settings.version:
             changed = self.settings.changed_values
             planning: dict[str, SettingValue] = {
@@ -594,20 +606,19 @@ class Session:
         return earlier[1] if earlier is not None and text in earlier[0] else self.services.clock.new_id()
 
     def _begin_temporary_schema(self) -> bool:
-        """Give the session a temporary schema. Return False if it already has one or cannot have one."""
+        """Give the current user a temporary schema. Return False if it already has one or cannot have one."""
         cluster = self.services.cluster
         node = cluster.state.nodes.get(cluster.node_id)
-        if self.protocol == "http" or node is None or self.settings.temporary_schema is not None:
+        if self.protocol == "http" or node is None:
             return False
         schema = temporary_schema(node.ephemeral_id, self.id, self.user)
-        self.settings.use_temporary_schema(schema)
-        self.temporary_relations = TemporaryRelations(schema)
+        if schema in self.settings.temporary_schemas:
+            return False
+        if self.temporary_relations is None:
+            self.temporary_relations = TemporaryRelations()
+        self.temporary_relations.schemas.insert(0, schema)
+        self.settings.use_temporary_schemas(self.temporary_relations.schemas)
         return True
-
-    def leave_temporary_schema(self) -> None:
-        """Forget the session's temporary schema, which has no relations."""
-        self.temporary_relations = None
-        self.settings.use_temporary_schema(None)
 
     def check_temporary_relations(self) -> None:
         """Raise TemporaryRelationLost if something other than this session removed one of its temporary relations."""
@@ -764,7 +775,7 @@ class Session:
         if admit(self, compiled, bound) is not None or compiled.search_parameters or bound.kind is StatementKind.OTHER:
             return Unanswered.NEEDS_TASK
         # Only a task sends notices, and ends the SET LOCAL of a request.
-        if compiled.notices or bound.changes_settings or (self.has_local_settings and self.transaction_status == "I"):
+        if compiled.notices or bound.changes_settings or (self.has_pending_settings and self.transaction_status == "I"):
             return Unanswered.NEEDS_TASK
         context = self.make_context(compiled, parameters)
         if bound.is_change:  # A query without set_config has nothing to settle.
@@ -791,6 +802,8 @@ class Session:
             settle(self, compiled, bound, context, answer)
         except CrateError as error:
             answer = error
+        if context.written_settings:
+            self.end_request()
         on_answer(answer)
 
     def record_written_tables(self, bound: BoundStatement) -> None:
@@ -984,6 +997,9 @@ class Session:
         """
         self.audit_refusal(request or self.last_statement, error)
         self.running_job_id = None
+        if self.transaction_status == "I" and self.has_pending_settings:
+            self.roles.roll_back_request()  # The RESET ROLE at the end of the message will not run.
+            self.follow_roles()
         if self.transaction_status != "T":
             return error
         if self._aborts_transactions:

@@ -14,12 +14,15 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import (
+    CrateError,
     CursorExists,
     CursorUnknown,
+    SQLParseError,
     StatementTimeout,
     TooManyRequests,
     UnsupportedFeature,
 )
+from cratepy.execution.bound_statement import bind_statement
 from cratepy.execution.results import Result
 from cratepy.model.cluster.commands import DropSchema
 from cratepy.model.plan.expressions import Cast, Expression, Literal
@@ -44,9 +47,10 @@ from cratepy.model.plan.plans import (
     TransactionPlan,
 )
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.model.settings.session_settings import SESSION_AUTHORIZATION
+from cratepy.model.settings.session_settings import ROLE, SESSION_AUTHORIZATION
 from cratepy.server.client_memory import KeptMemory
 from cratepy.server.session import nested_statements, new_columns
+from cratepy.server.session.admission import settle
 from cratepy.server.session.cursors import Cursor
 from cratepy.server.session.explain import run_explain
 from cratepy.server.session.session_calls import run_session_calls
@@ -71,6 +75,9 @@ async def _set(session: Session, compiled: CompiledStatement, parameters: Sequen
         grouped.setdefault(name, []).append(expression)
     for name, expressions in grouped.items():
         values = [None if e is None else _evaluate_constant(session, e, compiled, parameters) for e in expressions]
+        if name.lower() == ROLE and values[0] is None and expressions[0] is not None:
+            # A program whose variable is unset must not go on with all its privileges.
+            raise SQLParseError("The role cannot be NULL. Use SET ROLE NONE to leave a role")
         notice = session.change_setting(name, values[0] if len(values) == 1 else values, is_local=plan.is_local)
         if notice is not None:
             notices.append(notice)
@@ -146,7 +153,9 @@ async def _declare(session: Session, compiled: CompiledStatement, parameters: Se
     memory = KeptMemory(session.services.client_memory)
     try:
         memory.grow(result.estimate_bytes())
-    except TooManyRequests:
+        settle(session, query, bind_statement(plan.query), context, 0)
+    except CrateError:
+        memory.hold(0)
         await result.aclose()
         raise
     session.cursors[plan.name] = Cursor(
@@ -205,9 +214,15 @@ async def _close(session: Session, compiled: CompiledStatement, parameters: Sequ
 
 
 async def _deallocate_plan(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
-    """Execute DEALLOCATE, or DISCARD ALL, which also resets the rest of the session's state."""
+    """Execute DEALLOCATE or DISCARD."""
     plan = compiled.plan
     assert isinstance(plan, DeallocatePlan)
+    if plan.only == "temporary":
+        await _drop_temporary_schemas(session)
+        return Result(rowcount=0)
+    if plan.only == "sequences":
+        session.sequence_values.clear()
+        return Result(rowcount=0)
     session.deallocate(plan.name)
     session.prepared = {name: known for name, known in session.prepared.items() if plan.name not in (None, name)}
     session.prepared_memory.hold(
@@ -218,11 +233,19 @@ async def _deallocate_plan(session: Session, compiled: CompiledStatement, parame
         await session.close_cursors()
         session.settings.reset(None)
         session.sequence_values.clear()
-        if (schema := session.settings.temporary_schema) is not None:
-            # No privileges are checked, because the tables may belong to a role that the session has left.
-            await session.services.execution.cluster.submit(DropSchema(names=(schema,), if_exists=True, cascade=True))
-            session.leave_temporary_schema()
+        await _drop_temporary_schemas(session)
     return Result(rowcount=0)
+
+
+async def _drop_temporary_schemas(session: Session) -> None:
+    """Drop the session's temporary relations. That takes no privileges, as they may belong to a role it has left."""
+    relations = session.temporary_relations
+    if relations is None or not relations.schemas:
+        return
+    command = DropSchema(names=tuple(relations.schemas), if_exists=True, cascade=True)
+    await session.services.execution.cluster.submit(command)
+    relations.record(command, session.services.cluster.state)
+    session.settings.use_temporary_schemas(relations.keep_used_schemas(session.user))
 
 
 async def _no_operation(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:

@@ -39,6 +39,8 @@ class SessionRoles:
         #: The identity without the changes of SET LOCAL.
         self.lasting = self.current
         self._initial = self.current
+        #: The identity at the end of the last block or request.
+        self._committed = self.current
         #: The current and the lasting identity at BEGIN, and then at each savepoint.
         self.saved: list[tuple[Identity, Identity]] = []
         #: The identity that :meth:`check` has accepted last, and the roles of the cluster at that time.
@@ -46,7 +48,7 @@ class SessionRoles:
 
     def keep_as_default(self) -> None:
         """Make RESET return to the current identity, once the session has started."""
-        self._initial = self.current
+        self._initial = self._committed = self.current
 
     def set_role(self, roles: Mapping[str, Role], name: str | None, *, is_local: bool) -> None:
         """Take a role, or for None the one that the session began with. Raises RoleUnknown or MissingPrivilege."""
@@ -72,7 +74,7 @@ class SessionRoles:
             raise RoleUnknown(f"User '{user}' does not exist")
         self.current = identity
         if not is_local:
-            self.lasting = identity
+            self.lasting = self._committed = identity
             # ROLLBACK does not undo this. Programs rely on that, and would become the superuser again.
             self.saved = [(identity, identity)] * len(self.saved)
 
@@ -113,9 +115,13 @@ class SessionRoles:
         """Return to the identity that was saved at this depth."""
         self.current, self.lasting = self.saved[depth]
 
+    def roll_back_request(self) -> None:
+        """Undo the SET ROLE of a message or pipeline that has failed outside a transaction block."""
+        self.current = self.lasting = self._committed
+
     def end_local(self) -> None:
-        """Undo SET LOCAL, at the end of a transaction block."""
-        self.current = self.lasting
+        """Undo SET LOCAL, at the end of a transaction block or request."""
+        self.current = self._committed = self.lasting
         self.saved.clear()
 
     def detach_from(self, dropped: Role) -> None:
@@ -132,6 +138,7 @@ class SessionRoles:
             self.login_user = dropped.dropped_name
         self.current = detach(self.current)
         self.lasting = detach(self.lasting)
+        self._committed = detach(self._committed)
         self._initial = detach(self._initial)
         self.saved = [(detach(current), detach(lasting)) for current, lasting in self.saved]
 

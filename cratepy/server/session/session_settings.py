@@ -7,7 +7,7 @@ set. The behaviour follows captured output of CrateDB's SessionSettingRegistry.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -17,6 +17,7 @@ from cratepy.errors import SettingUnknown, UnsupportedFeature, suggest_name
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH
 from cratepy.model.catalog.schema import SettingValue
+from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.settings.access_paths import CLOSED_PATHS, AccessPath
 from cratepy.model.settings.client_encodings import Encoding, find_client_encoding
 from cratepy.model.settings.ignored_session_settings import explain_ignored_value
@@ -35,6 +36,7 @@ from cratepy.model.settings.session_settings import (
     SILENT_SETTINGS,
     SQL_DIALECT,
     TIME_ZONE,
+    TRANSACTION_READ_ONLY,
     UNENFORCED,
     USER_SQL_SETTINGS,
 )
@@ -63,7 +65,8 @@ _DUMP_MODE_SETTINGS: Final = {
 }
 #: The initial values that a saved session keeps. The others come from its user and its request again.
 _SAVED_INITIAL: Final[tuple[str, ...]] = (TIME_ZONE, COMPATIBILITY, CLIENT_ENCODING)
-_BLOCK_IS_READ_ONLY: Final = "transaction_read_only"
+#: Stands in a search path for the schema that is named after the current user.
+_USER_SCHEMA: Final = "$user"
 
 
 class SavedSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -99,8 +102,11 @@ class SessionSettings:
         self._values: dict[str, str] = {}
         #: The values that SET LOCAL overrides until the transaction block ends. None stands for the default.
         self._overridden: dict[str, str | None] = {}
-        #: The schema of the session's temporary tables, once it has created one. It comes first in the search path.
-        self.temporary_schema: str | None = None
+        #: The schemas of the session's temporary tables. They come first in the search path.
+        self.temporary_schemas: tuple[str, ...] = ()
+        #: True if the search path has ``$user``, and the schema that this stands for, if there is one.
+        self.has_user_in_path = False
+        self._user_schema: str | None = None
         #: Increases with every change, so that derived values can be recomputed.
         self.version = 0
         self.search_path: tuple[str, ...] = DEFAULT_SEARCH_PATH
@@ -201,6 +207,16 @@ class SessionSettings:
             self._overridden = {}
             self._on_change()
 
+    def is_lasting(self, name: str) -> bool:
+        """Return True if the setting has been given a value that outlasts the transaction block."""
+        return self._overridden.get(name, self._values.get(name)) is not None
+
+    def restore_local(self, local: Mapping[str, str | None]) -> None:
+        """Replace the values of SET LOCAL by earlier ones, as :meth:`save` has returned them."""
+        self.end_local()
+        for name in sorted(local, key=lambda name: name != DUMP_MODE):
+            self.set_local(name, local[name])
+
     def save(self) -> SavedSettings:
         """Return the settings in the form that :meth:`restore` takes."""
         lasting = {name: text for name, text in (self._values | self._overridden).items() if text is not None}
@@ -224,8 +240,7 @@ class SessionSettings:
             if values is saved.initial:
                 initial |= self._values
         self._initial = initial
-        for name in sorted(saved.local, key=lambda name: name != DUMP_MODE):
-            self.set_local(name, saved.local[name])
+        self.restore_local(saved.local)
         if self.save() != saved:
             raise UnsupportedFeature("this node gives its settings other values")
 
@@ -258,10 +273,20 @@ class SessionSettings:
     def _zone_name(self) -> str:
         return self._request_zone or self._effective.get(TIME_ZONE, UTC.name)
 
-    def use_temporary_schema(self, name: str | None) -> None:
-        """Make ``name`` the session's temporary schema, which puts it first in the search path."""
-        self.temporary_schema = name
+    def use_temporary_schemas(self, names: Sequence[str]) -> None:
+        """Put the session's temporary schemas first in the search path."""
+        self.temporary_schemas = tuple(names)
         self._on_change()
+
+    def resolve_user_schema(self, user: str, schemas: Collection[str]) -> None:
+        """Let ``$user`` in the search path stand for the user's schema, if that is one of the existing schemas.
+
+        Earlier versions created tables in a schema of that very name. While it exists, the name keeps that meaning.
+        """
+        schema = next((name for name in (_USER_SCHEMA, user) if name in schemas), None)
+        if schema != self._user_schema:
+            self._user_schema = schema
+            self._on_change()
 
     def _set_optimizer(self, text: str) -> None:
         """Set all ``optimizer_*`` settings to the same boolean value."""
@@ -274,7 +299,7 @@ class SessionSettings:
         known = self._values | self._initial | self._overridden
         if name is None:
             # A READ ONLY block stays that.
-            names = [key for key in known if key != _BLOCK_IS_READ_ONLY or key not in self._overridden]
+            names = [key for key in known if key != TRANSACTION_READ_ONLY or key not in self._overridden]
         elif name.lower() == "optimizer":
             names = [key for key in known if key.startswith("optimizer_")]
         else:
@@ -337,9 +362,13 @@ class SessionSettings:
         self.is_postgres = given.get(COMPATIBILITY) == POSTGRES
         self.dump_mode = given.get(DUMP_MODE, "off")
         self._effective = POSTGRES_DEFAULTS | given if self.is_postgres else given
-        self.search_path = _parse_search_path(self._values.get("search_path"))
-        if self.temporary_schema is not None:
-            self.search_path = (self.temporary_schema, *self.search_path)
+        path = _parse_search_path(self._values.get("search_path"))
+        self.has_user_in_path = _USER_SCHEMA in path
+        if self.has_user_in_path:
+            path = tuple(filter(None, (self._user_schema if name == _USER_SCHEMA else name for name in path)))
+            if path == ("pg_catalog",):
+                path = DEFAULT_SEARCH_PATH
+        self.search_path = (*self.temporary_schemas, *path)
         date, _, order = self._values.get("datestyle", "ISO").partition(", ")
         self.zone = session_zone(self._zone_name)
         interval_style = self._values.get("intervalstyle", "postgres")
@@ -350,7 +379,9 @@ class SessionSettings:
         styles = Styles(date, order or "MDY", interval_style, self.zone, self.is_postgres, is_dump, self.encoding)
         self.styles = styles if self._has_styles and styles != Styles() else None
         by_default = self._values.get("default_transaction_read_only", "off")
-        self.is_read_only = self._values.get(_BLOCK_IS_READ_ONLY, by_default).lower() in TRUE_WORDS
+        self.is_read_only = self._values.get(TRANSACTION_READ_ONLY, by_default).lower() in TRUE_WORDS
+        if self.is_read_only:
+            self._effective[TRANSACTION_READ_ONLY] = "on"  # Drivers ask for it to find a session that can write.
         self.reads_own_writes = given.get(READ_OWN_WRITES, "on").lower() in TRUE_WORDS
         timeout = self._values.get("statement_timeout")
         milliseconds = duration_ms(timeout) if timeout else 0
@@ -359,7 +390,7 @@ class SessionSettings:
 
 def _parse_search_path(text: str | None) -> tuple[str, ...]:
     """Split a search path into schemas, putting ``pg_catalog`` first if missing. Empty means the default."""
-    items = split_search_path(text) if text else []
+    items = [name for name in split_search_path(text) if not is_temporary(name)] if text else []
     if not items:
         return DEFAULT_SEARCH_PATH
     return tuple(items) if "pg_catalog" in items else ("pg_catalog", *items)

@@ -17,7 +17,7 @@ from cratepy.background import Task
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import RelationUnknown, TemporaryRelationLost
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.temporary_schemas import is_temporary, process_prefix
+from cratepy.model.catalog.temporary_schemas import belongs_to, is_temporary, process_prefix
 from cratepy.model.cluster.commands import (
     Command,
     CreateTable,
@@ -36,19 +36,21 @@ _NEVER_SEEN: Final = -1
 
 
 class TemporaryRelations:
-    """The relations that a session expects in its temporary schema. Used on the event loop."""
+    """The relations that a session expects in its temporary schemas. Used on the event loop."""
 
-    def __init__(self, schema: str) -> None:
-        self._schema = schema
+    def __init__(self) -> None:
+        #: One schema for each role as which the session has created relations, because a schema's name says its owner.
+        self.schemas: list[str] = []
         self._expected_oids: dict[RelationName, int] = {}
         self._checked_version = -1
         #: The version of the cluster state in which the session itself last removed or renamed a relation.
         self._removal_version = -1
 
-    @property
-    def is_empty(self) -> bool:
-        """True if the session has dropped all of its temporary relations."""
-        return not self._expected_oids
+    def keep_used_schemas(self, user: str) -> list[str]:
+        """Forget the schemas without relations, and return the others, with that of the new current user first."""
+        used = {name.schema for name in self._expected_oids}
+        self.schemas = sorted(used, key=lambda schema: (not belongs_to(schema, user), schema))
+        return self.schemas
 
     def check(self, state: ClusterState) -> None:
         """Raise TemporaryRelationLost if an expected relation is not in the state."""
@@ -76,7 +78,7 @@ class TemporaryRelations:
             if self._expected_oids.pop(name, None) is not None:
                 self._removal_version = state.version
         for name in added:
-            if name.schema == self._schema:
+            if name.schema in self.schemas:
                 self._expected_oids.setdefault(name, self._find_oids(state).get(name, _NEVER_SEEN))
         self._checked_version = -1
 
@@ -91,8 +93,8 @@ class TemporaryRelations:
                 return (command.name,), ()
             case DropView():
                 return command.names, ()
-            case DropSchema() if self._schema in command.names:
-                return tuple(self._expected_oids), ()
+            case DropSchema():
+                return tuple(name for name in self._expected_oids if name.schema in command.names), ()
             case RenameTable():
                 return (command.name,), (RelationName(command.name.schema, command.new_name),)
             case SwapTables():
@@ -102,14 +104,14 @@ class TemporaryRelations:
                 return (), ()
 
     def _find_oids(self, state: ClusterState) -> dict[RelationName, int]:
-        """Return the oids of the tables and views in the session's temporary schema, by name."""
-        schema, definitions = self._schema, (table.definition for table in state.tables.values())
+        """Return the oids of the tables and views in the session's temporary schemas, by name."""
+        definitions = (table.definition for table in state.tables.values())
         oids = {
             definition.name: definition.oid
             for definition in definitions
-            if definition.name.schema == schema and definition.is_relation
+            if definition.name.schema in self.schemas and definition.is_relation
         }
-        return oids | {view.name: view.oid for view in state.views.values() if view.name.schema == schema}
+        return oids | {view.name: view.oid for view in state.views.values() if view.name.schema in self.schemas}
 
 
 async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegistry) -> None:
@@ -129,7 +131,7 @@ async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegis
             return
         local_prefix = process_prefix(state.nodes[cluster.node_id].ephemeral_id)
         living = tuple(process_prefix(node.ephemeral_id) for node in state.nodes.values())
-        unused = sorted(schemas.difference(session.settings.temporary_schema for session in sessions))
+        unused = sorted(schemas.difference(*(session.settings.temporary_schemas for session in sessions)))
         ended = tuple(
             name
             for name in unused

@@ -33,6 +33,8 @@ class TransactionBlock:
         self.written = UnrefreshedWrites()
         #: The savepoint names, oldest first, each with the value of ``change_count`` when it was set.
         self.savepoints: list[tuple[str | None, int]] = []
+        #: The values of SET LOCAL at each savepoint, by its depth. A session that was saved and restored lacks them.
+        self.local_settings: dict[int, dict[str, str | None]] = {}
         #: The names of what was changed, each with the number of its last change.
         self._changed: dict[str, int] = {}
         #: The same for failed statements, which may have written some of their rows.

@@ -12,7 +12,7 @@ from cratepy import limits
 from cratepy.errors import InFailedTransaction, TooManyRequests, UnsupportedFeature
 from cratepy.execution.results import Result
 from cratepy.model.plan.plans import CompiledStatement, TransactionPlan
-from cratepy.model.settings.session_settings import DUMP, ROLLBACK_AFTER_WRITES
+from cratepy.model.settings.session_settings import DUMP, ROLLBACK_AFTER_WRITES, TRANSACTION_READ_ONLY
 from cratepy.server.session.transaction_block import TransactionBlock
 
 if TYPE_CHECKING:
@@ -31,6 +31,12 @@ async def run_transaction_statement(
         raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
     if status == "I" and plan.action not in ("begin", "set_default"):
         warning: str | None = "there is no transaction in progress"
+        if plan.action == "set" and session.is_in_script:
+            warning = _change_block(session, plan)
+        elif plan.action in ("commit", "rollback") and session.has_pending_settings:
+            if plan.action == "rollback":
+                session.roles.roll_back_request()
+            session.end_local_settings()
     elif plan.action in ("commit", "rollback"):
         was_read_only = session.settings.is_read_only
         warning = await _end_block(session, is_rollback=plan.action == "rollback" or status == "E")
@@ -83,7 +89,8 @@ def _change_block(session: Session, plan: TransactionPlan) -> str | None:
     if plan.is_read_only is not None and plan.action == "set_default":
         session.settings.set("default_transaction_read_only", mode)
     elif plan.is_read_only is not None:
-        session.settings.set_local("transaction_read_only", mode)
+        session.settings.set_local(TRANSACTION_READ_ONLY, mode)
+        session.has_pending_settings = True
     match plan.action:
         case "begin" if session.transaction_status == "T":
             return "there is already a transaction in progress"
@@ -95,10 +102,13 @@ def _change_block(session: Session, plan: TransactionPlan) -> str | None:
                 raise TooManyRequests(f"A transaction block has at most {limits.SAVEPOINTS_MAX} savepoints")
             block.savepoints.append((plan.name, block.change_count))
             session.roles.save(depth=len(block.savepoints))
+            block.local_settings[len(block.savepoints)] = session.settings.save().local
         case "release":
             del block.savepoints[block.find_savepoint(plan.name) :]
         case "rollback_to":
             del block.savepoints[block.find_savepoint(plan.name) + 1 :]
             session.transaction_status = "T"
+            if (local := block.local_settings.get(len(block.savepoints))) is not None:
+                session.settings.restore_local(local)
             return _roll_back(session, depth=len(block.savepoints), since=block.savepoints[-1][1])
     return None

@@ -40,7 +40,7 @@ from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.catalog.system_tables import SystemColumns, system_tables, with_postgres_types
 from cratepy.model.catalog.table_blocks import check_blocks, check_replication, operation_display_name
-from cratepy.model.catalog.temporary_schemas import PG_TEMP, is_temporary
+from cratepy.model.catalog.temporary_schemas import PG_TEMP, belongs_to, is_temporary
 from cratepy.model.cluster.rollup_space import check_rollup_space
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_filled_view
@@ -74,6 +74,11 @@ class _Index(msgspec.Struct, frozen=True):
 
 #: The indexes by the ``id`` of their cluster state. The state is the entry's version, which keeps that id in use.
 _INDEX_CACHE: Final = Cache[int, _Index](CacheName.CATALOGS, limits.CATALOGS_CACHED_MAX)
+
+
+def list_schemas(state: ClusterState) -> frozenset[str]:
+    """Return the names of all schemas, whoever may see them."""
+    return _get_index(state).schemas
 
 
 def _get_index(state: ClusterState) -> _Index:
@@ -202,12 +207,26 @@ class CatalogView:
 
     @property
     def temporary_schema(self) -> str | None:
-        """Return the schema that ``pg_temp`` stands for.
-
-        Return None before the session's first temporary table, or if the current user lacks DDL on that schema.
-        """
+        """Return the schema for new temporary relations, or None before the current user's first one."""
         first = self.search_path[0] if self.search_path else ""
-        return first if is_temporary(first) and self.access.may("DDL", first) else None
+        return first if is_temporary(first) and belongs_to(first, self.access.user) else None
+
+    def _find_temporary_schema(self, name: str) -> str | None:
+        """Return the schema that ``pg_temp`` stands for before this name. A session has one for each of its roles."""
+        for schema in filter(is_temporary, self.search_path):
+            if self.access.may("DDL", schema) and self._find_exact(RelationName(schema, name)) is not None:
+                return schema
+        return self.temporary_schema
+
+    def is_private(self, schema: str) -> bool:
+        """Return True for another session's temporary schema, unless it is that of the user itself.
+
+        The members of a role must not reach each other's temporary tables.
+        """
+        if self.access.is_superuser or not is_temporary(schema) or schema in self.search_path:
+            return False
+        role = self.state.roles.get(self.access.user)
+        return role is None or not role.is_user or not belongs_to(schema, role.name)
 
     def analyzer(self, name: str) -> AnalyzerDefinition | None:
         """Return the custom analyzer with this name, or None."""
@@ -221,12 +240,13 @@ class CatalogView:
         """Return the relation with this possibly qualified name, or None if the user can see none."""
         schema, name = split_name(parts)
         if schema == PG_TEMP:
-            schema = self.temporary_schema or schema
+            schema = self._find_temporary_schema(name) or schema
         is_hidden = False
         for candidate in (schema,) if schema is not None else self._list_schemas_for(name):
             found = self._find_exact(RelationName(candidate, name))
             if found is not None and (self.access.is_superuser or self.access.sees(candidate, name)):
-                return found
+                if not self.is_private(candidate):
+                    return found
             is_hidden |= found is not None
             if found is not None and is_temporary(candidate):
                 break  # After SET SESSION AUTHORIZATION, a temporary relation still shadows a permanent one.
@@ -236,7 +256,8 @@ class CatalogView:
     def candidates(self, parts: tuple[str, ...]) -> list[RelationName]:
         """Return the fully qualified names that a name may refer to, in search path order."""
         schema, name = split_name(parts)
-        schema = self.temporary_schema or schema if schema == PG_TEMP else schema
+        if schema == PG_TEMP:
+            schema = self._find_temporary_schema(name) or schema
         return [RelationName(place, name) for place in ((schema,) if schema else self._effective_search_path())]
 
     def functions(self, parts: tuple[str, ...]) -> list[UserFunction]:
@@ -376,9 +397,10 @@ class CatalogView:
         name = self.new_name(parts)
         if name.schema == PG_TEMP or is_temporary(name.schema):
             self.access.require("DDL", self.current_schema)
-            if self.temporary_schema is None:
+            schema = self._find_temporary_schema(name.name)
+            if schema is None:
                 raise NoTemporarySchema("Temporary tables need a session over PostgreSQL's protocol")
-            return RelationName(self.temporary_schema, name.name)
+            return RelationName(schema, name.name)
         self.access.require_to_create_table(name)
         return name
 

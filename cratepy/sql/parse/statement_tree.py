@@ -362,6 +362,8 @@ class DeallocateStatement(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str | None
     discards_session: bool = False
+    #: "temporary" or "sequences" for a DISCARD of only those, which keeps the prepared statements.
+    only: str | None = None
 
 
 class DeclareStatement(msgspec.Struct, frozen=True, kw_only=True):

@@ -284,10 +284,19 @@ def render_item(item: Item, ctx: RenderContext) -> str:
     return f"{sql} AS c{item.id}"
 
 
+def _is_fixed_setting(expression: Expression) -> bool:
+    """Return True for a call of ``set_config`` with constant arguments."""
+    if not isinstance(expression, Call) or expression.function != "set_config":
+        return False
+    return all(map(is_constant, expression.arguments))
+
+
 def _render_node(expression: Expression, ctx: RenderContext) -> str:
     """Render an expression as SQL by dispatching on its kind, folding it first if it is constant."""
     if not isinstance(expression, Literal | Column) and is_constant(expression):
         return _render_constant(expression, ctx)
+    if expression is ctx.selected and _is_fixed_setting(expression):
+        return _render_constant(expression, ctx)  # The engine would drop the item if no outer query reads it.
     match expression:
         case Literal():
             return render_literal(expression.value, expression.type, ctx)

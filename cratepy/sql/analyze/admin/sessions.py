@@ -121,6 +121,8 @@ def analyze_session_statement(context: Context, node: _Node) -> tuple[AnalyzedSt
         case statement_tree.AlterClusterStatement():
             node_name = None if node.node is None else _node_name(context, node.node)
             return wrap_plan(ClusterPlan(action=node.action, node=node_name), "ALTER")
+        case statement_tree.DeallocateStatement() if node.only is not None:
+            return wrap_plan(DeallocatePlan(name=None, only=node.only), "DISCARD")
         case statement_tree.DeallocateStatement():
             tag = "DISCARD ALL" if node.discards_session else "DEALLOCATE" if node.name else "DEALLOCATE ALL"
             return wrap_plan(DeallocatePlan(name=node.name, discards_session=node.discards_session), tag)

@@ -325,7 +325,7 @@ def _drop_schema(context: Context, node: statement_tree.DropNode) -> tuple[Analy
         catalog.access.require("DDL", name)
         if name in SYSTEM_SCHEMAS or name == DEFAULT_SCHEMA:
             raise SQLParseError(f"Cannot drop reserved schema '{name}'")
-        if name not in catalog.schemas and not node.if_exists:
+        if catalog.is_private(name) or (name not in catalog.schemas and not node.if_exists):
             raise SchemaUnknown(f"Schema '{name}' unknown")
         state = catalog.state
         relations = [table.definition.name for table in state.tables.values()] + [v.name for v in state.views.values()]

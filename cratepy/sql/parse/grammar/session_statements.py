@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from cratepy.errors import UnsupportedFeature
-from cratepy.model.catalog.temporary_schemas import DISCARD_TEMPORARY
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.expressions import parse_expression
 from cratepy.sql.parse.grammar.postgres_statements import parse_no_op_statement
@@ -267,8 +266,10 @@ def parse_discard(cursor: Cursor) -> Statement:
     if cursor.take("all"):
         return statement_tree.DeallocateStatement(name=None, discards_session=True)
     if cursor.take("temp") or cursor.take("temporary"):
-        return statement_tree.ScriptNode("DISCARD", (DISCARD_TEMPORARY,))
-    if cursor.key not in ("plans", "sequences"):
+        return statement_tree.DeallocateStatement(name=None, only="temporary")
+    if cursor.take("sequences"):
+        return statement_tree.DeallocateStatement(name=None, only="sequences")
+    if cursor.key != "plans":
         raise cursor.error()
     cursor.advance()
     return statement_tree.NoOperation("DISCARD")
