@@ -426,8 +426,9 @@ class ExecutionService:
             refuse_bulk_key_update(current.plan)
             job.has_read = False
             job.materialized.clear()
-            own = context.with_parameters(current.literals or parameters)
-            result = await self.rerouting.run_with_retries(job, current, own, partial(self._dispatch, job, own))
+            item_context = context.with_parameters(current.literals or parameters)
+            dispatch = partial(self._dispatch, job, item_context)
+            result = await self.rerouting.run_with_retries(job, current, item_context, dispatch)
             context.warnings.update(dict.fromkeys(result.warnings))
             return BulkItem(max(result.rowcount, 0))
 

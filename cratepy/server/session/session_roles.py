@@ -98,13 +98,15 @@ class SessionRoles:
     def find_ceilings(self, roles: Mapping[str, Role]) -> UserLimits:
         """Return the ceilings on a statement's time and memory. A role can lower them, but never lift them."""
         session_user, role = self.current
-        own = roles[session_user].limits if session_user in roles else NO_LIMITS
+        of_user = roles[session_user].limits if session_user in roles else NO_LIMITS
         if role is None or role not in roles:
-            return own
+            return of_user
         taken = roles[role].limits
         return UserLimits(
-            statement_ms_max=min(filter(None, (own.statement_ms_max, taken.statement_ms_max)), default=None),
-            statement_bytes_max=min(filter(None, (own.statement_bytes_max, taken.statement_bytes_max)), default=None),
+            statement_ms_max=min(filter(None, (of_user.statement_ms_max, taken.statement_ms_max)), default=None),
+            statement_bytes_max=min(
+                filter(None, (of_user.statement_bytes_max, taken.statement_bytes_max)), default=None
+            ),
         )
 
     def save(self, depth: int) -> None:
@@ -149,8 +151,8 @@ def _check_role(roles: Mapping[str, Role], session_user: str, role: str) -> None
         raise InvalidRole(f'role "{role}" does not exist')
     if session_user in (SUPERUSER, role):
         return
-    own = Access(roles, session_user)
-    memberships = own.roles()
+    member = Access(roles, session_user)
+    memberships = member.roles()
     if role not in memberships:
         raise MissingPrivilege(f'permission denied to set role "{role}"')
     # PostgreSQL has no DENY. Here, a member has all privileges of its roles except those that are denied to it.
@@ -160,7 +162,7 @@ def _check_role(roles: Mapping[str, Role], session_user: str, role: str) -> None
     taken = Access(roles, role)
     for on in denied | {privilege.on for name in taken.roles() for privilege in roles[name].privileges}:
         for permission in get_args(Permission):
-            if taken.may(permission, on.schema, on.relation) and not own.may(permission, on.schema, on.relation):
+            if taken.may(permission, on.schema, on.relation) and not member.may(permission, on.schema, on.relation):
                 raise MissingPrivilege(
                     f'permission denied to set role "{role}": it has a privilege that is denied to "{session_user}"'
                 )
