@@ -252,16 +252,16 @@ class StatementServices:
         for outdated in compiled.path_notes:
             context.path_notes.pop(outdated, None)
         add_notes(context.path_notes, again.path_notes)
+        match again.plan:
+            case DeclarePlan(query=query) | SessionCallsPlan(query=query) | ExplainPlan(analyze=QueryPlan() as query):
+                # Execution was given only the inner query.
+                again = msgspec.structs.replace(again, plan=query, columns=query.columns)
         if compiled.is_described:
             pairs = zip(compiled.columns or (), again.columns or (), strict=False)
             if any(_differ_on_the_wire(described.type, column.type) for described, column in pairs):
                 # Drivers recognize this message and prepare the statement again.
                 raise UnsupportedFeature("cached plan must not change result type")
             again = msgspec.structs.replace(again, is_described=True)
-        match again.plan:
-            case DeclarePlan(query=query) | SessionCallsPlan(query=query) | ExplainPlan(analyze=QueryPlan() as query):
-                # Execution was given only the inner query.
-                return msgspec.structs.replace(again, plan=query, columns=query.columns)
         return again
 
     def _check_temporary_relations(self, compiled: CompiledStatement, context: StatementContext) -> None:
