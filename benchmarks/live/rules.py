@@ -79,6 +79,8 @@ def measure(server: Cratepy, options: Options) -> Outcome:
             send_until(time.time() + 1)
             if not _ask(client, f"SELECT 1 FROM sys.rules WHERE health = 'unknown' OR {is_late}"):
                 break
+        first_cpu_s = ingest.cpu_seconds(pids) - began_cpu_s
+        send_until(time.time() + 2 * INTERVAL_S)  # The evaluations that were missed meanwhile are made up for.
         warm_cpu_s, began_s = ingest.cpu_seconds(pids), time.time()
         send_until(began_s + seconds)
         cores = (ingest.cpu_seconds(pids) - warm_cpu_s) / (time.time() - began_s)
@@ -87,7 +89,7 @@ def measure(server: Cratepy, options: Options) -> Outcome:
         return Outcome(
             series=plan.series,
             cores=cores,
-            first_cpu_s=warm_cpu_s - began_cpu_s,
+            first_cpu_s=first_cpu_s,
             alerts=_ask(client, "SELECT count(*) FROM sys.alerts")[0][0],
             recorded=_ask(client, """SELECT count(*) FROM promql('{__name__=~"job:.*"}')""")[0][0],
         )

@@ -108,6 +108,8 @@ class Evaluation:
             if key not in self._rules:
                 await trio.to_thread.run_sync(self._end_alerts, gone)
         self._failed_metrics -= {self._rules[key].name for key in turns}
+        # The delay of a healthy day does not make a rule look late, but a backlog does.
+        shown_ms = min(self._wall_ms, self._now_ms + 2 * limits.RULE_DELAY_MS)
         for key, turn in turns.items():
             if turn.stopped_ms:
                 await self._look_ahead(key, turn)
@@ -122,7 +124,7 @@ class Evaluation:
                 self._fail_with(key, error)
             self.states[key] = replace(
                 self.states[key],
-                evaluated_ms=self._wall_ms if self._profiles[key].reads_promql else self._now_ms,
+                evaluated_ms=shown_ms if self._profiles[key].reads_promql else self._now_ms,
                 scheduled_ms=self._now_ms,
                 is_retrying=False,
                 duration_ms=(self._services.clock.monotonic() - started) * 1000,

@@ -234,7 +234,8 @@ def test_alertmanager_gets_the_same_from_both_through_stalls_and_outages(tmp_pat
         proxies = {job: Proxy(cluster, random.Random(draw.random())) for job in JOBS}
         addresses = {job: stack.enter_context(listen(proxy.answer)) for job, proxy in proxies.items()}
         config = write_config(stack.enter_context(listen(exporter.answer)), addresses, alertmanager)
-        flags = ("--storage.tsdb.path=data", "--web.enable-lifecycle")
+        # If an outage meets a change of its number of queues, Prometheus would drop their samples after one minute.
+        flags = ("--storage.tsdb.path=data", "--web.enable-lifecycle", "--storage.remote.flush-deadline=10m")
         prometheus = "http://" + stack.enter_context(serve("prometheus", tmp_path, config, *flags))
         node = cluster.nodes[0]
         node.sql("SET GLOBAL PERSISTENT alerts.external_labels = 'site=north'")
