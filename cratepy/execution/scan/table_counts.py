@@ -5,7 +5,7 @@ The result of a :class:`RowCount` is the sum, across nodes, of each shard's row 
 
 from __future__ import annotations
 
-from collections.abc import Set
+from collections.abc import Collection, Set
 
 import msgspec
 import trio
@@ -43,8 +43,8 @@ class TableCounts:
         """Register the transport handler for other nodes' count requests."""
         self._cluster.transport.register(COUNT, ShardsOf, self._on_count)
 
-    async def count(self, leaf: RowCount) -> int:
-        """Return the table's number of live rows, retrying on stale routing.
+    async def count(self, leaf: RowCount, partitions: Collection[str] | None = None) -> int:
+        """Return the number of live rows in the table, or in some of its ``partitions``, retrying on stale routing.
 
         Raise RelationUnknown or ShardUnavailable.
         """
@@ -54,14 +54,17 @@ class TableCounts:
             state = self._cluster.state
             if leaf.table_uuid not in state.tables:
                 leaf = msgspec.structs.replace(leaf, table_uuid=state.current_uuid(leaf.table_uuid))
+            uuids = _readable_uuids(state, leaf)
+            if partitions is not None:
+                uuids = sorted(set(uuids).intersection(map(state.current_uuid, partitions)))
             wanted = [
                 (uuid, routing.shard)
-                for uuid in _readable_uuids(state, leaf)
+                for uuid in uuids
                 if uuid in state.tables
                 for routing in state.tables[uuid].routing
             ]
             try:
-                return await self._count(leaf, state, unreachable)
+                return await self._count(leaf, uuids, state, unreachable)
             except PeerUnavailable as error:
                 last = error
                 if error.node_id not in unreachable:
@@ -79,14 +82,14 @@ class TableCounts:
                 break
         raise ShardUnavailable(f"[{leaf.table}] cannot be counted: {last}") from last
 
-    async def _count(self, leaf: RowCount, state: ClusterState, unreachable: Set[str]) -> int:
-        """Make one attempt to count the table's rows, avoiding the ``unreachable`` nodes."""
+    async def _count(self, leaf: RowCount, uuids: list[str], state: ClusterState, unreachable: Set[str]) -> int:
+        """Make one attempt to count the rows of this table or these partitions, avoiding the ``unreachable`` nodes."""
         if leaf.table_uuid not in state.tables:
             raise RelationUnknown(f"Relation '{leaf.table}' unknown")
         total = 0
         near, nodes = self._cluster.node_id, state.nodes.keys() - unreachable
         by_node: dict[str, list[tuple[str, int]]] = {}
-        for uuid in _readable_uuids(state, leaf):
+        for uuid in uuids:
             chosen = choose_copies_to_read(state.tables[uuid], nodes, near=near, is_large=False)
             for node_id, numbers in chosen.items():
                 by_node.setdefault(node_id, []).extend((uuid, number) for number in numbers)

@@ -22,6 +22,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result, RunQuery
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
+from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.execution.writes.block_writer import first_error
 from cratepy.execution.writes.bulk_rows import bulk_values
 from cratepy.execution.writes.found_rows import (
@@ -57,7 +58,7 @@ from cratepy.model.cluster.partitions import (
 from cratepy.model.cluster.routing import key_text, shards_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import DeletePlan, QueryPlan, StatementContext, UpdatePlan, key_read
-from cratepy.model.plan.relations import Scan
+from cratepy.model.plan.relations import RowCount, Scan
 from cratepy.plan_analysis.partition_pruning import whole_partitions
 from cratepy.storage.segment.shredding import shred
 from cratepy.types.arrow import from_arrow, to_arrow
@@ -78,6 +79,7 @@ class UpdateDeleteExecutor:
         key_reads: KeyReads,
         layouts: LayoutCache,
         run_query: RunQuery,
+        counts: TableCounts,
         singles: SingleRowChanges,
     ) -> None:
         self._cluster = cluster
@@ -88,6 +90,7 @@ class UpdateDeleteExecutor:
         self._key_reads = key_reads
         self._layouts = layouts
         self._run_query = run_query
+        self._counts = counts
         self._singles = singles
 
     # --- statements --------------------------------------------------------------------------------------------------
@@ -135,8 +138,7 @@ class UpdateDeleteExecutor:
     async def delete(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Execute a DELETE, and return the number of deleted rows or, with RETURNING, the rows as they were.
 
-        The row count is unknown if the plan drops whole partitions. If a row fails, its error is raised, and the rows
-        already deleted stay deleted.
+        If a row fails, its error is raised, and the rows already deleted stay deleted.
         """
         single = await try_single_row_write(lambda: self._singles.begin(plan, context))
         if single is not None:
@@ -181,11 +183,19 @@ class UpdateDeleteExecutor:
         return any(uuid in before.tables and find_resize_successor(state, uuid) is not None for uuid in entries)
 
     async def _drop_partitions(self, plan: DeletePlan, context: StatementContext) -> Result:
-        """Execute a DELETE by dropping the whole partitions that its WHERE matches. The row count is unknown.
+        """Execute a DELETE by dropping the whole partitions that its WHERE matches.
 
+        The rows are counted only if WHERE has subqueries, so that a plain DELETE also removes unreadable partitions.
         Raises OperationOnInaccessibleRelation if a partition has a table block.
         """
-        found = await self._find_partitions(plan.find, context)
+        last = plan.find.phases[-1].relation
+        if isinstance(last, Scan):
+            found = whole_partitions(self._cluster.state, last, context)
+            rowcount = UNKNOWN_ROWS
+        else:
+            found = await self._query_partitions(plan.find, context)
+            table = RowCount(table_uuid=plan.table_uuid, table=plan.table, columns=())
+            rowcount = await self._counts.count(table, found)
         state = self._cluster.state
         for uuid in found:
             if uuid not in state.tables:
@@ -193,13 +203,10 @@ class UpdateDeleteExecutor:
             check_blocks(state.tables[uuid].definition, "DROP")
         if found:
             await self._cluster.submit(DropPartitions(table_uuid=plan.table_uuid, partitions=tuple(found)))
-        return Result(rowcount=UNKNOWN_ROWS)
+        return Result(rowcount=rowcount)
 
-    async def _find_partitions(self, find: QueryPlan, context: StatementContext) -> list[str]:
-        """Return the uuids of the partitions that a DELETE drops. ``find`` is a bare scan, or a query of the uuids."""
-        last = find.phases[-1].relation
-        if isinstance(last, Scan):
-            return whole_partitions(self._cluster.state, last, context)
+    async def _query_partitions(self, find: QueryPlan, context: StatementContext) -> list[str]:
+        """Run the query for the uuids of the partitions that a DELETE drops. It refreshes their table first."""
         uuids: list[str] = []
         batches = await self._run_query(find, context)
         try:

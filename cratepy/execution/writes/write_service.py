@@ -32,6 +32,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result, RunQuery
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
+from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.few_rows import FewRowsWriter
@@ -161,6 +162,7 @@ class WriteService:
             key_reads=key_reads,
             layouts=layouts,
             run_query=run_query,
+            counts=TableCounts(cluster=cluster, store=store),
             singles=self._singles,
         )
         #: COPY FROM and Arrow batches write their rows through this.

@@ -8,6 +8,7 @@ The scan is replaced by one row for each partition, so that any kind of subquery
 
 from __future__ import annotations
 
+from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.relations import (
@@ -26,14 +27,16 @@ from cratepy.model.plan.walk import column_ids, expressions_of, identity_items, 
 from cratepy.plan_analysis.partition_pruning import list_partition_entries
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.analyzed_statements import AnalyzedQuery
+from cratepy.sql.plan.rules.subcolumns import take_leaves
 from cratepy.types.data_types import TEXT, array_of
 
 
 def build_partition_query(find: AnalyzedQuery, state: ClusterState) -> AnalyzedQuery | None:
     """Return the query for the uuids of the partitions whose rows ``find`` returns, or None if it may return a part."""
-    assert isinstance(find.relation, Project)
     steps: list[Relation] = []
-    scan = find.relation.child
+    scan = take_leaves(find.relation)  # A partition column may be the key of an object.
+    while isinstance(scan, Project):
+        scan = scan.child
     while isinstance(scan, Filter | Apply):
         steps.append(scan)
         scan = children(scan)[0]
@@ -45,6 +48,9 @@ def build_partition_query(find: AnalyzedQuery, state: ClusterState) -> AnalyzedQ
     read = [column for column in scan.columns if column.id in read_ids]
     if not read or not {column.source for column in read} <= {column.source for column in scan.partition_columns}:
         return None
+    partitions = (state.tables[uuid].definition for uuid in tables_with_shards(state, scan.table_uuid))
+    if any(partition.settings.get("blocks.metadata") is True for partition in partitions):
+        return None  # Such a partition cannot be dropped, but its rows can be deleted.
     # The uuid takes the column id of _id, which nothing reads any more.
     uuid = OutputColumn(find.columns[0].id, "partition", TEXT)
     relation: Relation = _list_partitions(state, scan, uuid, read)
