@@ -19,6 +19,7 @@ from cratepy.model.catalog.schema import (
     ColumnDefinition,
     TableDefinition,
     ViewDefinition,
+    column_paths,
     primary_key_name,
 )
 from cratepy.model.catalog.sort_keys import SORT_KEY
@@ -76,11 +77,9 @@ def alter_table(
         raise UnsupportedFeature("PARTITION cannot be used here: columns and constraints belong to the whole table")
     match node.action:
         case "add":
-            new = (
-                c
-                for c in node.columns
-                if c.path or (c.name,) not in node.optional_paths or table.column(c.name) is None
-            )
+            existing = set(column_paths(table.columns))
+            skipped = {path for path in node.optional_paths if subcolumn_path(*path) in existing}
+            new = (column for column in node.columns if (column.name, *column.path) not in skipped)
             node = msgspec.structs.replace(node, columns=tuple(new))
             return _plan_add_columns(context, node, table)
         case "unenforced":

@@ -65,8 +65,15 @@ def _check_not_in_keys(table: TableDefinition, path: tuple[str, ...]) -> None:
             raise UnsupportedFeature(f"Dropping column: {subcolumn_path(*path)} which is {use} is not allowed")
 
 
+def _reads_only(sql: str, path: tuple[str, ...]) -> bool:
+    """Return True if an expression reads the key at ``path``, or keys within it, and nothing else."""
+    return {read[: len(path)] for read in referenced_paths(sql)} == {path}
+
+
 def _change_key(table: TableDefinition, path: tuple[str, ...], new_name: str | None) -> TableDefinition:
     """Return the definition with the key at ``path`` renamed everywhere or, without a new name, removed."""
+    if new_name is None:
+        table = replace(table, checks=tuple(check for check in table.checks if not _reads_only(check.sql, path)))
     expressions = [(f"CHECK CONSTRAINT: {check.name}", check.sql) for check in table.checks]
     for generated, sql in list_generated(table).items():
         if new_name is not None or not is_within(generated, subcolumn_path(*path)):

@@ -150,7 +150,7 @@ def _parse_add(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
         if_not_exists = cursor.take_words("if", "not", "exists")
         columns.append(parse_column(cursor))
         if if_not_exists:
-            optional.append((columns[-1].name,))
+            optional.append((columns[-1].name, *columns[-1].path))
     return AlterTableNode(name=name, action="add", columns=tuple(columns), optional_paths=tuple(optional))
 
 
