@@ -96,6 +96,7 @@ class Capability(IntEnum):
     DATA_AGE = 19  # Knows ``RecordDataAge``, and keeps its time in the cluster state.
     VIEW_BARRIERS = 19  # Keeps and obeys the option ``security_barrier`` of views.
     SECOND_REVISION = 19  # Obeys the comment ``revised rules 2`` in stored SQL, and has ``_narrow_to_real``.
+    CRATEDB_QUERIES = 19  # Analyzes output names within ORDER BY, DISTINCT over points and ``unnest`` of untyped keys.
     FUZZY_VALUES = 19  # Has ``_is_similar``, for a fuzzy MATCH on a column without a full-text index.
     KEY_RULES = 19  # Computes generated keys, applies the rules of keys in arrays, and adds keys with rules.
     SESSION_ROLES = 19  # Obeys the settings ``role`` and ``rollback_after_writes`` of a user.

@@ -297,10 +297,14 @@ class Context:
         if not self.all_nodes_have(capability):
             raise upgrade_needed(what)
 
-    def require_in_definition(self, what: str) -> None:
-        """Refuse, in a definition, what nodes below level 13 can run but not analyze, while the cluster has one."""
-        if self.is_ddl and not self.stores_rows:
-            self.require(Capability.EVERYDAY_SYNTAX, what)
+    def all_readers_have(self, capability: Capability) -> bool:
+        """Return True if each node that analyzes this SQL has the capability. Any node may analyze a definition."""
+        return not self.is_ddl or self.stores_rows or self.all_nodes_have(capability)
+
+    def require_in_definition(self, what: str, capability: Capability = Capability.EVERYDAY_SYNTAX) -> None:
+        """Refuse, in a definition, what a node of the cluster can run but not analyze."""
+        if not self.all_readers_have(capability):
+            raise upgrade_needed(what)
 
     def name_after_only(self, name: tuple[str, ...], alias: str | None) -> tuple[str, ...] | None:
         """Return ``t`` for ``ONLY t``, which the grammar reads as a table with an alias, if there is no such table.

@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from cratepy.cluster.state.features import find_unknown_feature
+from cratepy.errors import CrateError
 from cratepy.model.settings.session_settings import COMPATIBILITY, DUMP_MODE, POSTGRES, RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.session_view import SessionView
@@ -46,3 +47,22 @@ def test_a_marked_definition_keeps_older_nodes_out() -> None:
     earlier = Capability.SECOND_REVISION - 1
     assert find_unknown_feature(with_tables("create table t (r real check (r > 0.5))"), earlier) is None
     assert find_unknown_feature(with_tables("create table t (r real check (r > 0.1))"), earlier) is not None
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "select n as total from stops order by -total",
+        "select distinct place from stops",
+        "select unnest(body['lines']) as line from stops",
+        "select e['city'] as city from unnest(['{}']::array(object)) as given (e)",
+    ],
+)
+def test_a_mixed_cluster_stores_no_view_that_its_older_nodes_cannot_read(query: str) -> None:
+    state = with_tables("create table stops (n int, place geo_point, body object(ignored))")
+    mixed = SessionView(protocol_level=Capability.CRATEDB_QUERIES - 1)
+    analysis(f"create view v as {query}", state)
+    analysis(query, state, session=mixed)
+    analysis("create view v as select sum(n) as n from stops order by -sum(n)", state, session=mixed)
+    with pytest.raises(CrateError):
+        analysis(f"create view v as {query}", state, session=mixed)

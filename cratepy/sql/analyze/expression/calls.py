@@ -219,8 +219,9 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
             arguments[1] = cast_to(a.context, start, INTEGER)  # It would otherwise be taken for a pattern.
         case _, [first, second, *_] if plain in COMPARING_FUNCTIONS:
             arguments[:2] = align_object_keys(a.context, first, second)
-            if innermost(first.type) == REAL:  # Only the second argument is never part of the result.
-                arguments[:2] = narrow_beside_reals(a.context, first, second)
+            # The other functions return their first argument, so a constant there has to keep its value.
+            if innermost(first.type) == REAL or plain in ("array_overlap", "array_position"):
+                arguments[:2] = narrow_beside_reals(a.context, *arguments[:2])
         case "scale", [number] if name.removeprefix("pg_catalog.") == plain:
             if isinstance(written[0], tree.NumberLiteral):
                 number = decimal_literal(written[0].text)
@@ -550,7 +551,10 @@ def analyze_table_arguments(a: ExpressionAnalyzer, name: str, node: tree.Functio
     written = order_json_options(node).arguments
     arguments = adapt_table_call(a.context, name, [a.analyze(argument) for argument in written])
     if name.removeprefix("pg_catalog.") == "unnest":
-        arguments = [read_key_as_array(a.context, argument) for argument in arguments]
+        arrays = [read_key_as_array(a.context, argument) for argument in arguments]
+        if arrays != arguments:
+            a.context.require_in_definition("unnest of a key without a type", Capability.CRATEDB_QUERIES)
+        arguments = arrays
     if name.removeprefix("pg_catalog.") == "generate_series":
         return adapt_series_arguments(a.context, arguments, lambda function, given: a.call(function, given, node))
     return adapt_table_arguments(a.context, name, arguments) if a.context.is_postgres else arguments

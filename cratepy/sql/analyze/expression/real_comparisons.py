@@ -38,12 +38,22 @@ def narrow_beside_reals(context: Context, operand: Expression, *others: Expressi
         return [operand, *others]
     if innermost(operand.type) == REAL:
         return [operand, *_narrow_list(context, others)]
-    if all(innermost(other.type) == REAL for other in others):
+    not_reals = [other for other in others if innermost(other.type) != REAL]
+    if not not_reals:
         return [_narrow_constant(context, operand), *others]
+    if len(not_reals) < len(others) and all(map(_is_constant_number, (operand, *not_reals))):
+        # In "19.99 IN (price, 19.99)", both constants are narrowed, so that they stay equal.
+        return list(_narrow_list(context, (operand, *others)))
     if innermost(operand.type).fields:
         first = _narrow_object(context, operand, others[0].type) if len(others) == 1 else operand
         return [first, *(_narrow_object(context, other, operand.type) for other in others)]
     return [operand, *others]
+
+
+def _is_constant_number(operand: Expression) -> bool:
+    """Return True for a double, an integer or a NULL that is the same for all rows."""
+    is_number = operand.type in (DOUBLE, INTEGER, BIGINT, UNDEFINED)
+    return is_number and not has_columns(operand) and not is_volatile(operand)
 
 
 def _narrow_list(context: Context, items: Sequence[Expression]) -> Sequence[Expression]:

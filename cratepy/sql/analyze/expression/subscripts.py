@@ -263,6 +263,8 @@ def _declared_field_type(
 
 def _is_computed(a: ExpressionAnalyzer, value: Expression) -> bool:
     """Return True if a value comes from table functions or constants, so that no table could have declared its keys."""
+    if not a.context.all_readers_have(Capability.CRATEDB_QUERIES):
+        return False
     computed_ids = {item.id for item in a.sets}
     for source in a.scope.sources:
         if isinstance(source, DerivedSource):

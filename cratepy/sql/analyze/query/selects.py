@@ -355,7 +355,8 @@ def _analyze_order_by(
             clauses.context, clauses.source.scope, clause="ORDER BY", allows=_ALL_FUNCTION_KINDS, windows=windows
         )
         # Aggregates, windows and subqueries have analyzers of their own, so their arguments stay input columns.
-        a.analyzed = _resolve_output_names(clauses, item.expression)
+        if clauses.context.all_readers_have(Capability.CRATEDB_QUERIES):
+            a.analyzed = _resolve_output_names(clauses, item.expression)
         if a.analyzed:
             clauses.sorts_over_outputs.append(item)
         key = default_to_any_json(a.analyze(item.expression))
@@ -730,6 +731,8 @@ def _add_distinct(
     for column in columns:
         if column.type.kind in UNORDERED_KINDS - _DISTINCT_KINDS:
             raise UnsupportedFeature(f"Cannot use DISTINCT on column '{column.name}' of type {column.type.name}")
+        if column.type.kind in UNORDERED_KINDS - {TypeKind.OBJECT}:
+            clauses.context.require_in_definition(f"DISTINCT on a {column.type.name}", Capability.CRATEDB_QUERIES)
     result = Aggregation(result, passed, ())
     keys: list[SortKey] = []
     for expression, written in clauses.sort:
