@@ -35,6 +35,7 @@ from cratepy.model.settings.cluster_settings import (
     PROMOTED_ATTRIBUTES,
     REPLICA_LABEL,
 )
+from cratepy.model.settings.session_settings import ROLE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 
@@ -226,6 +227,11 @@ FEATURES: Final = (
         Capability.KEY_RULES,
         "generated keys of objects, or defaults and constraints within arrays of objects",
         lambda state: any(has_new_key_rules(table.definition) for table in state.tables.values()),
+    ),
+    StateFeature(
+        Capability.SESSION_ROLES,
+        "users with the setting role",
+        lambda state: any(user.settings.get(ROLE) is not None for user in state.roles.values()),
     ),
     StateFeature(Capability.RETENTION_BY_SIZE, "retention by size", _limits_sizes),
     StateFeature(
