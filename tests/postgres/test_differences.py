@@ -39,7 +39,7 @@ def test_a_rollback_warns_only_of_writes_that_it_would_undo(connect):
 
 
 def test_committed_writes_are_visible_to_other_sessions_on_the_node(connect):
-    writer, reader = connect(), connect()
+    writer, reader = connect(), connect(application_name="another pool")
     writer.execute("CREATE TABLE committed (id INT) WITH (refresh_interval = 0)")
     writer.execute("INSERT INTO committed VALUES (1)")
     assert reader.execute("SELECT sum(id) FROM committed").fetchall() == [(None,)]
