@@ -30,9 +30,9 @@ from tests.processes.storage.test_cold_copies import BEFORE_IDENTITIES
 from tests.processes.web import request
 
 FIRST_FORMAT, WITH_REPLICAS = "790f2d3", "c5023aa"
-FIRST_RELEASE, SECOND_RELEASE, LATEST_RELEASE = "d204bc2", "006f5d27", "013ce313"
-#: The format of the segments that the last two releases write.
-SEGMENT_FORMATS = {SECOND_RELEASE: 3, LATEST_RELEASE: 5}
+FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, LATEST_RELEASE = "d204bc2", "006f5d27", "013ce313", "134a4804"
+#: The format of the segments that the last three releases write.
+SEGMENT_FORMATS = {SECOND_RELEASE: 3, THIRD_RELEASE: 5, LATEST_RELEASE: 5}
 #: A version from before segments of format 3 and the limits of users.
 BEFORE_FORMAT_3 = "08eecb55"
 #: Queries that old and new nodes run together, with their answers. Each release alone answers them correctly.
@@ -262,9 +262,11 @@ def test_the_data_snapshots_and_programs_of_a_release_keep_working(tmp_path, com
         wait_for(first, "green")
         assert _read_answers(last) == saved
 
-        if commit == LATEST_RELEASE:
+        if commit == THIRD_RELEASE:
             # This release knows the format of the segments, so only a new feature stops it after an override.
             last.sql("""ALTER TABLE otel.logs SET ("retention.column" = 'time', "retention.max_size" = '50gb')""")
+        elif commit == LATEST_RELEASE:
+            last.sql("CREATE TABLE squares (side int, o object AS (area AS side * side))")
         assert "uses features of a later version" in _downgrade(last, release)
         last.prefix = ()
         last.start()
@@ -286,7 +288,7 @@ def test_a_rolling_upgrade_keeps_all_rows(tmp_path):
                 assert len(asked.sql("SELECT s, _id, _seq_no FROM wide ORDER BY s LIMIT 2000")["rows"]) == 2_000
 
 
-@pytest.mark.parametrize("release", [FIRST_RELEASE, BEFORE_FORMAT_3, SECOND_RELEASE, LATEST_RELEASE])
+@pytest.mark.parametrize("release", [FIRST_RELEASE, BEFORE_FORMAT_3, SECOND_RELEASE, THIRD_RELEASE, LATEST_RELEASE])
 def test_a_rolling_upgrade_from_a_release_keeps_queries_and_ddl_working(tmp_path, release):
     with written_cluster(release, tmp_path) as (cluster, goes_on):
         first = cluster.nodes[0]
@@ -374,7 +376,7 @@ def test_samples_arrive_through_a_rolling_upgrade_and_go_into_heads_after_it(tmp
             assert [*samples.find_wrong_rows(rows, Period(begun, time.monotonic()))] == []
             assert Api(node, "side").query('load{pod="pod-40-0"}', time=FIRST_SECOND) == {"load{pod=pod-40-0}": 20}
 
-    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, _), ThreadPoolExecutor() as threads:
+    with written_cluster(THIRD_RELEASE, tmp_path) as (cluster, _), ThreadPoolExecutor() as threads:
         session = Session(cluster.nodes, random.Random(0), failures=[])
         samples.create(session)
         wait_for(cluster.nodes[0], "green")
