@@ -62,7 +62,11 @@ NOT_RESTORED = {
         "TableDefinition: resize rewrite is_staging replacement_uuid unverified",
         "MaterializedView: claim",
     ),
-    "The restore sets it.": ("TableDefinition: restored_from", "Counter: is_restored"),
+    "The restore sets it.": (
+        "TableDefinition: restored_from",
+        "Counter: is_restored",
+        "RuleGroup: is_paused_by_restore",
+    ),
     "It says how well this very cluster is backed up.": ("ClusterState: backups data_since_ms",),
     "It guards against older snapshots, and the saved users lack what it lists.": ("ClusterState: revocations",),
     "Each cluster holds cold files in its own name, and chooses tiers by the table's policy.": (

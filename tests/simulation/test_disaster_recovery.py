@@ -292,6 +292,25 @@ def test_a_drill_pauses_the_rules_that_would_notify_its_receivers() -> None:
         _play(script)
 
 
+def test_a_check_names_the_alerts_that_a_restore_has_paused_and_recording_goes_on() -> None:
+    query = "SELECT 1 AS value WHERE false"
+
+    async def script(cluster: Cluster) -> None:
+        await _run(cluster, f"CREATE ALERT a AS {query}", f"CREATE ALERT b AS {query}")
+        await _run(cluster, f"CREATE RULE GROUP g AS RECORD up AS ({query})", SNAPSHOT)
+        await _lose(cluster)
+        await cluster.sql("CREATE RECEIVER team TYPE webhook WITH (url = 'http://hook.invalid/hidden')")
+        await _run(cluster, f"CREATE ALERT b WITH (receivers = []) AS {query}", RESTORE)
+        assert await cluster.sql("SELECT name FROM sys.rules WHERE enabled") == [["up"]]
+        await cluster.sql(f"CREATE OR REPLACE ALERT a AS {query}")
+        assert "doc.a (paused by a restore), doc.b (paused by a restore)." in await _failure(cluster, 130)
+        await _run(cluster, "ALTER ALERT a RESUME", "ALTER RULE GROUP b PAUSE")
+        assert await _failure(cluster, 130) == ""
+
+    with Receivers(lambda: 0).listen():
+        _play(script)
+
+
 # --- a cluster without a backup --------------------------------------------------------------------------------------
 
 

@@ -59,7 +59,7 @@ def install_metadata(state: ClusterState, restore: RunningRestore) -> tuple[Clus
     if new_keys and any(uuid not in state.tables for uuid in restore.relations):
         # A restore is cancelled by dropping its tables one by one, and the remaining ones may be complete already.
         for key in new_keys:
-            groups[key] = replace(groups[key], options=replace(groups[key].options, enabled=False))
+            groups[key] = groups[key].pause_for_restore()
         reason = "Tables were dropped during the restore, so its rules are paused. Run ALTER RULE GROUP … RESUME"
         restore = replace(restore, reason=reason)
     settings = {

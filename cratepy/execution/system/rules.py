@@ -13,11 +13,13 @@ from cratepy.model.cluster.rule_states import ShownGroup, index_receivers, is_ov
 
 
 def list_failing_rules(view: SystemView) -> Iterator[str]:
-    """Yield the names of the rules that keep failing, and of the groups whose evaluation is overdue."""
+    """Yield the names of the rules that keep failing, and of the groups that are overdue or paused by a restore."""
     for shown in _show(view):
         group = shown.group
         if is_overdue(group, shown.state, view.context.now_ms):
             yield f"{group.name} (overdue)"
+        if group.is_paused_by_restore:
+            yield f"{group.name} (paused by a restore)"
         for rule, state in shown.list_rules():
             if state.needs_attention:
                 yield f"{group.name} ({rule.name})"

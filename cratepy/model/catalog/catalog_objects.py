@@ -123,6 +123,8 @@ class RuleGroup(_NamedObject, frozen=True, kw_only=True, tag="rule group"):
     id: str = ""
     options: GroupOptions = GroupOptions()
     rules: tuple[Rule, ...] = ()
+    #: True until a user resumes the group or confirms the pause. A check fails meanwhile.
+    is_paused_by_restore: bool = False
 
     @property
     def sources(self) -> tuple[str, ...]:
@@ -137,7 +139,14 @@ class RuleGroup(_NamedObject, frozen=True, kw_only=True, tag="rule group"):
         return self.options.series_schema or (METRICS_SCHEMA if schema == DEFAULT_SCHEMA else schema)
 
     def differs_only_by_pause(self, other: object) -> bool:
-        return other in (self, replace(self, options=replace(self.options, enabled=not self.options.enabled)))
+        return isinstance(other, RuleGroup) and self._pause() == other._pause()
+
+    def pause_for_restore(self) -> RuleGroup:
+        """Return the group paused and marked as such, unless it is paused already."""
+        return self._pause() if self.options.enabled else self
+
+    def _pause(self) -> RuleGroup:
+        return replace(self, options=replace(self.options, enabled=False), is_paused_by_restore=True)
 
 
 class Receiver(_NamedObject, frozen=True, kw_only=True, tag="receiver"):

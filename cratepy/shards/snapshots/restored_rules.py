@@ -30,7 +30,7 @@ def pause_notifying_groups(command: BeginRestore, state: ClusterState) -> tuple[
     paused = []
     for saved in command.objects:
         if isinstance(saved, RuleGroup) and _begins_to_notify(saved, state, receivers.get(saved.name.schema, {})):
-            objects.append(replace(saved, options=replace(saved.options, enabled=False)))
+            objects.append(saved.pause_for_restore())
             paused.append(str(saved.name))
         else:
             objects.append(saved)
@@ -45,7 +45,13 @@ def pause_notifying_groups(command: BeginRestore, state: ClusterState) -> tuple[
 
 def _begins_to_notify(group: RuleGroup, state: ClusterState, receivers_of_schema: Collection[str]) -> bool:
     replaced = state.objects.get(group.key)
-    if isinstance(replaced, RuleGroup) and replaced.options.enabled:
+    if isinstance(replaced, RuleGroup) and _notifies(replaced, receivers_of_schema):
         return False  # A pause would silence alerts on which this cluster relies.
+    return _notifies(group, receivers_of_schema)
+
+
+def _notifies(group: RuleGroup, receivers_of_schema: Collection[str]) -> bool:
+    if not group.options.enabled or all(rule.kind == "recording" for rule in group.rules):
+        return False
     named = group.options.receivers
-    return group.options.enabled and any(named is None or name in named for name in receivers_of_schema)
+    return any(named is None or name in named for name in receivers_of_schema)

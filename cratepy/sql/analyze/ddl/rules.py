@@ -149,7 +149,8 @@ def _build_group(context: Context, node: RuleStatement, blank: RuleGroup, known:
         )
     finally:
         catalog.search_path = session_path
-    return replace(blank, options=options, rules=rules)
+    is_paused_by_restore = known is not None and known.is_paused_by_restore and "enabled" not in of_group
+    return replace(blank, options=options, rules=rules, is_paused_by_restore=is_paused_by_restore)
 
 
 def _alter_group(context: Context, node: RuleStatement, known: RuleGroup) -> RuleGroup:
@@ -157,6 +158,8 @@ def _alter_group(context: Context, node: RuleStatement, known: RuleGroup) -> Rul
     of_group, of_alert = _read_changes(context, node)
     rules = tuple(replace(rule, **of_alert) for rule in known.rules)
     group = replace(known, options=replace(known.options, **of_group), rules=rules)
+    if "enabled" in of_group:
+        group = replace(group, is_paused_by_restore=False)
     return group if group.differs_only_by_pause(known) else _adopt(context, group, known)
 
 
