@@ -94,6 +94,9 @@ def add_up_partitions(state: ClusterState, table_uuid: str, shards: ShardSizes) 
     unmerged_bytes = {}
     for uuid in tables_with_shards(state, table_uuid):
         partition, routing = state.tables[uuid].definition, state.tables[uuid].routing
+        if partition.restored_from is not None:  # It vanishes if its restore fails, so it must displace nothing yet.
+            stored_bytes[uuid] = local_bytes[uuid] = 0
+            continue
         reports = [report for shard in routing if (report := shards.get((uuid, shard.shard))) is not None]
         if partition.cold is not None and partition.is_remote:
             stored_bytes[uuid] = partition.cold.size_bytes
