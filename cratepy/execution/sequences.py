@@ -136,7 +136,10 @@ class Sequences:
         after_rows = await self._first_counter(sequence)
         if stored is None:
             return after_rows
-        return replace(choose_farther(stored, after_rows, sequence.options.increment), epoch=stored.epoch)
+        options = sequence.options
+        if not options.minimum <= after_rows.last + options.increment <= options.maximum:
+            return stored  # A row with a special id, such as the largest integer, must not exhaust the sequence.
+        return replace(choose_farther(stored, after_rows, options.increment), epoch=stored.epoch)
 
     async def _first_counter(self, sequence: SequenceDefinition) -> Counter:
         """Return the initial counter of a sequence that has not been used yet.

@@ -161,6 +161,32 @@ def test_a_restore_leaves_a_sequence_alone_that_its_user_may_not_change() -> Non
     _play(script)
 
 
+def test_a_script_may_create_the_sequences_and_schemas_that_earlier_snapshots_lacked() -> None:
+    async def script(cluster: Cluster) -> None:
+        for name in ("low", "high", "optional", "used"):
+            await _run(cluster, f"CREATE SEQUENCE {name}", f"SELECT setval('{name}', 500)")
+        await _run(cluster, "CREATE SCHEMA empty", SNAPSHOT)
+        await _lose(cluster)
+        await _run(cluster, RESTORE, RESTORE, "SELECT nextval('used')")
+        statements = ("CREATE SCHEMA empty", "CREATE SEQUENCE low START 9", "CREATE SEQUENCE high START 9000")
+        await _run(cluster, *statements, "CREATE SEQUENCE IF NOT EXISTS optional START 8000")
+        for statement in (*statements, "CREATE SEQUENCE used"):
+            with pytest.raises(Refused, match="already exists"):
+                await cluster.sql(statement)
+        assert await cluster.sql("SELECT nextval('low'), nextval('high'), nextval('optional')") == [[501, 9000, 8000]]
+
+    _play(script)
+
+
+def test_a_row_with_the_largest_id_does_not_exhaust_a_restored_column() -> None:
+    async def script(cluster: Cluster) -> None:
+        await _run(cluster, f"CREATE TABLE t (id SERIAL, v INT) {ONE_SHARD}", "INSERT INTO t (v) VALUES (1)")
+        await _run(cluster, "INSERT INTO t VALUES (2147483647, 2)", SNAPSHOT, "DROP TABLE t", RESTORE)
+        assert 1 < await _value(cluster, "INSERT INTO t (v) VALUES (3) RETURNING id") < 1000
+
+    _play(script)
+
+
 # --- placement -------------------------------------------------------------------------------------------------------
 
 
@@ -250,6 +276,31 @@ def test_a_restore_that_does_not_succeed_can_be_repeated(ending: str) -> None:
         assert "Tokens" not in await _run(cluster, RESTORE)
         assert "agent" in cluster.state.roles["ann"].tokens
         assert await cluster.sql("SELECT enabled FROM sys.rules") == [[True]]
+
+    _play(script)
+
+
+def test_a_partition_whose_restore_fails_displaces_no_other_under_a_limit_on_size() -> None:
+    async def script(cluster: Cluster) -> None:
+        await _run(
+            cluster,
+            f"CREATE TABLE slow (v INT) {ONE_SHARD}",
+            f"CREATE TABLE t (day TIMESTAMPTZ, body TEXT) {ONE_SHARD} PARTITIONED BY (day)",
+            "INSERT INTO t VALUES ('2020-01-01', 'old'), ('2020-01-03', 'new')",
+            "INSERT INTO t SELECT '2020-01-02', md5(n::text) FROM generate_series(1, 3000) AS numbers (n)",
+            "OPTIMIZE TABLE t",
+            SNAPSHOT,
+            "DROP TABLE slow",
+            "DELETE FROM t WHERE day = '2020-01-02'",
+            """ALTER TABLE t SET ("retention.column" = 'day', "retention.max_size" = '20kb')""",
+            "SET GLOBAL cluster.retention.interval = '1s'",
+        )
+        with _held_download("slow", then_fails=True) as released:
+            await cluster.sql("RESTORE SNAPSHOT r.s TABLE slow, t PARTITION (day = '2020-01-02')")
+            await trio.sleep(2 * limits.RETENTION_WATCH_S + 10)
+            released.set()
+            await _wait_for_restores(cluster)
+        assert await cluster.sql("SELECT body FROM t ORDER BY day") == [["old"], ["new"]]
 
     _play(script)
 

@@ -131,6 +131,7 @@ from cratepy.model.cluster.commands import (
     UpdateColdOwner,
 )
 from cratepy.model.cluster.dump_holds import replace_holds
+from cratepy.model.cluster.recreation import may_recreate_schema, record_recreation
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_protected_views
 from cratepy.model.settings.cluster_settings import AUDIT_SETTINGS
@@ -392,11 +393,13 @@ def _without_views(state: ClusterState, dropped: Collection[str]) -> ClusterStat
 def _create_schema(state: ClusterState, command: CreateSchema) -> ClusterState:
     if command.name in _RESERVED_SCHEMAS:
         raise SQLParseError(f"Schema '{command.name}' is reserved")
-    if command.name in state.schemas:
+    if may_recreate_schema(state, command.name):
+        state = record_recreation(state, schema=command.name)
+    elif command.name in state.schemas:
         if command.if_not_exists:
             return state
         raise SchemaAlreadyExists(f"Schema '{command.name}' already exists")
-    return replace(state, schemas=tuple(sorted((*state.schemas, command.name))))
+    return replace(state, schemas=tuple(sorted({*state.schemas, command.name})))
 
 
 def _drop_schema(state: ClusterState, command: DropSchema) -> ClusterState:

@@ -27,6 +27,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_replication
 from cratepy.model.cluster.commands import BeginRestore, RestoredTable
 from cratepy.model.cluster.partitions import partition_ident, partitions_of
+from cratepy.model.cluster.recreation import record_new_objects
 from cratepy.model.cluster.rollup_sources import may_bring_counted_rows
 from cratepy.model.cluster.snapshots import RunningRestore
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
@@ -62,6 +63,8 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
     put_objects(state, command.objects, "replace")  # This checks the limit on objects for the rules too.
     state = put_objects(state, [saved for saved in command.objects if not isinstance(saved, RuleGroup)], "replace")
     state = restore_sequences(state, command)
+    state = replace(state, schemas=tuple(sorted({*state.schemas, *command.schemas})))
+    restore = record_new_objects(restore, before, state)
     state = role_identities.restore_denials(before, state, command)
     if command.is_of_this_cluster:
         state = role_identities.return_views(state)
@@ -77,7 +80,6 @@ def begin_restore(state: ClusterState, command: BeginRestore, avoided: Collectio
         analyzers={**state.analyzers, **{analyzer.name: analyzer for analyzer in command.analyzers}}
         if command.analyzers
         else state.analyzers,
-        schemas=tuple(sorted({*state.schemas, *command.schemas})),
         restores=trim_finished({**state.restores, restore.id: restore}),
     )
 

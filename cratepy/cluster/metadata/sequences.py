@@ -8,9 +8,10 @@ from msgspec.structs import replace
 
 from cratepy.cluster.metadata.table_commands import relation_exists, with_definitions
 from cratepy.errors import DependentObjects, RelationAlreadyExists, RelationUnknown, VersionConflict
-from cratepy.model.catalog.sequences import Counter, SequenceDefinition
+from cratepy.model.catalog.sequences import Counter, SequenceDefinition, choose_farther
 from cratepy.model.cluster.commands import CreateSequence, DropSequences, ReserveNumbers, SequenceCommand, SetCounter
 from cratepy.model.cluster.dependencies import find_tables_with_default
+from cratepy.model.cluster.recreation import find_recreatable_sequence, record_recreation
 from cratepy.model.cluster.state import ClusterState
 
 
@@ -18,6 +19,9 @@ def change_sequences(state: ClusterState, command: SequenceCommand) -> ClusterSt
     """Create or drop sequences, or reserve or set a counter's values, and return the new state."""
     match command:
         case CreateSequence(name=name):
+            restored = find_recreatable_sequence(state, name)
+            if restored is not None and restored.options.increment * command.options.increment > 0:
+                return _recreate_sequence(state, restored, command)
             if relation_exists(state, name) or any(known.name == name for known in state.all_sequences()):
                 if command.if_not_exists:
                     return state
@@ -35,6 +39,16 @@ def change_sequences(state: ClusterState, command: SequenceCommand) -> ClusterSt
             return _with_counter(state, key, Counter(command.last, command.is_taken, epoch))
         case _:
             assert_never(command)
+
+
+def _recreate_sequence(state: ClusterState, restored: SequenceDefinition, command: CreateSequence) -> ClusterState:
+    """Advance a restored sequence to the command's START. Without IF NOT EXISTS, it gets the other options too."""
+    key = restored.key
+    sequence = restored if command.if_not_exists else replace(restored, options=command.options)
+    saved = state.counters.get(key, Counter(sequence.options.start, is_taken=False))
+    requested = Counter(command.options.start, is_taken=False, epoch=saved.epoch)
+    state = _with_counter(state, key, choose_farther(saved, requested, sequence.options.increment))
+    return record_recreation(replace(state, sequences={**state.sequences, key: sequence}), sequence_key=key)
 
 
 def _with_counter(state: ClusterState, key: str, counter: Counter) -> ClusterState:

@@ -15,6 +15,7 @@ from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Role
 from cratepy.model.catalog.schema import SettingValue
+from cratepy.model.catalog.sequences import Counter
 
 #: ``ABORTED`` means that DROP SNAPSHOT has stopped the snapshot and its files are being removed.
 SnapshotState = Literal["IN_PROGRESS", "ABORTED", "SUCCESS", "PARTIAL", "FAILED"]
@@ -78,6 +79,10 @@ class RunningRestore(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     #: Why it failed, or why it waits while it is running.
     reason: str = ""
     deferred: DeferredMetadata | None = None
+    #: The schemas that it has created, and the sequences by key with their restored counters, until a CREATE statement
+    #: names them. See :mod:`cratepy.model.cluster.recreation`.
+    new_schemas: tuple[str, ...] = ()
+    new_sequences: dict[str, Counter | None] = {}
 
     @property
     def is_running(self) -> bool:

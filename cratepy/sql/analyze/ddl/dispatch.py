@@ -36,6 +36,7 @@ from cratepy.model.cluster.commands import (
     DropTable,
     DropView,
 )
+from cratepy.model.cluster.recreation import may_recreate_schema
 from cratepy.model.plan.plans import (
     AddColumnsPlan,
     CommandPlan,
@@ -251,7 +252,8 @@ def _create_schema(context: Context, node: statement_tree.CreateSchemaNode) -> t
         return wrap_plan(NoOperationPlan(), "CREATE")
     if name in SYSTEM_SCHEMAS or name == DEFAULT_SCHEMA:
         raise SQLParseError(f"Schema '{name}' is reserved")
-    if name in context.catalog.state.schemas and context.catalog.access.sees(name) and not node.if_not_exists:
+    is_taken = name in context.catalog.state.schemas and not may_recreate_schema(context.catalog.state, name)
+    if is_taken and context.catalog.access.sees(name) and not node.if_not_exists:
         raise SchemaAlreadyExists(f"Schema '{name}' already exists")
     return _wrap_command(CreateSchema(name=name, if_not_exists=node.if_not_exists), "CREATE")
 
