@@ -71,7 +71,6 @@ _BEGIN_IN_POSTGRES: Final = (
     "BEGIN READ ONLY; SET LOCAL IntervalStyle = postgres; SET LOCAL extra_float_digits = 3; "
     "SET LOCAL bytea_output = hex"
 )
-_TEXT_OID: Final = 25
 #: The types that IMPORT FOREIGN SCHEMA keeps. Columns of other types are imported as text.
 _IMPORTED: Final = (
     NUMERIC_KINDS
@@ -185,12 +184,11 @@ async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence
     ``values`` are the query's parameters. The connection is set to pass values as undecoded bytes.
     """
     is_crate = _is_crate(connection)
-    # asyncpg needs its own codec of text to describe the type of an extension, such as citext.
-    for oid in PARAMETER_TYPES.keys() - {_TEXT_OID}:
+    for oid in PARAMETER_TYPES:
         _pass_through(connection, oid)
     await connection.execute("BEGIN" if is_crate else _BEGIN_IN_POSTGRES)
-    remote = _result_oids(await connection.prepare(build_describe_sql(query))) if query.columns else []
-    for oid in (set(remote) - PARAMETER_TYPES.keys()) | {_TEXT_OID}:
+    remote = await _describe_result(connection, build_describe_sql(query)) if query.columns else []
+    for oid in set(remote) - PARAMETER_TYPES.keys():
         _pass_through(connection, oid)
     parameters = [
         None if value is None else _encode_parameter(parameter.type, value)
@@ -199,6 +197,19 @@ async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence
     sql = adapt_sql(query, remote, values, is_crate=is_crate)
     await connection.fetch(f"DECLARE scan NO SCROLL CURSOR FOR {sql}", *parameters)
     return await connection.prepare(f"FETCH FORWARD {limits.FOREIGN_BATCH_ROWS} FROM scan")
+
+
+async def _describe_result(connection: Any, sql: str) -> list[int]:
+    """Return the type oids of a query's result columns.
+
+    asyncpg's public ``prepare`` is not used. It looks unknown types up in the catalog, and then refuses some of them,
+    such as a composite type with a ``money`` attribute.
+    """
+    protocol = connection._protocol
+    statement = await protocol.prepare("", sql, None, record_class=protocol.get_record_class())
+    for unknown_oid in statement._init_types():
+        _pass_through(connection, unknown_oid)
+    return [attribute.type.oid for attribute in statement._get_attributes()]
 
 
 def _is_crate(connection: Any) -> bool:
