@@ -39,6 +39,8 @@ VIEWS = {
     "by_chance": f"{_ALL} WHERE tenant = 'acme' OR random() < 0",
     "nested": "SELECT * FROM (SELECT * FROM by_join ORDER BY ts) AS sorted WHERE id >= 0",
     "by_window": f"{_ALL} QUALIFY min(tenant) OVER (PARTITION BY note, n, id) = 'acme'",
+    "by_unnest": f"SELECT {_COLUMNS}, note::int AS number"
+    " FROM (SELECT *, unnest(if(tenant = 'acme', [1], [])) FROM notes) AS repeated",
     "united": "SELECT * FROM by_user WHERE id < 20 UNION ALL SELECT * FROM by_loop WHERE id >= 20",
 }
 #: Conditions that cannot fail. Some select only hidden rows.
@@ -181,6 +183,11 @@ def test_a_failing_constant_does_not_tell_whether_a_hidden_row_exists(readers: C
         ):
             query = f"SELECT id FROM {view} WHERE {guess} AND {failing}"
             assert _ask(readers["crowded"], query) == _ask(readers["alone"], query), query
+
+
+@pytest.mark.parametrize("view", VIEWS)
+def test_a_test_of_a_parameter_protects_a_later_use_of_it(readers: Connections, view: str) -> None:
+    assert _ask(readers["crowded"], f"SELECT id FROM {view} WHERE %(zero)s <> 0 AND n < 1 / %(zero)s") == []
 
 
 @pytest.mark.parametrize("options", ["", "ANALYZE", "VERBOSE", "(COSTS true)", "(ANALYZE, FORMAT JSON)"])

@@ -22,7 +22,6 @@ from cratepy.model.plan.relations import (
     Join,
     Limit,
     Project,
-    ProjectSet,
     Relation,
     Scan,
     SetOperation,
@@ -69,7 +68,7 @@ def filters_only_in_scans(relation: Relation) -> bool:
     """Return True if the tree drops rows nowhere but in the filters of its table scans.
 
     Such a filter protects the rows by itself, because a condition that can fail is computed only for the rows that
-    have passed the earlier ones.
+    have passed the earlier ones. A function such as ``unnest`` drops rows too, where it returns nothing.
     """
     for operator in operators(relation):
         match operator:
@@ -77,7 +76,7 @@ def filters_only_in_scans(relation: Relation) -> bool:
                 # A search for neighbours computes the filter before it applies the other matches.
                 if len(matches) > 1 and any(match.kind == NEAREST for match in matches):
                     return False
-            case Project() | ProjectSet() | Sort() | Aggregation() | WindowCalculation() | Barrier():
+            case Project() | Sort() | Aggregation() | WindowCalculation() | Barrier():
                 pass
             case SetOperation(kind="union_all" | "union"):
                 pass

@@ -185,9 +185,14 @@ def _push_barrier(barrier: Barrier, predicates: Predicates) -> Relation:
     leaking_ids = find_leaking_columns(barrier.child)
     harmless: list[Expression] = []
     constants: list[Expression] = []
+    # In "$1 <> 0 AND n > 1 / $1", the division must not be tried in advance, so both conditions stay above.
+    follows_guard = False
     for predicate in predicates:
+        if not column_ids(predicate) and not is_false(predicate):
+            follows_guard = True
+            continue
         preconditions = list_preconditions(predicate, leaking_ids)
-        if preconditions is not None:
+        if preconditions is not None and not (preconditions and follows_guard):
             harmless.append(predicate)
             constants += preconditions
     rows = add_barrier(_push_predicates(barrier.child, harmless), with_preconditions(barrier, constants).count)
