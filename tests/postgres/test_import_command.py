@@ -153,6 +153,38 @@ def test_a_table_that_cannot_be_created_fails_the_command_but_not_the_others(
     assert import_postgres("--schema=rental") == 1
 
 
+def test_composite_values_and_names_of_relations_are_copied(session, postgres_database, import_postgres):
+    postgres_database.execute(
+        """
+        DROP SCHEMA rentals CASCADE; CREATE SCHEMA rentals; CREATE TABLE public.watched ();
+        CREATE TYPE rentals.visit AS (at timestamp, host inet, device macaddr, id uuid);
+        CREATE TABLE rentals.audit AS SELECT visit, ARRAY[visit] AS visits, 'watched'::regclass AS subject
+        FROM (SELECT '(2020-01-01 00:00:00.123456,10.0.0.1,08:00:2b:01:02:03,)'::rentals.visit) AS given (visit)
+        """
+    )
+    assert import_postgres("--schema=rentals") == 0
+    query = "SELECT (visit).at, visits::text, subject::text FROM rentals.audit"
+    assert session.execute(query).fetchall() == postgres_database.execute(query).fetchall()
+
+
+def test_views_and_checks_that_would_change_their_meaning_are_listed(postgres_database, import_postgres, capsys):
+    postgres_database.execute(
+        """
+        CREATE TABLE prices (id int, low money, high money, CONSTRAINT ordered CHECK (low < high));
+        CREATE VIEW lowest AS SELECT min(low) FROM prices; CREATE VIEW ids AS SELECT id FROM ONLY prices;
+        CREATE TABLE parent (id int); CREATE TABLE child () INHERITS (parent);
+        CREATE VIEW own_rows AS SELECT id FROM ONLY parent
+        """
+    )
+    assert import_postgres("--dry-run") == 0
+    listed = {line for line in _list_left_out(capsys.readouterr().out) if line.startswith(("meaning", "view"))}
+    assert listed == {
+        "meaning of check ordered on public.prices",
+        "meaning of view public.lowest",
+        "view public.own_rows",
+    }
+
+
 @pytest.mark.parametrize("url", ["host=127.0.0.1 password=hush", "postgresql://a:hush@127.0.0.1:x/", "postgresql:///a"])
 def test_an_invalid_address_is_refused_without_its_password(url, capsys):
     assert main(["import-postgres", url, "--dry-run"]) == 1

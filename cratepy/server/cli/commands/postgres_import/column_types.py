@@ -34,7 +34,7 @@ _SHARED: Final = {
     **dict.fromkeys(("date", "timestamp", "timestamptz", "daterange"), _UNUSUAL_DAY),
     **dict.fromkeys(("tsrange", "tstzrange"), _UNUSUAL_DAY + r"|\.\d{4}"),
     "interval": r"infinity|\d{7}:",
-    "inet": r"/|:\d+\.",
+    "inet": r"/|:\d+\.\d+\.",
 }
 #: Matches an array with explicit bounds, or with several dimensions.
 _UNUSUAL_ARRAY: Final = r"^\[|^\{\{"

@@ -36,6 +36,8 @@ _OMISSIONS: Final = """
         FROM pg_attribute JOIN relations r ON r.oid = attrelid JOIN pg_collation c ON c.oid = attcollation
         WHERE collname NOT IN ('default', 'C', 'POSIX') AND relkind IN ('r', 'p') AND NOT relispartition
         AND NOT attisdropped
+    UNION ALL SELECT format('collation %s of the database: texts are sorted by code point', datcollate) FROM pg_database
+        WHERE datname = current_database() AND datcollate::text !~ '^(C|C[.].*|POSIX)$'
     UNION ALL SELECT format('CYCLE of sequence %s', name) FROM pg_sequence JOIN relations r ON r.oid = seqrelid
         WHERE seqcycle
     UNION ALL SELECT pg_describe_object(tableoid, oid, 0) FROM (
