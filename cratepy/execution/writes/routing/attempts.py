@@ -322,7 +322,7 @@ class RetryingWrite:
                     f"{limits.WRITE_RETRY_TIMEOUT_S:g}s; nothing was written"
                 )
             waited_s = limits.WRITE_MISSING_PRIMARY_S if is_missing else limits.WRITE_RETRY_TIMEOUT_S
-            why = "its node is gone" if is_missing else "it does not open"
+            why = "its node is gone, or no node may take it; see sys.allocations" if is_missing else "it does not open"
             raise ShardUnavailable(f"[{name}][{shard}] primary shard is not active, waited {waited_s:g}s for it: {why}")
         pause_s, self._pause_s = self._pause_s, min(self._pause_s * 2, limits.WRITE_RETRY_MAX_S)
         with trio.move_on_after(pause_s):
