@@ -38,6 +38,9 @@ _OUTLIER_SHARE: Final = 10
 _STRETCH_ROWS_MIN: Final = 4
 #: Rows form series if at least this share of them continue the series of the row before.
 _CONTINUED_SHARE_MIN: Final = 7 / 8
+#: At least this share of those must have arrived in order. Random keys reach a half. If an UPDATE corrects any part of
+#: the samples, or a second load fills their gaps, about three quarters or more remain.
+_IN_ORDER_SHARE_MIN: Final = 2 / 3
 #: A segment gets the file if it has fewer rows than this for each digest without a time.
 _TIMELESS_SHARE: Final = 8
 
@@ -96,10 +99,11 @@ def _form_series(sample: Sequence[tuple[StoredBlock, np.ndarray]], recipe: KeyRe
     differs_in_one = np.sum(list(differs.values()), axis=0) == 1
     arrived_later = compare(pc.greater, SEQ_NO)
     for part in recipe:
-        if part.is_number:
-            continues = differs_in_one & differs[part]
+        continues = differs_in_one & differs[part]
+        if part.is_number and continues.mean() >= _CONTINUED_SHARE_MIN:
             rose = compare(pc.greater, part.source) == arrived_later
-            if max((continues & rose).mean(), (continues & ~rose).mean()) >= _CONTINUED_SHARE_MIN:
+            rising_share = rose[continues].mean()
+            if max(rising_share, 1 - rising_share) >= _IN_ORDER_SHARE_MIN:
                 return True
     return False
 

@@ -314,3 +314,16 @@ def test_a_history_that_is_loaded_series_by_series_needs_no_index_of_its_rows(
         monkeypatch.delattr(key_search._BlockKeys, "find_many")
     for series, count in (("80", 1), ("81", len(times))):
         assert not shard.write(batch_of([(series, time, 0, 0) for time in times[:count]], definition)).failures
+
+
+def test_samples_that_fill_the_gaps_of_their_series_bring_no_id_file(tmp_path: Path) -> None:
+    chance = random.Random(1)
+    names = [f"{chance.getrandbits(64):x}" for _ in range(100)]
+    rows = [(series, time, 0, 0) for time in range(120) for series in names]
+    late = chance.sample(rows, len(rows) // 3)
+    shard = open_shard(tmp_path, definition=METRICS)
+    shard.write(batch_of(sorted(set(rows).difference(late), key=lambda row: (row[1], row[0])), METRICS))
+    shard.write(batch_of(late, METRICS))
+    shard.optimize()
+    assert not has_id_file(shard)
+    assert len(shard.write(batch_of(rows[::7], METRICS)).failures) == len(rows[::7])
