@@ -105,19 +105,16 @@ def _run_batch(cursor, step):
 
 
 def run_pipelines(port, program):
-    """Send all steps up to the next one that may fail before reading any reply, with one Sync at the end."""
+    """Send several steps before reading any reply, with one Sync at their end."""
     outcomes = []
-    steps = iter(program.steps)
     with _connect(port, program, prepare_threshold=None) as connection:
-        while len(outcomes) < len(program.steps):
+        for steps in _cut_into_pipelines(program.steps):
             sent, failure = [], []
             try:
                 with connection.pipeline():
                     for step in steps:
                         sent.append((step, cursors := []))
                         cursors.extend(connection.execute(step.text, item) for item in step.items)
-                        if step.may_fail:
-                            break
             except psycopg.Error as error:
                 sent.pop()
                 failure = [Outcome(None, None, [error.sqlstate])]
@@ -130,6 +127,18 @@ def run_pipelines(port, program):
                         _add_result(outcome, step, cursor)
             outcomes += failure
     return outcomes
+
+
+def _cut_into_pipelines(steps):
+    """Group steps so that an error affects no other step. It would skip later ones, and undo an earlier SET ROLE."""
+    pipelines = [[]]
+    for step in steps:
+        if step.may_fail and any(earlier.changes_session for earlier in pipelines[-1]):
+            pipelines.append([])
+        pipelines[-1].append(step)
+        if step.may_fail:
+            pipelines.append([])
+    return filter(None, pipelines)
 
 
 def run_asyncpg(port, program, *, is_batched):
