@@ -47,12 +47,13 @@ from cratepy.model.settings.session_settings import (
     MAX_ROWS_PER_SECOND,
     MAX_STATEMENT_MEMORY,
     MAX_STATEMENT_TIME,
+    NO_ROLE,
     ROLE,
     ROLLBACK_AFTER_WRITES,
     TIME_ZONE,
     USER_SQL_SETTINGS,
 )
-from cratepy.model.settings.session_values import parse_user_setting
+from cratepy.model.settings.session_values import format_value, parse_user_setting
 from cratepy.model.settings.values import size_bytes, time_ms
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.session_values import evaluate_session_value
@@ -244,6 +245,8 @@ def _analyze_options(
             settings[name] = parse_user_setting(name, evaluate_session_value(context, name, node))
             if name == COMPATIBILITY and settings[name] is not None:
                 context.require(Capability.POSTGRES_COMPATIBILITY, f"The {COMPATIBILITY} of a user")
+            if name == ROLE and settings[name] not in (None, NO_ROLE):
+                check_role(context, format_value(settings[name]))
             if name in (ROLE, ROLLBACK_AFTER_WRITES) and settings[name] is not None:
                 context.require(Capability.SESSION_ROLES, f"The {name} of a user")
             if name in USER_SQL_SETTINGS and settings[name] is not None:
