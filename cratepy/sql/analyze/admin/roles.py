@@ -245,7 +245,7 @@ def _analyze_options(
             settings[name] = parse_user_setting(name, evaluate_session_value(context, name, node))
             if name == COMPATIBILITY and settings[name] is not None:
                 context.require(Capability.POSTGRES_COMPATIBILITY, f"The {COMPATIBILITY} of a user")
-            if name == ROLE and settings[name] not in (None, NO_ROLE):
+            if name == ROLE and settings[name] != NO_ROLE and not isinstance(node, tree.DefaultKeyword):
                 check_role(context, format_value(settings[name]))
             if name in (ROLE, ROLLBACK_AFTER_WRITES) and settings[name] is not None:
                 context.require(Capability.SESSION_ROLES, f"The {name} of a user")
