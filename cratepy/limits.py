@@ -413,6 +413,10 @@ SENDER_REPEATS_MIN: Final = 3
 #: Each of Prometheus' queues holds a sample for up to five seconds, and pauses for up to five more before a retry.
 SENDER_BATCH_MS: Final = 5_000
 SENDER_SETTLE_MS: Final = 10_000
+#: Rules look past a sender whose samples are this old, even if it keeps sending.
+SENDER_LAG_MS: Final = 30_000
+#: If a sender usually pauses for longer between samples, rules do not wait for its next ones until those are overdue.
+SENDER_PAUSE_MS: Final = 90_000
 #: A sender that is this much later than usual raises an alert.
 SENDER_SILENT_MS: Final = 60_000
 #: The default of ``alerts.max_sender_wait``. A sender is missed for at most so many times as long as it has sent.

@@ -5,9 +5,10 @@ The series of all rules are written together at the end, or before a rule that m
 
 from __future__ import annotations
 
+import dataclasses
 import logging
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property, partial
 from typing import Final
@@ -31,7 +32,7 @@ from cratepy.server.ingest.statuses import is_outage
 from cratepy.server.ingest.tables import session_catalog
 from cratepy.server.promql.api_calls import run_step
 from cratepy.server.rules.completeness import is_disk_full, is_withheld, list_failed_recordings, names_any
-from cratepy.server.rules.independence import find_partitioning, write_stopped_queries
+from cratepy.server.rules.final_results import FinalResults
 from cratepy.server.rules.profiles import Profile
 from cratepy.server.rules.queries import Answer, has_metrics, run_query
 from cratepy.server.rules.recorders import Recorders
@@ -50,7 +51,6 @@ from cratepy.server.rules.transitions import (
     measure_alert,
 )
 from cratepy.server.session.session import Session
-from cratepy.sql.promql.parser import parse_query
 
 logger = logging.getLogger(__name__)
 
@@ -111,7 +111,7 @@ class Evaluation:
         # The delay of a healthy day does not make a rule look late, but a backlog does.
         shown_ms = min(self._wall_ms, self._now_ms + 2 * limits.RULE_DELAY_MS)
         for key, turn in turns.items():
-            if turn.stopped_ms:
+            if turn.is_ahead:
                 await self._look_ahead(key, turn)
                 continue
             if self._must_write_before(self._rules[key]):
@@ -185,6 +185,7 @@ class Evaluation:
                 is_complete=is_complete,
                 may_fire=not turn.hole_ms,
                 stale_ms=turn.hole_ms + group.options.interval_ms if turn.hole_ms else 0,
+                final=await self._find_final(key, old, answer.samples, turn),
                 elapsed_ms=elapsed_ms,
                 skipped_ms=gap_ms if gap_ms > limits.RULE_TARDY_MS else 0,
                 ahead_ms=old.ahead_ms,
@@ -238,6 +239,8 @@ class Evaluation:
     async def _look_ahead(self, key: str, turn: Turn) -> None:
         """Fire the alerts of a waiting rule that its stalled senders cannot change. Everything else waits for them."""
         profile = self._profiles[key]
+        if profile.expansion is not None:
+            profile = dataclasses.replace(profile, rule=replace(profile.rule, query=profile.expansion.query))
         old = self.states[key]
         self.states[key] = replace(old, ahead_ms=self._now_ms, seen_ahead=())
         with suppress(CrateError, Condition):  # The rule reports its errors when it gets to this time itself.
@@ -247,10 +250,9 @@ class Evaluation:
             found, _ = await self._make_alerts(key, old, answer.samples)
             seen, ripe = await trio.to_thread.run_sync(follow_ahead, profile.rule, old, found, self._now_ms)
             self.states[key] = replace(self.states[key], seen_ahead=seen)
-            if not ripe or self._query_ms <= turn.stopped_ms:
+            if not ripe:
                 return
-            samples = await self._select_final(profile, answer.samples, silent_ms=self._query_ms - turn.stopped_ms)
-            final, _ = await self._make_alerts(key, old, samples)
+            final = await self._find_final(key, old, answer.samples, turn)
             ripe = {labels: alert for labels, alert in ripe.items() if labels in final}
             if ripe:
                 alerts = await trio.to_thread.run_sync(self.transitions.fire, old.alerts, ripe)
@@ -258,25 +260,13 @@ class Evaluation:
                 self.states[key] = replace(self.states[key], alerts=alerts, size_bytes=size_bytes)
                 self.has_fired_ahead = True
 
-    async def _select_final(self, profile: Profile, samples: list[Sample], *, silent_ms: int) -> list[Sample]:
-        """Return the results that depend on no series which has had no sample for so long."""
-        query = await trio.to_thread.run_sync(parse_query, profile.rule.query)
-        partitioning = find_partitioning(query, profile.scope.external_labels)
-        texts = write_stopped_queries(query, partitioning, silent_ms=silent_ms)
-        if texts is None:
-            return []
-        group = replace(self._group, options=replace(self._group.options, limit=0))
-        stopped: list[Sample] = []
-        for text in texts:
-            # As a recording rule, it fails instead of returning a part of its result.
-            rule = replace(profile.rule, kind="recording", query=text)
-            stopped += (await run_query(self._session, group, rule, profile.scope, time_ms=self._query_ms)).samples
-
-        def select() -> list[Sample]:
-            partitions = {partitioning.project(series.labels) for series in stopped}
-            return [sample for sample in samples if partitioning.project(sample.labels) not in partitions]
-
-        return await trio.to_thread.run_sync(select)
+    async def _find_final(self, key: str, old: RuleState, samples: list[Sample], turn: Turn) -> Container[LabelSet]:
+        """Return the labels of the alerts that the missing samples of a turn's stall cannot change."""
+        if turn.stall is not None:
+            results = FinalResults(self._session, self._group, self._profiles[key], turn.stall, time_ms=self._query_ms)
+            with suppress(CrateError, Condition):
+                return (await self._make_alerts(key, old, await results.select(samples))).alerts
+        return ()
 
     def _find_doubt(self, rule: Rule, old: RuleState, answer: Answer) -> str:
         """Return why the tables may lack their latest rows, or nothing."""

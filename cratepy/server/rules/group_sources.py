@@ -6,10 +6,11 @@ import math
 from contextlib import aclosing, suppress
 from typing import Final
 
+from cratepy import limits
 from cratepy.errors import Condition, CrateError
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.cluster.rule_states import list_keyed_rules
+from cratepy.model.cluster.rule_states import NO_GROUP_STATE, NO_RULE_STATE, list_keyed_rules
 from cratepy.server.rules.profiles import Profile, build_profile
 from cratepy.server.rules.queries import has_metrics, open_session
 from cratepy.server.rules.recorders import RecorderCache
@@ -52,7 +53,7 @@ class GroupSources:
         """Return the progress of those tables of a rule that have senders."""
         profile = self.profiles[key]
         found = {}
-        for table in profile.tables if profile.reads_agents or profile.reads_promql else ():
+        for table in self._list_tables(profile) if profile.reads_agents or profile.reads_promql else ():
             progress = self._watch.find_progress(table)
             if progress is not None:
                 found[table] = progress if self._is_related.get((table, profile.rule.query), True) else Progress()
@@ -68,10 +69,18 @@ class GroupSources:
         }
         return sorted({(table.schema, sender) for table, senders in by_table.items() for sender in senders})
 
+    def _list_tables(self, profile: Profile) -> list[RelationName]:
+        """Return the tables of a rule, and those from which the recorded series in its query are made."""
+        tables = list(profile.tables)
+        for group, key, _ in profile.expansion.recorders if profile.expansion else ():
+            tables += self._services.rule_states.get(group.id, NO_GROUP_STATE).rules.get(key, NO_RULE_STATE).tables
+        return list(dict.fromkeys(tables))
+
     async def _find_related_tables(self, group: RuleGroup) -> None:
         """Find out which late tables matter, so that a stalled Collector holds up no rule over Prometheus' metrics."""
         known = self._is_related
         self._is_related = {}
+        punctual_ms = self._services.clock.wall_ms() - limits.SENDER_LAG_MS
         for profile in self.profiles.values():
             tables = [table for table in profile.tables if table.name in _SCANNED_BY_ALL]
             if profile.rule.language == "sql" or len({table.schema for table in profile.tables}) < 2:
@@ -79,10 +88,13 @@ class GroupSources:
             for table in tables:
                 progress = self._watch.find_progress(table) or Progress()
                 late_ms = min([progress.stalled_ms, *(sender.newest_ms for sender in progress.silent)])
+                if progress.watermark_ms < punctual_ms:
+                    late_ms = min(late_ms, progress.watermark_ms)
                 if late_ms < math.inf:
                     pair = table, profile.rule.query
                     if pair not in known:
-                        known[pair] = await self._has_metrics(group, table, profile.rule.query, int(late_ms))
+                        query = profile.expansion.unfiltered if profile.expansion else profile.rule.query
+                        known[pair] = await self._has_metrics(group, table, query, int(late_ms))
                     self._is_related[pair] = known[pair]
 
     async def _has_metrics(self, group: RuleGroup, table: RelationName, query: str, time_ms: int) -> bool:

@@ -49,25 +49,28 @@ def find_partitioning(query: Node, external_labels: Collection[str]) -> Partitio
     return Partitioning(frozenset(lost), is_without=True)
 
 
-def write_stopped_queries(query: Node, partitioning: Partitioning, *, silent_ms: int) -> list[str] | None:
-    """Return queries for the partitions with a series that has had no sample for ``silent_ms``.
+def write_stopped_queries(
+    query: Node, partitioning: Partitioning, *, silent_ms: int, stalled_ms: int
+) -> list[str] | None:
+    """Return queries for the partitions with a series that was there ``stalled_ms`` ago, and not for ``silent_ms``.
 
     Return None if the query reads times that do not simply precede its own.
     """
     grouping = "without" if partitioning.is_without else "by"
-    labels = ", ".join(map(_quote, sorted(partitioning.labels - {promql.NAME_LABEL})))
+    labels = ", ".join(map(quote_string, sorted(partitioning.labels - {promql.NAME_LABEL})))
     queries = []
     for selector, around in promql.list_selectors(query):
         reach_ms = measure_reach(selector, around)
         if reach_ms is None:
             return None
         series = write_selector(selector.matchers)
-        # Counting before the comparison keeps apart the series that differ only in their names.
-        known, alive = (
-            f"count {grouping} ({labels}) (last_over_time({series}[{range_ms}ms]))"
-            for range_ms in (silent_ms + reach_ms, silent_ms)
-        )
-        queries.append(f"{known} unless {known} == {alive}")
+        known = f"last_over_time({series}[{stalled_ms + max(reach_ms - LOOKBACK_MS, LOOKBACK_MS)}ms])"
+        alive = f"last_over_time({series}[{silent_ms}ms])"
+        # A series with a stale marker, such as that of a replaced pod, is not missed if its partition has others.
+        recent = f"last_over_time({series}[{LOOKBACK_MS}ms] offset {stalled_ms}ms)"
+        ended = f"({recent} unless {series} offset {stalled_ms}ms unless {series})"
+        count = f"count {grouping} ({labels})"
+        queries.append(f"{count} ({known} unless {alive} unless {ended}) or {count} ({known}) unless {count} ({alive})")
     return list(dict.fromkeys(queries))
 
 
@@ -80,7 +83,7 @@ def measure_reach(selector: Selector, around: tuple[Subquery, ...]) -> int | Non
 
 
 def write_selector(matchers: Iterable[LabelMatcher]) -> str:
-    written = (f"{_quote(matcher.name)}{matcher.operator}{_quote(matcher.value)}" for matcher in matchers)
+    written = (f"{quote_string(matcher.name)}{matcher.operator}{quote_string(matcher.value)}" for matcher in matchers)
     return "{" + ",".join(written) + "}"
 
 
@@ -100,5 +103,5 @@ def _list_steps(node: Node) -> Iterator[Partitioning]:
         yield from _list_steps(operand)
 
 
-def _quote(text: str) -> str:
+def quote_string(text: str) -> str:
     return msgspec.json.encode(text).decode()

@@ -16,10 +16,11 @@ from cratepy.model.cluster.rule_states import NO_GROUP_STATE, NO_RULE_STATE, rea
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.plan.promql import list_selectors
-from cratepy.model.plan.relations import Aggregation, SeriesEvaluation
+from cratepy.model.plan.relations import Aggregation, Scan, SeriesEvaluation, WindowCalculation
 from cratepy.protocols.ingest.decoded_rows import SERIES_ID
 from cratepy.protocols.ingest.log_reader.context import is_log_table
 from cratepy.records import dataclass
+from cratepy.server.rules.expansion import Expansion, expand_query
 from cratepy.server.rules.queries import compile_rule, list_operators, reads_more_than_tables
 from cratepy.server.rules.recorders import Recorder, Recorders
 from cratepy.server.session.session import Session
@@ -40,6 +41,10 @@ class Profile:
     rule: Rule
     scope: RuleScope
     recorders: tuple[Recorder, ...] = ()
+    #: For PromQL, the query without recorded metrics, if there is one.
+    expansion: Expansion | None = None
+    #: True for SQL that scans a table of metrics once, so that a row depends only on the series with its tags.
+    is_single_scan: bool = False
     tables: tuple[RelationName, ...] = ()
     #: True if one of the tables has the metrics, logs or spans of agents.
     reads_agents: bool = False
@@ -66,7 +71,7 @@ async def build_profile(
         )
     except Exception:  # The evaluation meets the same error, and reports it for this rule alone.
         if last is not None and last.rule == rule:
-            return replace(last, scope=profile.scope, recorders=profile.recorders)
+            return replace(last, scope=profile.scope, recorders=profile.recorders, expansion=profile.expansion)
         # After a restart, the rule must wait for the tables that it has read before.
         tables = session.services.rule_states.get(group.id, NO_GROUP_STATE).rules.get(key, NO_RULE_STATE).tables
         is_promql = rule.language == "promql"
@@ -95,12 +100,16 @@ def _read_plan(profile: Profile, compiled: CompiledStatement, state: ClusterStat
         is_repeatable = bool(_WINDOW_START.search(rule.query) and _WINDOW_END.search(rule.query))
     else:
         is_repeatable = bool(_WINDOW_START.search(rule.query))
+    scans = sum(isinstance(operator, Scan) for operator in operators)
+    mixes_series = any(isinstance(operator, SeriesEvaluation | WindowCalculation) for operator in operators)
+    has_series = len(tables) == 1 and all(table.column(SERIES_ID) for table in tables.values())
     measures = {column.name for column in compiled.columns or () if column.type.is_numeric or column.type.is_timestamp}
     return replace(
         profile,
         recorders=profile.recorders if reads_promql or reads_agents else (),
         aggregate_labels=tuple(name for name in profile.aggregate_labels if name in measures),
         tables=tuple(sorted(tables)),
+        is_single_scan=has_series and scans == 1 and not mixes_series and not profile.recorders,
         reads_agents=reads_agents,
         reads_promql=reads_promql,
         is_repeatable=is_repeatable,
@@ -113,6 +122,7 @@ def _read_query(recorders: Recorders, group: RuleGroup, key: str, rule: Rule, la
     named = (recorder for of_metric in recorders.find(group, rule).values() for recorder in of_metric)
     others = tuple(recorder for recorder in named if (recorder.group.id, recorder.key) != (group.id, key))
     if rule.language == "promql":
-        return Profile(rule=rule, scope=recorders.describe_scope(group, rule, labels), recorders=others)
+        scope = recorders.describe_scope(group, rule, labels)
+        return Profile(rule=rule, scope=scope, recorders=others, expansion=expand_query(recorders, group, rule))
     aggregates = list_aggregate_columns(parse(unmark_query(rule.query))[0].tree) if rule.for_ms else ()
     return Profile(rule=rule, scope=RuleScope(), recorders=others, aggregate_labels=aggregates)

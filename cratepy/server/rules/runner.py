@@ -38,7 +38,7 @@ from cratepy.server.rules.queries import open_session
 from cratepy.server.rules.recorders import RecorderCache
 from cratepy.server.rules.sender_watch import SenderWatch, has_majority, read_sender_wait_ms
 from cratepy.server.rules.store import StateStore
-from cratepy.server.rules.timing import Backlog, Timing, Turn, find_stopped_ms
+from cratepy.server.rules.timing import Backlog, Timing, Turn, is_still_ahead
 from cratepy.server.rules.transitions import LabelSet, Transitions, measure_alert, to_label_set
 from cratepy.server.session.session import SessionServices
 
@@ -185,9 +185,8 @@ class GroupRunner:
         """Return False if a stalled sender may have delivered a part of its backlog while rules looked ahead."""
         await trio.sleep(3 * limits.SENDER_EXCHANGE_S)  # Its receipts may be on their way.
         for key, turn in turns.items():
-            sources = self._sources.find_progress(key).values()
-            is_moving = any(source.running_ms <= turn.time_ms for source in sources)
-            if turn.stopped_ms and (is_moving or find_stopped_ms(sources) != turn.stopped_ms):
+            sources = list(self._sources.find_progress(key).values())
+            if turn.is_ahead and not is_still_ahead(self.group, self._sources.profiles[key], turn, sources):
                 return False
         return True
 

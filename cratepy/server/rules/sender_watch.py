@@ -48,6 +48,10 @@ class SavedSenders(msgspec.Struct, frozen=True):
     watched_ms: int = 0
     senders: bytes = msgspec.msgpack.encode([])
 
+    @property
+    def is_empty(self) -> bool:
+        return self.senders == SavedSenders().senders
+
 
 def read_sender_wait_ms(state: ClusterState) -> int:
     """Return the longest time for which rules wait for a sender."""
@@ -118,7 +122,7 @@ class SenderWatch:
         now_ms = self._clock.wall_ms()
         deferrals = self._receipts.list_deferrals(now_ms)
         self._note_deferrals(deferrals)
-        if receipts or self._progress or self._is_out:
+        if receipts or self._progress or self._is_out or not self._saved.is_empty:
             self._progress = await trio.to_thread.run_sync(self._update, receipts, self._cluster.state, now_ms)
         self._watched_ms = now_ms
         self._is_out = False
@@ -148,7 +152,8 @@ class SenderWatch:
     def _update(self, receipts: list[Receipt], state: ClusterState, now_ms: int) -> dict[RelationName, Progress]:
         for receipt in sorted(receipts, key=lambda receipt: receipt.arrived_ms):
             self._senders.add(receipt)
-        if abs(now_ms - self._saved.watched_ms) >= limits.SENDERS_SAVED_MS and self._senders.list_all():
+        has_senders = bool(self._senders.list_all()) or not self._saved.is_empty
+        if abs(now_ms - self._saved.watched_ms) >= limits.SENDERS_SAVED_MS and has_senders:
             self._senders.forget_old(now_ms)
             self._saved = SavedSenders(now_ms, msgspec.msgpack.encode(self._senders.list_all()))
             with suppress(OSError):  # Alerts have to work on a full disk.
@@ -156,6 +161,8 @@ class SenderWatch:
         self._receipts.missed_ids = self._senders.list_missed_ids(now_ms)
         # An older node reports no receipts, so an agent that has moved to it would seem to be silent.
         wait_ms = read_sender_wait_ms(state) if state.all_nodes_have(Capability.SENDER_RECEIPTS) else 0
+        if not wait_ms:
+            self._senders.forget_overdue(now_ms)
         return self._senders.assess(now_ms, wait_ms=wait_ms)
 
     def _note_deferrals(self, reported: list[Deferral]) -> None:

@@ -42,6 +42,8 @@ class Sender(msgspec.Struct, kw_only=True, eq=False):
     #: Of its latest requests: how old ``newest_ms`` had become before each, and the time from that to its first sample.
     ages_ms: list[int] = []
     gaps_ms: list[int] = []
+    #: The gaps before the requests of ``ages_ms``, even if more requests have followed at once.
+    pauses_ms: list[int] = []
     #: The watermarks of the last seconds, each after the time from which it is valid.
     watermarks: list[tuple[int, int]] = []
     #: Until when it is catching up with a stall.
@@ -77,6 +79,9 @@ class Sender(msgspec.Struct, kw_only=True, eq=False):
         return now_ms > self.newest_ms + 1.5 * self.usual_age_ms + 2000 * limits.SENDER_EXCHANGE_S
 
     def find_watermark(self, now_ms: int) -> int:
+        is_occasional = sum(pause_ms > limits.SENDER_PAUSE_MS for pause_ms in self.pauses_ms) >= 2
+        if is_occasional and not self.is_overdue(now_ms) and now_ms >= self.recovering_ms:
+            return now_ms  # Only its next request would prove the last one whole, and that takes minutes.
         valid = (watermark for valid_ms, watermark in self.watermarks if valid_ms <= now_ms)
         watermark_ms = max(valid, default=self.watermarks[0][1])
         if min(self.gaps_ms) == 0:
@@ -104,6 +109,8 @@ class Progress(NamedTuple):
     #: Of the senders that have stopped, the newest time that any has sent, or 0. And the watermark of the others.
     stopped_ms: int = 0
     running_ms: float = math.inf
+    #: The watermark of those others that are catching up.
+    recovering_ms: float = math.inf
 
 
 class Senders:
@@ -129,11 +136,12 @@ class Senders:
         found = [sender for sender in linked if sender is not None]
         # A clock that is ahead must not vouch for samples that are yet to be taken.
         newest_ms = min(receipt.newest_ms, receipt.arrived_ms)
+        current_ms = min((sender.newest_ms for sender in found), default=receipt.arrived_ms)
+        if newest_ms < current_ms - limits.SENDER_CURRENT_MS:
+            return  # This is an import of history.
         if found:
             sender = self._merge(found)
             _advance(sender, receipt, newest_ms)
-        elif newest_ms < receipt.arrived_ms - limits.SENDER_CURRENT_MS:
-            return  # This is an import of history.
         elif self._counts[receipt.user] >= limits.USER_SENDERS_MAX:
             return
         else:
@@ -170,6 +178,12 @@ class Senders:
                 self._remove(sender)
             oldest_ms = sender.arrived_ms - limits.SENDER_KEPT_MS_MIN
             sender.tables = {name: time_ms for name, time_ms in sender.tables.items() if time_ms >= oldest_ms}
+
+    def forget_overdue(self, now_ms: int) -> None:
+        """Forget the senders that are being missed. One that returns counts as new."""
+        for sender in self.list_all():
+            if sender.is_regular and sender.is_overdue(now_ms):
+                self._remove(sender)
 
     def assess(self, now_ms: int, *, wait_ms: int) -> dict[RelationName, Progress]:
         """Return the progress of each table that has senders. None is waited for longer than ``wait_ms``."""
@@ -230,7 +244,8 @@ def assess_deferral(deferral: Deferral, now_ms: int, *, wait_ms: int) -> Progres
         silent = (SilentSender(deferral.user, deferral.address, deferral.first_ms),)
     if now_ms > deferral.first_ms + wait_ms:
         return Progress(silent=silent)
-    return Progress(deferral.first_ms, deferral.first_ms, silent=silent, running_ms=deferral.first_ms)
+    first_ms = deferral.first_ms
+    return Progress(first_ms, first_ms, silent=silent, running_ms=first_ms, recovering_ms=first_ms)
 
 
 def _advance(sender: Sender, receipt: Receipt, newest_ms: int) -> None:
@@ -244,13 +259,16 @@ def _advance(sender: Sender, receipt: Receipt, newest_ms: int) -> None:
             sender.hole = sender.newest_ms, sender.newest_ms + gap_ms
     # Of a burst of requests, only the first says something about the pace.
     is_burst = now_ms // 1000 <= sender.arrived_ms // 1000
-    if newest_ms > sender.newest_ms and not was_recovering and not is_burst:
-        age_ms = now_ms - sender.newest_ms
+    if newest_ms > sender.newest_ms and not was_recovering and not is_burst and not _is_backfill(sender, receipt):
+        # However slowly a lag grows, it must not become usual.
+        age_ms = min(now_ms, newest_ms + limits.SENDER_CURRENT_MS) - sender.newest_ms
         if sender.is_regular:  # A slower pace shows as a gap between samples, whereas a stall must not become usual.
             age_ms = min(age_ms, gap_ms + sender.usual_age_ms + limits.SENDER_BATCH_MS)
         sender.ages_ms.append(age_ms)
+        sender.pauses_ms.append(gap_ms)
     sender.gaps_ms.append(0 if receipt.has_several_requests else gap_ms)
     del sender.ages_ms[: -limits.SENDER_HISTORY]
+    del sender.pauses_ms[: -limits.SENDER_HISTORY]
     del sender.gaps_ms[: -limits.SENDER_HISTORY]
     if newest_ms >= sender.newest_ms:
         sender.has_ended = receipt.is_final
@@ -264,10 +282,25 @@ def _advance(sender: Sender, receipt: Receipt, newest_ms: int) -> None:
             del sender.watermarks[0]
 
 
+def _is_backfill(sender: Sender, receipt: Receipt) -> bool:
+    """Return True if a new sender goes back in time again, or goes through it much faster than the clock."""
+    if sender.is_regular:
+        return False
+    if receipt.oldest_ms < sender.newest_ms - limits.SENDER_KEPT_MS_MIN:
+        return True
+    advance_ms = min(receipt.newest_ms, receipt.arrived_ms) - sender.newest_ms
+    return advance_ms > 2 * (receipt.arrived_ms - sender.arrived_ms) + limits.SENDER_BATCH_MS
+
+
 def _assess_sender(sender: Sender, now_ms: int, wait_ms: int) -> Progress:
     watermark_ms = sender.find_watermark(now_ms)
     holes = () if sender.hole is None else (sender.hole,)
+    # A sender that lags counts as stopped at a time which it is not about to reach, and which moves in steps.
+    unreached_ms = math.ceil((sender.newest_ms + limits.SENDER_SETTLE_MS) / limits.SENDER_LAG_MS) * limits.SENDER_LAG_MS
+    is_lagging = watermark_ms < unreached_ms < now_ms - limits.SENDER_LAG_MS
     if not sender.is_overdue(now_ms) and now_ms >= sender.recovering_ms:
+        if is_lagging:
+            return Progress(watermark_ms, holes=holes, stopped_ms=unreached_ms)
         return Progress(watermark_ms, holes=holes, running_ms=watermark_ms)
     deadline_ms = sender.expected_ms + min(wait_ms, sender.patience_ms)
     silent: tuple[SilentSender, ...] = ()
@@ -275,9 +308,12 @@ def _assess_sender(sender: Sender, now_ms: int, wait_ms: int) -> Progress:
         silent = (SilentSender(sender.user, sender.address, sender.newest_ms),)
     if now_ms > deadline_ms:
         return Progress(holes=((watermark_ms, deadline_ms),), silent=silent)
-    if now_ms < sender.recovering_ms:
-        return Progress(watermark_ms, watermark_ms, holes, silent, running_ms=watermark_ms)
-    return Progress(watermark_ms, watermark_ms, holes, silent, stopped_ms=sender.newest_ms)
+    stalled = Progress(watermark_ms, watermark_ms, holes, silent)
+    if now_ms >= sender.recovering_ms:
+        return stalled._replace(stopped_ms=sender.newest_ms)
+    if is_lagging:
+        return stalled._replace(stopped_ms=unreached_ms)
+    return stalled._replace(running_ms=watermark_ms, recovering_ms=watermark_ms)
 
 
 def _combine(senders: list[Progress]) -> Progress:
@@ -300,6 +336,7 @@ def _combine(senders: list[Progress]) -> Progress:
         stalled_ms=stalled_ms,
         stopped_ms=max([sender.stopped_ms for sender in senders]),
         running_ms=min([sender.running_ms for sender in senders]),
+        recovering_ms=min([sender.recovering_ms for sender in senders]),
         holes=tuple(holes[-limits.FLEET_SENDERS :]),
         silent=tuple(sorted(silent, key=lambda sender: sender.newest_ms)[-limits.FLEET_SENDERS :]),
     )

@@ -19,6 +19,13 @@ from cratepy.server.rules.profiles import Profile
 from cratepy.server.rules.senders import Progress
 
 
+class Stall(NamedTuple):
+    """The times between which some senders have delivered their last samples."""
+
+    first_ms: int
+    last_ms: int
+
+
 class Turn(NamedTuple):
     """The next evaluation of one rule."""
 
@@ -29,10 +36,12 @@ class Turn(NamedTuple):
     wake_ms: int
     #: The times of the schedule that are left out before this one.
     missed: int
-    #: If samples of this time are lost, so that no alert may fire or end: when that began.
+    #: If samples of this time are lost, so that no alert may end: when that began.
     hole_ms: int = 0
-    #: If this turn only looks ahead of stalled senders: the newest time that they have sent.
-    stopped_ms: int = 0
+    #: The stall because of which samples of this time are missing. Only the alerts that need none of them may fire.
+    stall: Stall | None = None
+    #: True if this turn only looks ahead of the stall, and is repeated after it.
+    is_ahead: bool = False
 
     @property
     def is_ready(self) -> bool:
@@ -58,7 +67,7 @@ class Timing:
         """Return the turn of a rule, given the progress of its tables and the turns of the rules before it."""
         options = self.group.options
         last_ms = self._find_last_time(self.group, key)
-        is_delayed = bool(sources) and profile.reads_promql and options.query_offset_ms is None
+        is_delayed = bool(sources) and _is_delayed(self.group, profile)
         delay_ms = limits.RULE_DELAY_MS if is_delayed else 0
         bounds = [self.now_ms - delay_ms, self._bound_by_recorders(profile, earlier)]
         for source in sources:
@@ -87,19 +96,25 @@ class Timing:
         hole_ms = self._find_hole(time_ms, profile, sources)
         if time_ms + options.interval_ms > ready_ms + limits.RULE_GAP_MS:
             hole_ms = 0  # The next evaluation is too far away to leave the decision to it.
-        return Turn(time_ms, ready_ms, time_ms + delay_ms, missed, hole_ms)
+        stall = _find_lost_stall(sources, time_ms - (options.query_offset_ms or 0)) if hole_ms else None
+        return Turn(time_ms, ready_ms, time_ms + delay_ms, missed, hole_ms, stall)
 
     def find_turn_ahead(self, key: str, profile: Profile, sources: list[Progress]) -> Turn | None:
         """Return the turn in which a waiting rule looks for the alerts of the senders that go on, if one is due."""
-        stopped_ms = find_stopped_ms(sources)
-        running_ms = min((source.running_ms for source in sources), default=math.inf)
-        is_plain_alert = profile.rule.kind == "alerting" and profile.rule.language == "promql" and not profile.recorders
-        last_ms = self._find_last_time(self.group, key)
-        if not stopped_ms or running_ms == math.inf or not is_plain_alert or last_ms is None:
+        stopped_ms = _find_stopped_ms(sources)
+        if not stopped_ms or all(source.running_ms == math.inf for source in sources):
             return None
-        time_ms = find_next_slot(self.group, max(last_ms, self._get_state(self.group, key).ahead_ms))
-        ready_ms = int(min(self.now_ms - limits.RULE_DELAY_MS, running_ms - 1))
-        turn = Turn(time_ms, ready_ms, self.now_ms, missed=0, stopped_ms=stopped_ms)
+        can_tell_apart = profile.expansion is not None or profile.is_single_scan
+        last_ms = self._find_last_time(self.group, key)
+        if profile.rule.kind != "alerting" or not can_tell_apart or last_ms is None:
+            return None
+        last_ms = max(last_ms, self._get_state(self.group, key).ahead_ms)
+        if not profile.is_repeatable:
+            last_ms = max(last_ms, self.now_ms - self.group.options.interval_ms)
+        delay_ms = limits.RULE_DELAY_MS if _is_delayed(self.group, profile) else 0
+        ready_ms = int(min(self.now_ms - delay_ms, _bound_by_running(self.group, profile, sources)))
+        stall = Stall(int(min(stopped_ms, *(source.watermark_ms for source in sources))), stopped_ms)
+        turn = Turn(find_next_slot(self.group, last_ms), ready_ms, self.now_ms, missed=0, stall=stall, is_ahead=True)
         return turn if turn.is_ready else None
 
     def _get_state(self, group: RuleGroup, key: str) -> RuleState:
@@ -148,7 +163,32 @@ def find_hole_start(holes: Sequence[tuple[int, int]], *, time_ms: int, interval_
     return found_ms
 
 
-def find_stopped_ms(sources: Iterable[Progress]) -> int:
+def is_still_ahead(group: RuleGroup, profile: Profile, turn: Turn, sources: list[Progress]) -> bool:
+    """Return True if the senders of which a turn has looked ahead are where they were."""
+    has_stayed = turn.stall is not None and _find_stopped_ms(sources) == turn.stall.last_ms
+    return has_stayed and turn.time_ms <= _bound_by_running(group, profile, sources)
+
+
+def _is_delayed(group: RuleGroup, profile: Profile) -> bool:
+    """Return True if a rule waits for whole scrapes even on a healthy day."""
+    return profile.reads_promql and group.options.query_offset_ms is None
+
+
+def _bound_by_running(group: RuleGroup, profile: Profile, sources: list[Progress]) -> float:
+    """Return the latest time for which a rule has the data of the senders that have not stopped."""
+    is_delayed = _is_delayed(group, profile)
+    watermarks = (source.running_ms if is_delayed else source.recovering_ms for source in sources)
+    return min(watermarks, default=math.inf) - 1 + (group.options.query_offset_ms or 0)
+
+
+def _find_lost_stall(sources: list[Progress], time_ms: int) -> Stall | None:
+    """Return the stall with which the holes around a time have begun."""
+    starts = [start_ms for source in sources for start_ms, end_ms in source.holes if start_ms < time_ms < end_ms]
+    # A hole begins at a watermark, which can be a batch before the last sample.
+    return Stall(min(starts), max(starts) + limits.SENDER_BATCH_MS) if starts else None
+
+
+def _find_stopped_ms(sources: Iterable[Progress]) -> int:
     """Return the newest time that the stalled senders of some tables have sent, or 0 if there are none."""
     return max((source.stopped_ms for source in sources), default=0)
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -172,6 +172,7 @@ class Transitions:
         is_complete: bool,
         may_fire: bool = True,
         stale_ms: int = 0,
+        final: Container[LabelSet] = (),
         elapsed_ms: int = 0,
         skipped_ms: int = 0,
         ahead_ms: int = 0,
@@ -180,7 +181,8 @@ class Transitions:
 
         ``elapsed_ms`` have passed since the last result, and ``skipped_ms`` of them were not evaluated. Only the time
         in which an alert was seen counts towards ``for``. That excludes one that was active by ``stale_ms``, which may
-        be found only because the last samples before a hole are still within reach.
+        be found only because the last samples before a hole are still within reach. The ``final`` alerts need no
+        sample of that hole, so they count their time and may fire.
 
         An alert stays if it has fired at a later time, up to which the rule has looked ahead (``ahead_ms``).
         """
@@ -189,8 +191,9 @@ class Transitions:
             old = known.pop(key, None)
             alert = new if old is None else replace(old, annotations=new.annotations, value=new.value, missing_ms=None)
             if old is not None:
-                alert = _pause(alert, elapsed_ms if alert.active_ms <= stale_ms else skipped_ms)
-            if may_fire and alert.fired_ms is None and _is_ripe(rule, alert, now_ms):
+                is_stale = alert.active_ms <= stale_ms and key not in final
+                alert = _pause(alert, elapsed_ms if is_stale else skipped_ms)
+            if (may_fire or key in final) and alert.fired_ms is None and _is_ripe(rule, alert, now_ms):
                 alert = replace(alert, fired_ms=now_ms, fired_in=self._evaluation)
             if old is None or alert.state != old.state:
                 self.events.append(AlertEvent(now_ms, alert.state, alert.labels, alert.value))

@@ -27,4 +27,4 @@ def test_only_the_labels_count_that_every_step_keeps(query: str, kept: str) -> N
     partitioning = find_partitioning(parse_query(query), ["cluster"])
     labels = dict.fromkeys(("__name__", "cluster", "job", "le", "site"), "x")
     assert [name for name, _ in partitioning.project(labels)] == kept.split()
-    assert all(map(parse_query, write_stopped_queries(parse_query(query), partitioning, silent_ms=1)))
+    assert all(map(parse_query, write_stopped_queries(parse_query(query), partitioning, silent_ms=1, stalled_ms=2)))

@@ -118,3 +118,40 @@ def test_senders_that_leave_one_after_the_other_do_not_hold_alerts_for_good() ->
     holes = [(1_000, 600_000), (5_000, 615_000), (300_000, 900_000)]
     times_ms = range(10_000, 900_000, 10_000)
     assert [ms for ms in times_ms if not find_hole_start(holes, time_ms=ms, interval_ms=10_000)] == [620_000]
+
+
+@pytest.mark.parametrize("order", ["by time", "by series"])
+def test_a_backfill_up_to_the_present_is_not_missed_afterwards(order: str) -> None:
+    senders = Senders()
+    for step in range(6):
+        second = 5000 + step
+        samples = [(4955 + 10 * step, 1)] if order == "by time" else [(0, step), (second, step)]
+        add(senders, second, samples, "backfill")
+    assert assess(senders, 5100) == Progress()
+
+
+def test_a_backfill_of_the_series_of_two_senders_does_not_make_them_one() -> None:
+    senders = Senders()
+    for second in range(5000, 5200, 10):
+        add(senders, second, [(second, 1)], "west")
+        if second <= 5100:
+            add(senders, second, [(second, 2)], "east")
+        add(senders, second, [(second - 5000, 1), (second - 5000, 2)], "backfill")
+    assert assess(senders, 5195).stopped_ms == 5_100_000
+
+
+def test_a_job_that_sends_every_few_minutes_delays_no_rule_until_it_is_overdue() -> None:
+    senders = Senders()
+    for second in range(0, 3001, 300):
+        add(senders, second, [(second, 1)], "job", has_several_requests=True)
+    assert assess(senders, 3290).watermark_ms >= 3_290_000 - limits.RULE_DELAY_MS
+    assert assess(senders, 3500).silent
+
+
+def test_a_lag_that_grows_slowly_does_not_become_usual() -> None:
+    senders = Senders()
+    for step in range(1000):
+        add(senders, 10 * step, [(9 * step, 1)], "overloaded")
+    progress = assess(senders, 9995)
+    assert progress.silent
+    assert progress.watermark_ms == math.inf
