@@ -21,7 +21,7 @@ from cratepy.sql.promql.parser import parse_query
 from cratepy.types.data_types import TEXT
 
 #: A tag and its alias, as in ``tags['host'] AS machine``.
-_TAG: Final = re.compile(r"""(\w+)"?(\['[^']+'\])(?:\s+AS\s+"?(\w+))?""", re.IGNORECASE)
+_TAG: Final = re.compile(r"""(\w+)"?(\['[^']+'\])\s+(?:AS\s+)?"?(\w+)""", re.IGNORECASE)
 
 
 class FinalResults:
@@ -97,7 +97,7 @@ class FinalResults:
         columns = () if table is None else table.definition.columns
         tags = {column.name: quoted_name(column.name) for column in columns if column.type == TEXT}
         for column_name, subscript, alias in _TAG.findall(self._profile.rule.query):
-            tags[alias or column_name + subscript] = column_name + subscript
+            tags[alias] = column_name + subscript
         return {name: tag for name, tag in tags.items() if name in sample.labels}
 
     async def _run(self, query: str) -> list[Sample]:
