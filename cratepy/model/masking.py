@@ -226,6 +226,8 @@ def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Spa
     is_definition = subject in _OBJECTS_WITH_SECRETS and not is_grant
     # EXPLAIN, PREPARE or a mistyped word may come first. In CREATE TABLE receiver, it is only a name.
     is_receiver = not is_grant and next((word for word in words if word in ("receiver", subject)), "") == "receiver"
+    if "create" in words and subject not in _DATA_WORDS and "type" in words[:-1]:  # Even RECEIVER may be mistyped.
+        is_receiver |= words[words.index("type") + 1] in ("webhook", "alertmanager")
     is_definition |= is_receiver
     is_copy = "copy" in words[:4]
     takes_options = is_definition or is_copy or any(word.startswith("read_") for word in words)
@@ -253,7 +255,8 @@ def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Spa
             continue
         is_assigned = following.kind in ("sign", "word") and following.text in _ASSIGNMENTS
         is_secret = _SECRET_NAME.search(name.text[-40:]) or (is_definition and name.text in _SECRET_OPTIONS)
-        is_secret = is_secret or (is_receiver and name.text in ("url", "headers"))
+        if is_receiver and not is_secret:
+            is_secret = name.text in ("url", "headers") or (is_assigned and "header" in name.text)
         if subject in ("user", "role") and depth == 1 and following.text == "=":
             # An unknown option of a user is probably a mistyped password.
             is_secret = name.text != "jwt" and not _is_user_option(name.text, or_setting=True)
