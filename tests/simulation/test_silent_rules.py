@@ -101,10 +101,15 @@ def test_a_count_among_the_labels_does_not_start_the_alert_again() -> None:
         assert "AS value" in await _list_warnings(
             scene, f"CREATE ALERT a WITH (interval = '1s', for = '3s') AS {query}"
         )
+        await scene.sql(
+            f"CREATE VIEW counts AS {query}",
+            "CREATE ALERT b WITH (interval = '1s', for = '3s') AS SELECT host, errors * 2 AS doubled FROM counts",
+        )
         for _ in range(8):
             await scene.sql("INSERT INTO t VALUES ('a', 1)")
             await trio.sleep(1)
-        assert await scene.sql("SELECT state FROM sys.alert_history ORDER BY ts") == [("pending",), ("firing",)]
+        states = await scene.sql("SELECT state FROM sys.alert_history ORDER BY name, ts")
+        assert states == [("pending",), ("firing",)] * 2
 
     play(script)
 
@@ -197,6 +202,8 @@ def test_a_refused_statement_leaves_no_secret_of_a_receiver_in_the_log() -> None
             f"CREATE {create.replace('url', 'uri')})",
             f"CREATE {create}, headers = {{host = 'hidden'}})",
             f"CREATE {create}, headers = {{a = e'hidden\\r\\nb: c'}})",
+            f"CREATE {create}, http_headers = {{a = 'hidden'}})",
+            "CREATE RECIEVER r TYPE webhook WITH (url = 'http://hook.invalid/hidden')",
             f"CREATE {create}, client_key = 'hidden')",
             f"CREATE {create}, ca_certificate = '/etc/ca.pem')",
         ):

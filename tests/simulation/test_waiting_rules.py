@@ -70,12 +70,19 @@ def test_a_retired_host_holds_up_no_alert_of_another_and_can_be_forgotten(nodes:
 
 
 @pytest.mark.long
-def test_the_time_that_one_host_has_lost_counts_for_the_alerts_of_another() -> None:
+@pytest.mark.parametrize(
+    "query",
+    [
+        "PROMQL 'cpu_used > 90'",
+        "SELECT tags['host'] AS host, count(*) AS n FROM cpu WHERE time > now() - INTERVAL '5 minutes' GROUP BY 1",
+    ],
+)
+def test_the_time_that_one_host_has_lost_counts_for_the_alerts_of_another(query: str) -> None:
     async def script(scene: Scene) -> None:
         hosts = Hosts(scene)
         hosts.used = {"east": 99, "west": 99}
         await hosts.send_for(50)
-        await scene.sql("CREATE ALERT busy WITH (interval = '10s', for = '3m') AS PROMQL 'cpu_used > 90'")
+        await scene.sql(f"CREATE ALERT busy WITH (interval = '10s', for = '3m') AS {query}")
         await hosts.send_for(20)
         del hosts.used["east"]
         await hosts.send_for(130)

@@ -45,6 +45,7 @@ from cratepy.server.rules.transitions import (
     Room,
     Sample,
     Transitions,
+    adopt_seen_ahead,
     follow_ahead,
     make_alerts,
     make_series,
@@ -165,6 +166,7 @@ class Evaluation:
         doubt = f"The rule cannot read {lost[0]} any more" if lost else self._find_doubt(rule, old, answer)
         elapsed_ms = 0 if old.answered_ms is None else now_ms - old.answered_ms
         gap_ms = elapsed_ms - group.options.interval_ms
+        skipped_ms = gap_ms if gap_ms > limits.RULE_TARDY_MS else 0
         held_until_ms = now_ms + limits.RULE_HOLD_MS
         if not doubt and gap_ms <= limits.RULE_GAP_MS and not turn.hole_ms:
             held_until_ms = min(old.held_until_ms, held_until_ms)
@@ -175,6 +177,8 @@ class Evaluation:
             record = partial(self._record, key, rule, answer, is_complete=is_complete)
             has_held = await run_step(record, is_quick=len(answer.samples) <= limits.RULE_INLINE_ROWS)
         elif answer.samples or old.alerts or key in self._written:
+            if old.seen_ahead and not profile.is_repeatable and now_ms >= old.ahead_ms:
+                old = await trio.to_thread.run_sync(adopt_seen_ahead, old, skipped_ms)
             found, dropped = await self._make_alerts(key, old, answer.samples)
             changes = Transitions(self._before.evaluations + 1, now_ms)
             advance = partial(
@@ -187,7 +191,7 @@ class Evaluation:
                 stale_ms=turn.hole_ms + group.options.interval_ms if turn.hole_ms else 0,
                 final=await self._find_final(key, old, answer.samples, turn),
                 elapsed_ms=elapsed_ms,
-                skipped_ms=gap_ms if gap_ms > limits.RULE_TARDY_MS else 0,
+                skipped_ms=skipped_ms,
                 ahead_ms=old.ahead_ms,
             )
             is_quick = len(found) + len(old.alerts) <= limits.RULE_INLINE_ROWS // 4
@@ -247,13 +251,17 @@ class Evaluation:
             answer = await self._query(profile, old, turn)
             if not answer.samples:
                 return
-            found, _ = await self._make_alerts(key, old, answer.samples)
+            # An alert continues one that was seen ahead, even if a count among its labels has changed.
+            known = replace(old, alerts=(*old.alerts, *old.seen_ahead)) if profile.aggregate_labels else old
+            found, _ = await self._make_alerts(key, known, answer.samples)
+            if not profile.is_repeatable:  # This time is not evaluated again, so what is seen now counts for good.
+                final = await self._find_final(key, known, answer.samples, turn)
+                found = {labels: alert for labels, alert in found.items() if labels in final}
             seen, ripe = await trio.to_thread.run_sync(follow_ahead, profile.rule, old, found, self._now_ms)
             self.states[key] = replace(self.states[key], seen_ahead=seen)
-            if not ripe:
-                return
-            final = await self._find_final(key, old, answer.samples, turn)
-            ripe = {labels: alert for labels, alert in ripe.items() if labels in final}
+            if ripe and profile.is_repeatable:
+                final = await self._find_final(key, known, answer.samples, turn)
+                ripe = {labels: alert for labels, alert in ripe.items() if labels in final}
             if ripe:
                 alerts = await trio.to_thread.run_sync(self.transitions.fire, old.alerts, ripe)
                 size_bytes = await trio.to_thread.run_sync(lambda: sum(map(measure_alert, alerts)))

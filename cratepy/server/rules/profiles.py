@@ -25,6 +25,8 @@ from cratepy.server.rules.queries import compile_rule, list_operators, reads_mor
 from cratepy.server.rules.recorders import Recorder, Recorders
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.ddl.rules import list_aggregate_columns
+from cratepy.sql.analyze.view_binding import walk_syntax
+from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.promql.rule_scopes import RuleScope
 
@@ -65,7 +67,7 @@ async def build_profile(
     state = session.services.cluster.state
     profile = Profile(rule=rule, scope=RuleScope(schema="" if group.sources else group.name.schema))
     try:
-        profile = await trio.to_thread.run_sync(_read_query, recorders, group, key, rule, read_identity(state).labels)
+        profile = await trio.to_thread.run_sync(_read_query, recorders, group, key, rule, state)
         return _read_plan(
             profile, await compile_rule(session, group, rule, profile.scope), session.services.cluster.state
         )
@@ -117,12 +119,28 @@ def _read_plan(profile: Profile, compiled: CompiledStatement, state: ClusterStat
     )
 
 
-def _read_query(recorders: Recorders, group: RuleGroup, key: str, rule: Rule, labels: dict[str, str]) -> Profile:
+def _read_query(recorders: Recorders, group: RuleGroup, key: str, rule: Rule, state: ClusterState) -> Profile:
     """Return the part of a profile that needs no plan."""
     named = (recorder for of_metric in recorders.find(group, rule).values() for recorder in of_metric)
     others = tuple(recorder for recorder in named if (recorder.group.id, recorder.key) != (group.id, key))
     if rule.language == "promql":
-        scope = recorders.describe_scope(group, rule, labels)
+        scope = recorders.describe_scope(group, rule, read_identity(state).labels)
         return Profile(rule=rule, scope=scope, recorders=others, expansion=expand_query(recorders, group, rule))
-    aggregates = list_aggregate_columns(parse(unmark_query(rule.query))[0].tree) if rule.for_ms else ()
+    aggregates = list_aggregate_columns(*_parse_with_views(group, rule, state)) if rule.for_ms else ()
     return Profile(rule=rule, scope=RuleScope(), recorders=others, aggregate_labels=aggregates)
+
+
+def _parse_with_views(group: RuleGroup, rule: Rule, state: ClusterState) -> list[object]:
+    """Return the syntax trees of a rule of SQL, and of the views that it reads."""
+    queries: list[object] = []
+    seen: set[RelationName] = set()
+    unparsed = [(rule.query, group.options.search_path or ("doc",))]
+    while unparsed:
+        text, search_path = unparsed.pop()
+        queries.append(parse(unmark_query(text))[0].tree)
+        tables = (node.parts for node in walk_syntax(queries[-1]) if isinstance(node, tree.TableName))
+        names = {RelationName(schema, parts[-1]) for parts in tables for schema in parts[-2:-1] or search_path}
+        views = (state.views.get(str(name)) for name in names - seen)
+        unparsed += [(view.sql, view.search_path or (view.name.schema,)) for view in views if view is not None]
+        seen |= names
+    return queries

@@ -85,6 +85,8 @@ class Timing:
         if state.is_retrying and 0 <= self.now_ms - (state.evaluated_ms or 0) < 1000 * limits.RULE_RETRY_MAX_S:
             ready_ms = min(ready_ms, last_ms)
 
+        if not profile.is_repeatable and last_ms < state.ahead_ms <= self.now_ms:
+            last_ms = state.ahead_ms  # It does not go back to the times at which it has looked ahead.
         time_ms = find_next_slot(self.group, last_ms)
         reach_ms = self.catch_up_ms if profile.is_repeatable and not self.is_overloaded else limits.RULE_TARDY_MS
         # A time is left out only if a later one is ready.

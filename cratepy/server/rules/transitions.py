@@ -240,6 +240,20 @@ def follow_ahead(
     return seen, {to_label_set(alert.labels): alert for alert in seen if _is_ripe(rule, alert, now_ms)}
 
 
+def adopt_seen_ahead(old: RuleState, skipped_ms: int) -> RuleState:
+    """Return the state in which the alerts that were seen ahead are pending, for a rule that cannot catch up.
+
+    The next evaluation pauses all alerts for the time that it has skipped, so these are credited with it here.
+    """
+    watched_ms = min(old.ahead_ms - (old.answered_ms or 0), skipped_ms)
+    alerts = {to_label_set(alert.labels): alert for alert in old.alerts}
+    for alert in old.seen_ahead:
+        key = to_label_set(alert.labels)
+        if alerts.get(key, alert).fired_ms is None:
+            alerts[key] = replace(alert, paused_ms=alert.paused_ms - watched_ms)
+    return replace(old, alerts=tuple(alerts.values()))
+
+
 def _is_ripe(rule: Rule, alert: Alert, now_ms: int) -> bool:
     return now_ms - alert.active_ms - alert.paused_ms >= rule.for_ms
 

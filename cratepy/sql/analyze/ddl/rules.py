@@ -81,17 +81,24 @@ def analyze_rule_statement(context: Context, node: RuleStatement) -> Plan:
     return CommandPlan(command=PutObjects(objects=(made,), if_exists=if_exists))
 
 
-def list_aggregate_columns(query: object) -> tuple[str, ...]:
-    """Return the names that the syntax tree of a query gives to counts, sums and the like, apart from the value."""
-    names = []
-    for item in walk_syntax(query):
-        if isinstance(item, tree.SelectItem) and item.alias and item.alias != VALUE_COLUMN:
-            parts = list(walk_syntax(item.expression))
-            # CASE WHEN count(*) > 100 THEN 'page' … is a class, and is meant to be a label.
-            if not any(isinstance(part, tree.CaseNode) for part in parts[:1]):
-                if any(isinstance(part, tree.Function) and is_aggregate(part.name[-1]) for part in parts):
-                    names.append(item.alias)
-    return tuple(names)
+def list_aggregate_columns(*queries: object) -> tuple[str, ...]:
+    """Return the names that syntax trees give to counts, sums and what is computed from them, apart from the value."""
+    names: set[str] = set()
+    users: dict[str, list[str]] = {}
+    for item in (node for query in queries for node in walk_syntax(query)):
+        # CASE WHEN count(*) > 100 THEN 'page' … is a class, and is meant to be a label.
+        if isinstance(item, tree.SelectItem) and item.alias and not isinstance(item.expression, tree.CaseNode):
+            for part in walk_syntax(item.expression):
+                if isinstance(part, tree.Function) and is_aggregate(part.name[-1]):
+                    names.add(item.alias)
+                elif isinstance(part, tree.Name):
+                    users.setdefault(part.parts[-1], []).append(item.alias)
+    unvisited = list(names)
+    while unvisited:
+        derived = users.pop(unvisited.pop(), [])
+        names.update(derived)
+        unvisited += derived
+    return tuple(sorted(names - {VALUE_COLUMN}))
 
 
 def _check_name(name: RelationName) -> None:
