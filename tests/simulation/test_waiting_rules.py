@@ -131,3 +131,22 @@ def test_a_pod_that_was_replaced_is_not_taken_for_one_of_the_stalled_sender() ->
         assert _list_fired(scene) == {"failing west"}
 
     play(script)
+
+
+@pytest.mark.long
+def test_a_sum_over_a_retired_host_fires_after_the_longest_wait_despite_a_restart() -> None:
+    async def script(scene: Scene) -> None:
+        hosts = Hosts(scene)
+        await hosts.send_for(90)
+        await scene.sql(
+            """CREATE RULE GROUP g WITH (interval = '15s') AS ALERT summed AS PROMQL 'sum(cpu_used) > 90',
+            ALERT gone AS PROMQL 'absent(cpu_used{host="east"})'"""
+        )
+        hosts.used = {"west": 99}
+        await hosts.send_for(170)
+        scene.world.crash(scene.world.names[0], is_power_cut=False)
+        await scene.start()
+        await hosts.send_for(470)
+        assert scene.receivers.list_firing() == ["CratepySenderSilent", "gone", "summed"]
+
+    play(script)

@@ -50,6 +50,7 @@ from cratepy.server.rules.transitions import (
     make_alerts,
     make_series,
     measure_alert,
+    select_unfired,
 )
 from cratepy.server.session.session import Session
 
@@ -180,6 +181,11 @@ class Evaluation:
             if old.seen_ahead and not profile.is_repeatable and now_ms >= old.ahead_ms:
                 old = await trio.to_thread.run_sync(adopt_seen_ahead, old, skipped_ms)
             found, dropped = await self._make_alerts(key, old, answer.samples)
+            final: Container[LabelSet] = ()
+            # Without ``for``, the look ahead has already fired the final alerts of this time.
+            if turn.stall is not None and (rule.for_ms or now_ms > old.ahead_ms):
+                if await trio.to_thread.run_sync(select_unfired, old.alerts, found):
+                    final = await self._find_final(key, old, answer.samples, turn)
             changes = Transitions(self._before.evaluations + 1, now_ms)
             advance = partial(
                 changes.advance,
@@ -189,7 +195,7 @@ class Evaluation:
                 is_complete=is_complete,
                 may_fire=not turn.hole_ms,
                 stale_ms=turn.hole_ms + group.options.interval_ms if turn.hole_ms else 0,
-                final=await self._find_final(key, old, answer.samples, turn),
+                final=final,
                 elapsed_ms=elapsed_ms,
                 skipped_ms=skipped_ms,
                 ahead_ms=old.ahead_ms,

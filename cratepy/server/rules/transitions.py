@@ -228,13 +228,18 @@ class Transitions:
             self.resolved.append(replace(alert, resolved_ms=resolved_ms, resolved_in=self._evaluation))
 
 
+def select_unfired(before: Iterable[Alert], found: Mapping[LabelSet, Alert]) -> dict[LabelSet, Alert]:
+    """Return the found alerts that are not firing yet."""
+    firing = {to_label_set(alert.labels) for alert in before if alert.fired_ms is not None}
+    return {key: alert for key, alert in found.items() if key not in firing}
+
+
 def follow_ahead(
     rule: Rule, old: RuleState, found: Mapping[LabelSet, Alert], now_ms: int
 ) -> tuple[tuple[Alert, ...], dict[LabelSet, Alert]]:
     """Return the alerts that a look ahead has found and that do not fire yet, and those whose ``for`` has passed."""
-    firing = {to_label_set(alert.labels) for alert in old.alerts if alert.fired_ms is not None}
     before = old.seen_ahead if old.ahead_ms > (old.scheduled_ms or 0) else old.alerts
-    waiting = {key: alert for key, alert in found.items() if key not in firing}
+    waiting = select_unfired(old.alerts, found)
     seen = Transitions(0, now_ms).advance(rule, before, waiting, is_complete=True, may_fire=False)
     seen = tuple(alert for alert in seen if alert.fired_ms is None)
     return seen, {to_label_set(alert.labels): alert for alert in seen if _is_ripe(rule, alert, now_ms)}
