@@ -225,6 +225,7 @@ def test_set_and_alter_user_agree(cluster):
             if name == "intervalstyle" or (name == "datestyle" and value in ("E'German'", "E'postgres'")):
                 continue
             with node_session(node) as send:
+                send("SET SESSION AUTHORIZATION agreeing")
                 by_set, shown = send(f'SET "{name}" = {value}'), send(f'SHOW "{name}"')
             by_alter = ask(node, f'ALTER USER agreeing SET ("{name}" = {value})')
             assert "rows" in shown, (name, value[:100], shown)
