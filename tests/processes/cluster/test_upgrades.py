@@ -40,6 +40,8 @@ All fixtures were made by killing the nodes.
 - ``nodes_25``: logs with filters of words, with a joined text index and without one; samples of two replicas that are
   grouped by target; a user's limits on rows and series; rules with their alerts and a receiver; a fraction that is
   kept beside an integer of more than 64 bits; and a snapshot.
+- ``nodes_26``: generated and constrained keys, a restored counter, a barrier with the revised rules for reals, a user
+  with a role, a receiver with labels and headers, the senders of metrics, and a snapshot with a sequence and a schema.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -51,9 +53,14 @@ import os
 import statistics
 from pathlib import Path
 
+import msgspec
 import psycopg
 import pytest
 
+from cratepy.server.rules.sender_watch import SavedSenders
+from cratepy.server.rules.senders import Sender
+from cratepy.server.rules.state_files import StateFiles
+from cratepy.storage.io.filesystem import RealFileSystem
 from cratepy.storage.manifest import decode_manifest
 from harness.processes import Cluster, Node, SqlError
 from tests.archives import unpack
@@ -669,6 +676,35 @@ def test_word_filters_grouped_series_and_alerts_survive_an_upgrade(tmp_path: Pat
         node.sql("DROP USER agents")
         node.sql("RESTORE SNAPSHOT store.everything METADATA WITH (wait_for_completion = true)")
         assert read("SELECT name FROM sys.rules ORDER BY 1") == [["low"], ["one"]]
+
+
+def test_rules_of_keys_barriers_counters_and_senders_survive_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_26.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    (node,) = cluster.nodes
+    node.settings = (*node.settings, f"path.repo={tmp_path / 'node-1/repos'}")
+    saved = StateFiles(RealFileSystem(), tmp_path / "node-1/nodes/0").load_senders(SavedSenders)
+    (sender,) = msgspec.msgpack.decode(saved.senders, type=list[Sender])
+    assert (sender.user, sender.schema) == ("crate", "prometheus")
+
+    def read(query):
+        return node.sql(query)["rows"]
+
+    with cluster:
+        wait_until_green(node)
+        assert read("SELECT side FROM light") == [[2]]
+        assert read("SELECT reloptions FROM pg_class WHERE relname = 'light'") == [[["security_barrier=true"]]]
+        insert = "INSERT INTO parcels (side, r, o, items) VALUES (4, 0.1, {}, [{sku = 'b'}]) RETURNING id > 2, o, items"
+        assert read(insert) == [[True, {"area": 16}, [{"sku": "b", "n": 1}]]]
+        with psycopg.connect(node.dsn, user="app", password="pw") as session:
+            assert session.execute("SELECT current_user").fetchall() == [("clerk",)]
+        assert read("SELECT name, type FROM sys.receivers") == [["hook", "webhook"]]
+        assert read("SELECT name FROM sys.rules") == [["down"]]
+        for dropped in ("VIEW light", "TABLE parcels", "SEQUENCE tickets", "SCHEMA vacant"):
+            node.sql(f"DROP {dropped}")
+        node.sql("RESTORE SNAPSHOT store.everything ALL WITH (wait_for_completion = true)")
+        assert read("SELECT nextval('tickets')")[0][0] > 70
+        assert read("SELECT count(*) FROM pg_namespace WHERE nspname = 'vacant'") == [[1]]
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:
