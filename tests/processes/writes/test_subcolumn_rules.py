@@ -77,23 +77,25 @@ def test_generated_keys_survive_copies_renames_and_exports(cluster: Cluster, tmp
 
 def test_added_keys_give_their_rules_to_old_and_new_rows(cluster: Cluster) -> None:
     node = cluster.nodes[2]
-    node.sql("CREATE TABLE grown (id INTEGER PRIMARY KEY, o OBJECT, items ARRAY(OBJECT)) CLUSTERED INTO 1 SHARDS")
-    node.sql("ALTER TABLE grown ADD COLUMN o['next'] AS id + 1")
-    node.sql("INSERT INTO grown VALUES (1, {}, [{}, {}]), (2, NULL, [])")
+    node.sql("CREATE TABLE added_keys (id INTEGER PRIMARY KEY, o OBJECT, items ARRAY(OBJECT)) CLUSTERED INTO 1 SHARDS")
+    node.sql("ALTER TABLE added_keys ADD COLUMN o['next'] AS id + 1")
+    node.sql("INSERT INTO added_keys VALUES (1, {}, [{}, {}]), (2, NULL, [])")
     for column, words in (("o['must'] INT NOT NULL", "null values"), ("o['late'] AS id", "isn't empty")):
         with pytest.raises(SqlError, match=words):
-            node.sql(f"ALTER TABLE grown ADD COLUMN {column}")
+            node.sql(f"ALTER TABLE added_keys ADD COLUMN {column}")
     node.sql(
-        "ALTER TABLE grown ADD COLUMN items['n'] INT DEFAULT 1 NOT NULL CHECK (items['n'] > 0), "
+        "ALTER TABLE added_keys ADD COLUMN items['n'] INT DEFAULT 1 NOT NULL CHECK (items['n'] > 0), "
         "ADD COLUMN extra OBJECT AS (lang TEXT DEFAULT 'en' CHECK (extra['lang'] <> ''))"
     )
-    node.sql("INSERT INTO grown (id, items) VALUES (3, [{}])")
-    assert node.sql("SELECT o, items['n'], extra['lang'] FROM grown WHERE id IN (1, 2, 3) ORDER BY id")["rows"] == [
+    node.sql("INSERT INTO added_keys (id, items) VALUES (3, [{}])")
+    assert node.sql("SELECT o, items['n'], extra['lang'] FROM added_keys WHERE id IN (1, 2, 3) ORDER BY id")[
+        "rows"
+    ] == [
         [{"next": 2}, [1, 1], "en"],
         [None, [], "en"],
         [{"next": 4}, [1], "en"],
     ]
     for assignment in ("items = [{}, {n = 0}]", "extra['lang'] = ''"):
         with pytest.raises(SqlError, match="Failed CONSTRAINT"):
-            node.sql(f"UPDATE grown SET {assignment} WHERE id = 1")
-    node.sql("DROP TABLE grown")
+            node.sql(f"UPDATE added_keys SET {assignment} WHERE id = 1")
+    node.sql("DROP TABLE added_keys")
