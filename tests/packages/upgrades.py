@@ -177,9 +177,11 @@ def _fail_to_start(node):
 def _downgrade(node, prefix):
     """Check that an earlier version refuses an upgraded node's data. Return why it still does after an override."""
     node.stop()
+    version = _run_command(node, "--version")
     node.prefix = prefix
-    assert "an older version may not understand it" in _fail_to_start(node)
-    _run_command(node, "node", "override-version", "--yes", "-C", f"path.data={node.data}")
+    if _run_command(node, "--version") != version:  # A commit keeps the number of the last release until the next one.
+        assert "an older version may not understand it" in _fail_to_start(node)
+        _run_command(node, "node", "override-version", "--yes", "-C", f"path.data={node.data}")
     return _fail_to_start(node)
 
 
