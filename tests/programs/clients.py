@@ -47,6 +47,13 @@ def _add_result(outcome, step, cursor):
     outcome.add(step, cursor.fetchall() if step.returns_rows else (), cursor.rowcount)
 
 
+def _describe_failure(error):
+    """Return the outcome of a failed batch. If its replies come in two reads, psycopg raises a skipped item last."""
+    while isinstance(error, psycopg.errors.PipelineAborted) and error.__context__ is not None:
+        error = error.__context__
+    return Outcome(None, None, [getattr(error, "sqlstate", None) or repr(error)])
+
+
 def run_loop(port, program):
     """Call psycopg's ``execute`` for each item. Every other program writes its values into the text, like psycopg2."""
     outcomes = []
@@ -97,7 +104,7 @@ def _run_batch(cursor, step):
         else:
             cursor.execute(step.text, step.items[0])
     except psycopg.Error as error:
-        return Outcome(None, None, [error.sqlstate])
+        return _describe_failure(error)
     _add_result(outcome, step, cursor)
     while cursor.nextset():
         _add_result(outcome, step, cursor)
@@ -117,7 +124,7 @@ def run_pipelines(port, program):
                         cursors.extend(connection.execute(step.text, item) for item in step.items)
             except psycopg.Error as error:
                 sent.pop()
-                failure = [Outcome(None, None, [error.sqlstate])]
+                failure = [_describe_failure(error)]
             for step, cursors in sent:
                 outcomes.append(outcome := Outcome())
                 for cursor in cursors:
