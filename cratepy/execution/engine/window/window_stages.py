@@ -22,6 +22,7 @@ from typing import Final
 
 import msgspec
 
+from cratepy.errors import CrateError
 from cratepy.execution.engine.rewrite.sort_keys import with_key_columns
 from cratepy.functions.aggregate.frame_aggregates import BITWISE_AGGREGATES, FLOAT_AGGREGATES, is_numpy_aggregate
 from cratepy.functions.aggregate.moments import DISPERSIONS, SHIFT_INVARIANT, keep_bigint
@@ -163,7 +164,10 @@ def _engine_takes_arguments(window: Window, context: StatementContext) -> bool:
         return True
     if not all(map(is_constant, window.arguments[position:])):
         return False
-    count = evaluate_expression(window.arguments[position], NO_COLUMNS, context)
+    try:
+        count, *_ = [evaluate_expression(argument, NO_COLUMNS, context) for argument in window.arguments[position:]]
+    except CrateError:
+        return False  # The engine needs literals here, and the error is due only if there is a row.
     if count is None:
         return False
     if window.function in ("lag", "lead"):
