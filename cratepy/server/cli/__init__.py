@@ -43,8 +43,7 @@ log = logging.getLogger("cratepy.node")
 _FIRST_STEPS = """first steps:
   cratepy start                    one node, with its data in ./data
   http://127.0.0.1:4200            its console, in a browser
-  cratepy shell                    SQL in a terminal
-  psql -h 127.0.0.1 -U crate doc   or any client of PostgreSQL"""
+  psql -h 127.0.0.1 -U crate doc   or cratepy shell, or any PostgreSQL client"""
 _NODE_TOOLS = {
     "unsafe-bootstrap": "make this node the master of a new cluster with its tables",
     "detach-cluster": "let this node join another cluster",
