@@ -253,7 +253,12 @@ class FakeSystemTables:
     """A sys.jobs with one column: the session ids of the statements running on the node."""
 
     def read_table(
-        self, table: RelationName, columns: Sequence[ScanColumn], context: StatementContext, local: LocalView
+        self,
+        table: RelationName,
+        columns: Sequence[ScanColumn],
+        context: StatementContext,
+        local: LocalView,
+        selects: object,
     ) -> pa.RecordBatch:
         values = [int(job.session_id) for job in local.jobs()]
         return pa.record_batch([pa.array(values, pa.int64())], names=[f"c{columns[0].id}"])
