@@ -15,8 +15,8 @@ from cratepy.model.catalog.rules import Rule
 from cratepy.server.rules.independence import quote_string
 from cratepy.server.rules.recorders import Recorder, Recorders
 
-_STRING: Final = r""""(?:\\.|[^"\\])*+"|'(?:\\.|[^'\\])*+'|`[^`]*+`"""
-_MATCHERS: Final = rf"""\{{(?:{_STRING}|[^{{}}"'`])*+\}}"""
+_STRING: Final = r""""(?>\\.|[^"\\])*+"|'(?>\\.|[^'\\])*+'|`[^`]*+`"""
+_MATCHERS: Final = rf"""\{{(?>{_STRING}|[^{{}}"'`])*+\}}"""
 #: A name with its matchers and its range, or else a part of a query that has no metric.
 _SELECTOR: Final = re.compile(
     rf"{_STRING}|{_MATCHERS}|#[^\n]*|\b(?:by|without|on|ignoring)\s*\([^()]*\)"

@@ -21,7 +21,7 @@ _GROUP_FIELDS: Final = ("name", "rules", "interval", "query_offset", "limit", "l
 _RULE_OPTIONS: Final = {"alert": ("for", "keep_firing_for", "labels", "annotations"), "record": ("labels",)}
 _ZERO: Final = re.compile(r"0++(?:ms|[smhdwy])?")
 #: Matches the end of a subquery that has no step. The group matches the strings and comments in which none counts.
-_MISSING_STEP: Final = re.compile(r"""("(?:[^"\\]|\\.)*+"|'(?:[^'\\]|\\.)*+'|`[^`]*+`|#.*+)|:\s*+\]""")
+_MISSING_STEP: Final = re.compile(r"""("(?>[^"\\]|\\.)*+"|'(?>[^'\\]|\\.)*+'|`[^`]*+`|#.*+)|:\s*+\]""")
 
 
 @dataclass(frozen=True, slots=True)
