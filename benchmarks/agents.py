@@ -24,7 +24,7 @@ from benchmarks.machine_data.ingest import bulk_body
 from benchmarks.machine_data.servers import Cost, measure
 from benchmarks.machine_data.workload import FIELDS, METRICS, TAGS, flat_metrics, metric_rows
 from benchmarks.profiles import profile
-from cratepy.protocols.ingest.series import series_id
+from cratepy.protocols.decoding.series import series_id
 from harness.processes import Node
 
 ROWS: Final = 300_000

@@ -95,8 +95,8 @@ from cratepy.tasks import run_in_thread
 
 if TYPE_CHECKING:
     from cratepy.execution.writes.batches.inserter import BatchInserter
-    from cratepy.protocols.ingest.batches import FlatRows
-    from cratepy.protocols.ingest.decoded_rows import Rows
+    from cratepy.protocols.decoding.batches import FlatRows
+    from cratepy.protocols.decoding.decoded_rows import Rows
 
 _T = TypeVar("_T")
 log = logging.getLogger(__name__)

@@ -21,7 +21,7 @@ import trio
 
 from cratepy import limits, machine
 from cratepy.errors import TooManyRequests
-from cratepy.protocols.ingest.allowances import MemoryPool
+from cratepy.protocols.decoding.allowances import MemoryPool
 from cratepy.records import dataclass
 from cratepy.types.memory_checks import NODE_MEMORY, share_of_memory
 

@@ -27,8 +27,8 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, InternalError
 from cratepy.execution.multi_step import collect_rows
 from cratepy.model.plan.parameter_columns import ParameterColumns
+from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.protocols.http.arrow_results import convert_column
-from cratepy.protocols.ingest.decoded_rows import expand_rows
 from cratepy.protocols.ingest.line_protocol.batches import decode_lines
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.server.http.arguments import BulkArguments, argument_types, convert_arguments, get_target_types

@@ -13,8 +13,8 @@ from typing import Any
 import trio
 
 from cratepy.errors import CrateError
-from cratepy.protocols.ingest.batches import FlatRows, TableBatch
-from cratepy.protocols.ingest.decoded_rows import expand_rows
+from cratepy.protocols.decoding.batches import FlatRows, TableBatch
+from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.protocols.ingest.line_protocol.batches import decode_lines
 from cratepy.server.session.session import Session
 from tests import effort

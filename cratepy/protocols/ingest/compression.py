@@ -12,8 +12,8 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
+from cratepy.protocols.decoding.allowances import Allowance, too_large_for_memory
 from cratepy.protocols.http.requests import BodyRefused, Refusal, inflate
-from cratepy.protocols.ingest.allowances import Allowance, too_large_for_memory
 
 #: Memory is first reserved for a body that is this many times larger, and for as many times more if that is too little.
 _GUESSED_RATIO: Final = 8

@@ -19,8 +19,8 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge, CrateError
 from cratepy.model.catalog.names import quoted_name
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import (
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.batches import (
     PARTITION_COLUMN,
     PLACEMENT_COLUMN,
     Batch,
@@ -33,7 +33,7 @@ from cratepy.protocols.ingest.batches import (
     json_column,
     table_name,
 )
-from cratepy.protocols.ingest.decoded_rows import DecodedSeries, Rows, divide_columns, expand_rows
+from cratepy.protocols.decoding.decoded_rows import DecodedSeries, Rows, divide_columns, expand_rows
 from cratepy.records import dataclass
 from cratepy.work_budget import is_on_event_loop, spend_work
 

@@ -12,8 +12,8 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import UnsupportedFeature
-from cratepy.protocols.ingest.batches import FlatRows
-from cratepy.protocols.ingest.decoded_rows import Rows
+from cratepy.protocols.decoding.batches import FlatRows
+from cratepy.protocols.decoding.decoded_rows import Rows
 from cratepy.records import dataclass
 
 

@@ -30,7 +30,7 @@ from xxhash import xxh3_128_digest
 
 from cratepy import limits
 from cratepy.caches import CacheName, CountedCache
-from cratepy.protocols.ingest.series import (
+from cratepy.protocols.decoding.series import (
     IdentifiedKeys,
     KeyByKey,
     SeriesBatch,

@@ -14,9 +14,9 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import BodyTooLarge
 from cratepy.model.catalog.names import RelationName
-from cratepy.protocols.ingest.allowances import too_large_for_memory
-from cratepy.protocols.ingest.batches import TableBatch
-from cratepy.protocols.ingest.decoded_rows import expand_rows, measure_held_bytes
+from cratepy.protocols.decoding.allowances import too_large_for_memory
+from cratepy.protocols.decoding.batches import TableBatch
+from cratepy.protocols.decoding.decoded_rows import expand_rows, measure_held_bytes
 from cratepy.protocols.ingest.row_sizes import WRITING, bound_bytes, measure_rows, sum_stored_bytes
 from cratepy.records import dataclass
 

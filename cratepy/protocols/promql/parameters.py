@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl
 
 from cratepy import limits
 from cratepy.errors import BadRequest
-from cratepy.protocols.ingest.batches import shorten
+from cratepy.protocols.decoding.batches import shorten
 
 #: The largest time or duration. A double holds every millisecond up to it, and sums of a few fit into 64 bits.
 MILLISECONDS_MAX: Final = 2**53

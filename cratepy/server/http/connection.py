@@ -28,6 +28,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.model.catalog.roles import Access
+from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import (
     BodyRefused,
@@ -40,7 +41,6 @@ from cratepy.protocols.http.requests import (
 )
 from cratepy.protocols.http.service_info import root_body
 from cratepy.protocols.http.statements import SqlRequest, has_query_flag, parse_body
-from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.foreign_senders import recognize_path
 from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator

@@ -34,8 +34,8 @@ from cratepy.model.plan.relations import ExternalScan
 from cratepy.model.plan.walk import operators
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.http.statements import has_query_flag
-from cratepy.protocols.ingest.log_reader.context import is_log_table
 from cratepy.protocols.ingest.otlp.tables import LOGS
+from cratepy.protocols.log_reader.context import is_log_table
 from cratepy.server.ingest.tables import create_table, session_catalog
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session

@@ -23,11 +23,11 @@ from cratepy.model.catalog.inferred_types import may_reference, types_by_keys
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.source_keys import KeyMatch, choose_source_key, match_keys, propose_name
+from cratepy.protocols.decoding.batches import OnDuplicate, TableBatch, TableTemplate, shorten
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.http.statements import has_query_flag
 from cratepy.protocols.ingest.arrow.streams import find_nanoseconds, read_stream
-from cratepy.protocols.ingest.batches import OnDuplicate, TableBatch, TableTemplate, shorten
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
 from cratepy.server.ingest.tables import check_may_write, find_table, session_catalog

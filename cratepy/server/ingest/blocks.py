@@ -18,8 +18,8 @@ from cratepy.model.catalog.kept_conflicts import keeps_conflicts
 from cratepy.model.catalog.schema import (
     TableDefinition,
 )
-from cratepy.protocols.ingest.batches import FlatRows, OnDuplicate, TableBatch
-from cratepy.protocols.ingest.decoded_rows import DecodedSeries, Rows, expand_rows
+from cratepy.protocols.decoding.batches import FlatRows, OnDuplicate, TableBatch
+from cratepy.protocols.decoding.decoded_rows import DecodedSeries, Rows, expand_rows
 from cratepy.protocols.ingest.row_sizes import bound_bytes, measure_rows
 from cratepy.records import dataclass
 from cratepy.server.ingest.new_columns import select_columns, takes_all_columns

@@ -27,9 +27,9 @@ from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError, TooManyRequests
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.batches import Batch, Outcome, TableBatch, TupleBatch, table_name
 from cratepy.protocols.http.requests import BodyRefused, Request
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, TupleBatch, table_name
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.series_cache import KnownSeries, SeriesCache
 from cratepy.protocols.ingest.slices import is_quick_to_plan, plan_write

@@ -11,7 +11,7 @@ from functools import partial
 from cratepy.errors import CrateError
 from cratepy.execution.ingest_counts import IngestCounts, IngestKey
 from cratepy.model.catalog.names import RelationName
-from cratepy.protocols.ingest.batches import Outcome, RefusedRows, shorten
+from cratepy.protocols.decoding.batches import Outcome, RefusedRows, shorten
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.statuses import reason_of
 

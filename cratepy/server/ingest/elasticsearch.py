@@ -15,8 +15,8 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, UnsupportedFeature
+from cratepy.protocols.decoding.batches import Batch, Outcome, shorten
 from cratepy.protocols.http.requests import Request
-from cratepy.protocols.ingest.batches import Batch, Outcome, shorten
 from cratepy.protocols.ingest.shippers.parameters import read_field_names
 from cratepy.protocols.ingest.shippers.reply_filters import ReplyFilter
 from cratepy.server.ingest.calls import Call

@@ -29,8 +29,8 @@ from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_health import wanted_replicas
 from cratepy.model.cluster.view_dependencies import list_materialized_views
-from cratepy.protocols.ingest.batches import Batch, Outcome, TupleBatch
-from cratepy.protocols.ingest.decoded_rows import get_point_columns
+from cratepy.protocols.decoding.batches import Batch, Outcome, TupleBatch
+from cratepy.protocols.decoding.decoded_rows import get_point_columns
 from cratepy.records import dataclass
 from cratepy.server.ingest.statuses import is_fault_of_rows
 from cratepy.server.ingest.tables import find_table

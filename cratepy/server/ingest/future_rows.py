@@ -17,8 +17,8 @@ from cratepy import limits
 from cratepy.errors import ColumnValidation, SQLParseError
 from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.settings.cluster_settings import TIME_AHEAD
-from cratepy.protocols.ingest.batches import TIME_COLUMN, Batch, Outcome, TableBatch, TupleBatch
-from cratepy.protocols.ingest.decoded_rows import get_point_columns
+from cratepy.protocols.decoding.batches import TIME_COLUMN, Batch, Outcome, TableBatch, TupleBatch
+from cratepy.protocols.decoding.decoded_rows import get_point_columns
 from cratepy.server.session.session import Session
 from cratepy.types import lazy_compute as pc
 

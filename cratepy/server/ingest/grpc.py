@@ -14,8 +14,8 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import CrateError, StatementTimeout, UnsupportedFeature
+from cratepy.protocols.decoding.batches import shorten
 from cratepy.protocols.http.requests import Request
-from cratepy.protocols.ingest.batches import shorten
 from cratepy.protocols.ingest.otlp.grpc import (
     CONTENT_TYPE,
     Code,

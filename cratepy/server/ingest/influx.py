@@ -20,8 +20,8 @@ from cratepy.model.catalog.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.state import ClusterState
+from cratepy.protocols.decoding.batches import Batch, Outcome, TableBatch, shorten, table_name
 from cratepy.protocols.http.requests import Request
-from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, shorten, table_name
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
 

@@ -18,8 +18,8 @@ from cratepy import limits
 from cratepy.errors import BadRequest, CrateError
 from cratepy.execution.multi_step import collect_rows
 from cratepy.model.catalog.names import quoted_name
-from cratepy.protocols.ingest.batches import Outcome, TableBatch
-from cratepy.protocols.ingest.decoded_rows import expand_rows
+from cratepy.protocols.decoding.batches import Outcome, TableBatch
+from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.server.ingest.tables import find_table
 from cratepy.server.session.session import Session
 from cratepy.types.data_types import BIGINT, TIMESTAMPTZ_MICROS, array_of

@@ -23,7 +23,7 @@ from cratepy.model.catalog.schema import (
     TableDefinition,
 )
 from cratepy.model.catalog.subcolumns import split_path
-from cratepy.protocols.ingest.batches import Outcome
+from cratepy.protocols.decoding.batches import Outcome
 from cratepy.server.ingest.blocks import Block
 from cratepy.server.ingest.inserts import Insert, Merge
 from cratepy.server.ingest.statements import (

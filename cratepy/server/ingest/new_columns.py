@@ -24,8 +24,8 @@ from cratepy.model.catalog.schema import (
     too_many_columns,
     total_columns,
 )
-from cratepy.protocols.ingest.batches import FlatRows
-from cratepy.protocols.ingest.decoded_rows import Rows
+from cratepy.protocols.decoding.batches import FlatRows
+from cratepy.protocols.decoding.decoded_rows import Rows
 from cratepy.protocols.ingest.row_sizes import KEY_BYTES_MIN
 from cratepy.types import lazy_compute as pc
 

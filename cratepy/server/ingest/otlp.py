@@ -13,10 +13,10 @@ from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.settings.cluster_settings import READ_LOG_BODIES
+from cratepy.protocols.decoding.batches import Batch, Outcome, TableBatch, table_name
 from cratepy.protocols.http.requests import BodyRefused, Refusal, Request
-from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, table_name
-from cratepy.protocols.ingest.log_reader.context import is_log_table
 from cratepy.protocols.ingest.otlp.replies import encode_export_response, encode_status
+from cratepy.protocols.log_reader.context import is_log_table
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply
 from cratepy.server.ingest.tables import session_catalog

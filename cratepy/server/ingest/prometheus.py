@@ -14,8 +14,8 @@ from urllib.parse import quote
 from cratepy import limits
 from cratepy.errors import BadRequest, MissingPrivilege, NotJoined
 from cratepy.model.catalog.roles import Access
+from cratepy.protocols.decoding.batches import Batch, Outcome, shorten, table_name
 from cratepy.protocols.http.requests import BodyRefused, Refusal
-from cratepy.protocols.ingest.batches import Batch, Outcome, shorten, table_name
 from cratepy.server.ingest.calls import Call
 from cratepy.server.ingest.endpoint import Endpoint, Reply, describe_as_text
 

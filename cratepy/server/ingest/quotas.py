@@ -20,8 +20,8 @@ from cratepy.errors import TooManyRequests, TooManySeries
 from cratepy.model.catalog.roles import UserLimits
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.settings.session_settings import MAX_ACTIVE_SERIES, MAX_ROWS_PER_SECOND
-from cratepy.protocols.ingest.batches import Batch, Outcome, TableBatch, TupleBatch
-from cratepy.protocols.ingest.decoded_rows import SERIES_ID, DecodedSeries
+from cratepy.protocols.decoding.batches import Batch, Outcome, TableBatch, TupleBatch
+from cratepy.protocols.decoding.decoded_rows import SERIES_ID, DecodedSeries
 from cratepy.types.fixed_width import view_numbers
 
 

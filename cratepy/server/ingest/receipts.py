@@ -16,9 +16,9 @@ import numpy as np
 
 from cratepy import limits
 from cratepy.model.catalog.names import RelationName
+from cratepy.protocols.decoding.batches import TIME_COLUMN, Batch, Outcome, TupleBatch
+from cratepy.protocols.decoding.decoded_rows import SERIES_ID, DecodedSeries
 from cratepy.protocols.http.requests import Request
-from cratepy.protocols.ingest.batches import TIME_COLUMN, Batch, Outcome, TupleBatch
-from cratepy.protocols.ingest.decoded_rows import SERIES_ID, DecodedSeries
 from cratepy.server.session.session import Session
 from cratepy.types.fixed_width import view_numbers
 

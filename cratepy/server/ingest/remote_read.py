@@ -21,8 +21,8 @@ from cratepy.functions.promql.matchers import matches_missing_label, select_valu
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.promql import LabelMatcher
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import shorten
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.batches import shorten
 from cratepy.protocols.ingest.prometheus.remote_read import Query, ResponseBuilder, decode_read_request
 from cratepy.records import dataclass
 from cratepy.server.ingest.tables import session_catalog

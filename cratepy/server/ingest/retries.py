@@ -26,8 +26,8 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.digest_ids import DIGEST_BYTES, hash_digest_ids, list_digest_ids, make_digest_ids
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.settings.cluster_settings import RECOGNIZE_RETRIES
-from cratepy.protocols.ingest.batches import Batch, RecordIds, SentRecords, TableBatch, TupleBatch
-from cratepy.protocols.ingest.decoded_rows import expand_rows
+from cratepy.protocols.decoding.batches import Batch, RecordIds, SentRecords, TableBatch, TupleBatch
+from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.records import dataclass
 from cratepy.server.ingest.tables import count_new_shards, session_catalog
 from cratepy.server.session.session import Session

@@ -12,8 +12,8 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import UnsupportedFeature
+from cratepy.protocols.decoding.batches import Batch, Outcome, shorten
 from cratepy.protocols.http.requests import BodyRefused, Refusal, Request
-from cratepy.protocols.ingest.batches import Batch, Outcome, shorten
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.shippers.parameters import Target, read_field_names
 from cratepy.server.ingest.calls import Call

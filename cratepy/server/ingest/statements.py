@@ -20,8 +20,8 @@ from cratepy.execution.writes.planned_keys import list_planned_keys, rename_take
 from cratepy.model.catalog.schema import (
     TableDefinition,
 )
-from cratepy.protocols.ingest.batches import FlatRows, OnDuplicate, Outcome
-from cratepy.protocols.ingest.decoded_rows import Rows, expand_rows
+from cratepy.protocols.decoding.batches import FlatRows, OnDuplicate, Outcome
+from cratepy.protocols.decoding.decoded_rows import Rows, expand_rows
 from cratepy.server.ingest.blocks import Block
 from cratepy.server.ingest.inserts import Insert
 from cratepy.server.ingest.statuses import is_fault_of_rows

@@ -34,7 +34,7 @@ from cratepy.model.cluster.series_placement import SERIES_PLACEMENT
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
-from cratepy.protocols.ingest.batches import PARTITION_COLUMN, PLACEMENT_COLUMN, TableBatch, TableTemplate
+from cratepy.protocols.decoding.batches import PARTITION_COLUMN, PLACEMENT_COLUMN, TableBatch, TableTemplate
 from cratepy.protocols.ingest.fixed_tables import LOG_TEXT, LOG_WORDS, OBJECT, TEXT
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.ingest.inserts import Insert, InsertPlans

@@ -9,7 +9,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError, Obstacle
 from cratepy.model.catalog.names import RelationName
-from cratepy.protocols.ingest.batches import Outcome, TableBatch
+from cratepy.protocols.decoding.batches import Outcome, TableBatch
 from cratepy.server.ingest.blocks import prepare_blocks
 from cratepy.server.ingest.forecast import Forecast
 from cratepy.server.ingest.inserts import InsertPlans

@@ -20,7 +20,7 @@ from cratepy.execution.results import BatchResult
 from cratepy.execution.writes.batches.batch_rows import stores_unchanged
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.plans import CompiledStatement
-from cratepy.protocols.ingest.batches import PARTITION_COLUMN, Outcome, TableBatch, TupleBatch
+from cratepy.protocols.decoding.batches import PARTITION_COLUMN, Outcome, TableBatch, TupleBatch
 from cratepy.records import dataclass
 from cratepy.server.ingest.inserts import Insert, InsertPlans
 from cratepy.server.ingest.merges import list_fixed_columns

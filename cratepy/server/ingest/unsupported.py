@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from cratepy.execution.ingest_counts import IngestCounts, IngestKey
+from cratepy.protocols.decoding.batches import shorten
 from cratepy.protocols.http.requests import Request
-from cratepy.protocols.ingest.batches import shorten
 from cratepy.protocols.ingest.foreign_senders import recognize_path
 
 

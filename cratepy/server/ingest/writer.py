@@ -23,8 +23,8 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import (
     TableDefinition,
 )
-from cratepy.protocols.ingest.batches import OnDuplicate, Outcome, TableBatch
-from cratepy.protocols.ingest.decoded_rows import expand_rows
+from cratepy.protocols.decoding.batches import OnDuplicate, Outcome, TableBatch
+from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.server.ingest.blocks import Block, is_quick_to_prepare, list_positions, prepare_blocks
 from cratepy.server.ingest.inserts import InsertPlans
 from cratepy.server.ingest.merges import may_merge_at_once, merge_rows

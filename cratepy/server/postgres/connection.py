@@ -48,7 +48,7 @@ from cratepy.model.plan.plans import (
     SetPlan,
     TransactionPlan,
 )
-from cratepy.protocols.ingest.allowances import too_large_for_memory
+from cratepy.protocols.decoding.allowances import too_large_for_memory
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import (

@@ -19,7 +19,7 @@ from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import Row, rows_of_batch
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.protocols.ingest.batches import table_name
+from cratepy.protocols.decoding.batches import table_name
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.prometheus.messages import TIME_MS_MAX, TIME_MS_MIN
 from cratepy.protocols.promql.parameters import Parameters, invalid_parameter

@@ -17,8 +17,8 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.plan.promql import list_selectors
 from cratepy.model.plan.relations import Aggregation, Scan, SeriesEvaluation, WindowCalculation
-from cratepy.protocols.ingest.decoded_rows import SERIES_ID
-from cratepy.protocols.ingest.log_reader.context import is_log_table
+from cratepy.protocols.decoding.decoded_rows import SERIES_ID
+from cratepy.protocols.log_reader.context import is_log_table
 from cratepy.records import dataclass
 from cratepy.server.rules.expansion import Expansion, expand_query
 from cratepy.server.rules.queries import compile_rule, list_operators, reads_more_than_tables

@@ -100,8 +100,8 @@ from cratepy.model.settings.session_settings import (
 )
 from cratepy.model.settings.session_values import format_value
 from cratepy.model.token_secrets import TOKEN_PREFIX
-from cratepy.protocols.ingest.batches import FlatRows
-from cratepy.protocols.ingest.decoded_rows import Rows
+from cratepy.protocols.decoding.batches import FlatRows
+from cratepy.protocols.decoding.decoded_rows import Rows
 from cratepy.records import dataclass
 from cratepy.scheduler import CURRENT_USER, Scheduler
 from cratepy.server.audit.entries import Actor

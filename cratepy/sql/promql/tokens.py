@@ -17,8 +17,8 @@ from typing import Final
 from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex
 from cratepy.model.plan.promql import ANCHORED, NAME_LABEL, SMOOTHED, TRIM_OPERATORS
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.invalid_text import repair_utf8
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.invalid_text import repair_utf8
 from cratepy.records import dataclass
 from cratepy.sql.promql.duration_syntax import read_duration
 from cratepy.work_budget import spend_work

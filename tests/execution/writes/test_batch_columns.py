@@ -9,7 +9,7 @@ from cratepy.execution.writes.rows.layout import make_layout
 from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
-from cratepy.protocols.ingest.batches import json_column
+from cratepy.protocols.decoding.batches import json_column
 from cratepy.types import numeric_keys
 from cratepy.types.data_types import BIGINT, DataType, Field, TypeKind
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cratepy.protocols.ingest.batches import PARTITION_COLUMN
+from cratepy.protocols.decoding.batches import PARTITION_COLUMN
 from harness import shippers
 from harness.processes import Cluster, Node
 from tests.processes.agents.test_shippers import send

@@ -12,7 +12,7 @@ from cratepy import limits
 from harness.processes import Cluster
 from tests.processes.files.test_log_files import copy, has_warning, stored, to_json, upload
 from tests.processes.web import request
-from tests.protocols.ingest.log_reader.logger_lines import (
+from tests.protocols.log_reader.logger_lines import (
     COMPLETE,
     ISO,
     LINES,

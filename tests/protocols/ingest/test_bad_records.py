@@ -9,10 +9,10 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import BadRequest
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.decoded_rows import expand_rows
+from cratepy.protocols.decoding.invalid_text import REPAIR_WARNING, repair_json, repair_utf8
 from cratepy.protocols.http.requests import BodyRefused
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.decoded_rows import expand_rows
-from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING, repair_json, repair_utf8
 from cratepy.protocols.ingest.otlp.decoder import decode_export_request
 from cratepy.protocols.ingest.prometheus.remote_read import decode_read_request
 from cratepy.protocols.ingest.prometheus.remote_write import decode_write_request

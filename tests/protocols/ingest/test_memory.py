@@ -13,9 +13,9 @@ from cratepy import limits, machine
 from cratepy.errors import BodyTooLarge, CircuitBreaking, TooManyRequests
 from cratepy.limits import MIB
 from cratepy.model.catalog.names import RelationName
-from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
+from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
+from cratepy.protocols.decoding.batches import OnDuplicate, TableBatch, json_column
 from cratepy.protocols.ingest.arrow.streams import read_stream
-from cratepy.protocols.ingest.batches import OnDuplicate, TableBatch, json_column
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.otlp.decoder import decode_export_request
 from cratepy.protocols.ingest.prometheus.remote_read import ResponseBuilder

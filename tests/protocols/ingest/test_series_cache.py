@@ -12,8 +12,8 @@ import pytest
 import xxhash
 
 from cratepy import limits
+from cratepy.protocols.decoding.series import KeyByKey, SeriesIdentity, series_id
 from cratepy.protocols.ingest import series_cache
-from cratepy.protocols.ingest.series import KeyByKey, SeriesIdentity, series_id
 from cratepy.protocols.ingest.series_cache import KnownSeries, SeriesCache
 from tests import effort
 

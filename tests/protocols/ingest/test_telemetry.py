@@ -13,10 +13,10 @@ from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTrace
 
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.protocols.http.requests import BodyRefused
-from cratepy.protocols.ingest.allowances import Allowance
 from cratepy.protocols.ingest.compression import decompress
-from cratepy.protocols.ingest.decoded_rows import expand_rows
 from cratepy.protocols.ingest.otlp import attributes as otlp_attributes
 from cratepy.protocols.ingest.otlp.decoder import decode_export_request
 from cratepy.protocols.ingest.prometheus.messages import ReadRequest, ReadResponse, WriteRequest

@@ -11,7 +11,7 @@ import trio.testing
 from cratepy import limits
 from cratepy.errors import TooManyRequests
 from cratepy.model.catalog.roles import UserLimits
-from cratepy.protocols.ingest.batches import Outcome
+from cratepy.protocols.decoding.batches import Outcome
 from cratepy.server.ingest.quotas import ActiveSeries, Quota
 
 

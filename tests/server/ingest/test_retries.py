@@ -13,8 +13,8 @@ import pytest
 
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.routing import routing_hashes, routing_shards_of
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import OnDuplicate, SentRecords, TableBatch, digest_request, json_column
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.batches import OnDuplicate, SentRecords, TableBatch, digest_request, json_column
 from cratepy.protocols.ingest.fixed_tables import RecordCollector
 from cratepy.protocols.ingest.otlp.tables import LOGS
 from cratepy.server.ingest.retries import IdScope, cannot_recur, list_record_ids, make_record_ids

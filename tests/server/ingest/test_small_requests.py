@@ -11,8 +11,8 @@ import pytest
 import trio
 
 from cratepy import limits
+from cratepy.protocols.decoding.batches import TupleBatch
 from cratepy.protocols.http.requests import Request
-from cratepy.protocols.ingest.batches import TupleBatch
 from cratepy.protocols.ingest.otlp.decoder import decode_export_request
 from cratepy.protocols.ingest.shippers.json_lines import decode_json_lines
 from cratepy.protocols.ingest.shippers.loki import decode_protobuf_push

@@ -58,7 +58,7 @@ from cratepy.model.catalog.source_keys import match_keys, propose_name
 from cratepy.model.plan.plans import CopyFromPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.outbound.access_policy import ExternalAccessPolicy
-from cratepy.protocols.ingest.log_reader.context import is_log_table
+from cratepy.protocols.log_reader.context import is_log_table
 from cratepy.types.data_types import BIGINT, OBJECT, TEXT, UNDEFINED, DataType, is_undetermined
 
 _T = TypeVar("_T")

@@ -21,11 +21,11 @@ from cratepy.execution.external.files.formats.parsed_block import Chunk, ParsedB
 from cratepy.execution.external.files.line_rows import parse_lines
 from cratepy.execution.external.files.log_patterns import MESSAGE, TIME_TYPE, extract_groups
 from cratepy.execution.external.files.options import CopyOptions
-from cratepy.protocols.ingest.log_reader import usual_fields as usual
-from cratepy.protocols.ingest.log_reader.bodies import decode_object, read_scalar
-from cratepy.protocols.ingest.log_reader.context import FieldNames, ReadContext
-from cratepy.protocols.ingest.log_reader.fields import Fields
-from cratepy.protocols.ingest.log_reader.records import ReadRecords, read_documents
+from cratepy.protocols.log_reader import usual_fields as usual
+from cratepy.protocols.log_reader.bodies import decode_object, read_scalar
+from cratepy.protocols.log_reader.context import FieldNames, ReadContext
+from cratepy.protocols.log_reader.fields import Fields
+from cratepy.protocols.log_reader.records import ReadRecords, read_documents
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import BOOLEAN, INTEGER, TEXT, object_of
 from cratepy.types.epoch_units import NANOS_PER_UNIT

@@ -17,8 +17,8 @@ from cratepy.execution.external.files.formats.line_records import sample_lines
 from cratepy.execution.external.files.log_patterns import list_groups, recognize_pattern
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.external.files.sources import SourceFile
-from cratepy.protocols.ingest.log_reader import usual_fields as usual
-from cratepy.protocols.ingest.log_reader.line_heads import read_head
+from cratepy.protocols.log_reader import usual_fields as usual
+from cratepy.protocols.log_reader.line_heads import read_head
 
 #: No logger writes these names, so one of them shows an export.
 _EXPORTED_NAMES: Final = frozenset({"is_body_json", "observed_time", "time_partition", "resource_schema_url"})

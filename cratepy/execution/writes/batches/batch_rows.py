@@ -11,8 +11,8 @@ from cratepy import limits
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.expressions import Parameter
 from cratepy.model.plan.plans import InsertPlan, Plan
-from cratepy.protocols.ingest.batches import FlatRows
-from cratepy.protocols.ingest.decoded_rows import Rows, expand_rows
+from cratepy.protocols.decoding.batches import FlatRows
+from cratepy.protocols.decoding.decoded_rows import Rows, expand_rows
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,

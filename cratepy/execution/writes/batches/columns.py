@@ -25,8 +25,8 @@ from cratepy.execution.writes.rows.object_cache import EncodedObjects, ObjectCac
 from cratepy.execution.writes.rows.row_block import TargetValues, encode_json
 from cratepy.model.catalog.schema import Keys
 from cratepy.model.plan.parameter_columns import ObjectTexts
+from cratepy.protocols.decoding.batches import ANY_STRING, FlatRows
 from cratepy.protocols.http import json_numbers
-from cratepy.protocols.ingest.batches import ANY_STRING, FlatRows
 from cratepy.records import dataclass
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType, TypeKind

@@ -36,8 +36,8 @@ from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.walk import subexpressions
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
-from cratepy.protocols.ingest.batches import FlatRows
-from cratepy.protocols.ingest.decoded_rows import DecodedSeries, Rows, expand_rows
+from cratepy.protocols.decoding.batches import FlatRows
+from cratepy.protocols.decoding.decoded_rows import DecodedSeries, Rows, expand_rows
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.types.data_types import DataType, is_undetermined

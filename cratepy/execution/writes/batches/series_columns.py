@@ -23,8 +23,8 @@ from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.plans import InsertPlan
 from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import Declined
-from cratepy.protocols.ingest.decoded_rows import SERIES_ID, DecodedSeries
-from cratepy.protocols.ingest.series import fingerprint_column
+from cratepy.protocols.decoding.decoded_rows import SERIES_ID, DecodedSeries
+from cratepy.protocols.decoding.series import fingerprint_column
 from cratepy.records import dataclass
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import from_numpy

@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
-from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.ingest.row_sizes import sum_stored_bytes
 
 #: The slots of fields in the FlatBuffers tables Message, DictionaryBatch and RecordBatch.

@@ -19,8 +19,8 @@ from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, TableDefinition
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import (
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.batches import (
     AMBIGUOUS_PERCENT,
     PARTITION_COLUMN,
     AdaptedRows,
@@ -33,7 +33,8 @@ from cratepy.protocols.ingest.batches import (
     percent_encode,
     table_name,
 )
-from cratepy.protocols.ingest.decoded_rows import DecodedSeries, Rows, expand_rows
+from cratepy.protocols.decoding.decoded_rows import DecodedSeries, Rows, expand_rows
+from cratepy.protocols.decoding.series import SeriesBatch, number_distinct
 from cratepy.protocols.ingest.line_protocol.parser import FieldKind, Points, parse_points
 from cratepy.protocols.ingest.line_protocol.series_keys import (
     ESCAPE_IN_NAME,
@@ -41,7 +42,6 @@ from cratepy.protocols.ingest.line_protocol.series_keys import (
     choose_key_reader,
     find_fault,
 )
-from cratepy.protocols.ingest.series import SeriesBatch, number_distinct
 from cratepy.protocols.ingest.series_cache import NO_CACHE, KnownSeries
 from cratepy.types.fixed_width import from_numpy
 from cratepy.types.memory_checks import share_of_memory

@@ -19,8 +19,8 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model.catalog.names import RelationName
-from cratepy.protocols.ingest.batches import FlatRows, Outcome, TableBatch, TupleBatch, json_column, table_name
-from cratepy.protocols.ingest.decoded_rows import divide_columns
+from cratepy.protocols.decoding.batches import FlatRows, Outcome, TableBatch, TupleBatch, json_column, table_name
+from cratepy.protocols.decoding.decoded_rows import divide_columns
 from cratepy.protocols.ingest.line_protocol.batches import (
     OWN_COLUMNS,
     SERIES_COLUMNS,

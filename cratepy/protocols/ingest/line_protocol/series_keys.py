@@ -7,7 +7,7 @@ from typing import Final
 
 import orjson
 
-from cratepy.protocols.ingest.series import KeyByKey, SeriesIdentity, fingerprint_text, series_id
+from cratepy.protocols.decoding.series import KeyByKey, SeriesIdentity, fingerprint_text, series_id
 
 ESCAPE_IN_NAME: Final = re.compile(r"\\([, =])")
 ESCAPE_IN_QUESTDB: Final = re.compile(r"\\(.)", re.DOTALL)

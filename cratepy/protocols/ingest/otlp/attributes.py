@@ -13,8 +13,8 @@ from opentelemetry.proto.metrics.v1 import metrics_pb2
 from opentelemetry.proto.resource.v1.resource_pb2 import Resource
 
 from cratepy import limits
+from cratepy.protocols.decoding.series import KeyByKey, SeriesIdentity
 from cratepy.protocols.ingest.fixed_tables import encode_json
-from cratepy.protocols.ingest.series import KeyByKey, SeriesIdentity
 from cratepy.protocols.ingest.series_cache import KnownSeries
 from cratepy.types.canonical_strings import spell_non_finite
 from cratepy.work_budget import spend_work

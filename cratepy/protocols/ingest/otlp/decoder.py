@@ -19,8 +19,10 @@ from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportM
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from cratepy.errors import BadRequest
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import Batch, Outcome, SentRecords, digest_request, shorten
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.batches import Batch, Outcome, SentRecords, digest_request, shorten
+from cratepy.protocols.decoding.invalid_text import REPAIR_WARNING
+from cratepy.protocols.decoding.series import series_id
 from cratepy.protocols.ingest.fixed_tables import (
     ELEMENT_BYTES,
     JSON_FACTOR,
@@ -33,8 +35,6 @@ from cratepy.protocols.ingest.fixed_tables import (
     encode_json,
     name_enum,
 )
-from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING
-from cratepy.protocols.ingest.log_reader.context import ReadContext
 from cratepy.protocols.ingest.otlp.attributes import (
     convert_attributes,
     convert_value,
@@ -46,8 +46,8 @@ from cratepy.protocols.ingest.otlp.log_columns import decode_log_columns
 from cratepy.protocols.ingest.otlp.point_series import PointSeries
 from cratepy.protocols.ingest.otlp.tables import LOGS, METRICS, SPANS
 from cratepy.protocols.ingest.protobuf.message_reader import MessageReader, check_kind, descriptor_of
-from cratepy.protocols.ingest.series import series_id
 from cratepy.protocols.ingest.series_cache import NO_CACHE, KnownSeries
+from cratepy.protocols.log_reader.context import ReadContext
 from cratepy.types.canonical_strings import spell_non_finite
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)

@@ -14,9 +14,9 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.decoders import make_json_decoder
 from cratepy.protocols.ingest.fixed_tables import JSON_FACTOR, Row, encode_json
-from cratepy.protocols.ingest.log_reader.context import ReadContext
-from cratepy.protocols.ingest.log_reader.records import ReadRecords, read_records
 from cratepy.protocols.ingest.otlp.tables import LOGS
+from cratepy.protocols.log_reader.context import ReadContext
+from cratepy.protocols.log_reader.records import ReadRecords, read_records
 from cratepy.types import lazy_compute as pc
 
 _SEVERITY_COLUMNS: Final = ("severity_text", "severity_number")

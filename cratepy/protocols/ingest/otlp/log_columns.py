@@ -17,13 +17,13 @@ from opentelemetry.proto.common.v1.common_pb2 import AnyValue
 
 from cratepy import limits
 from cratepy.errors import BodyTooLarge
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import ANY_STRING, FlatRows, count_nested_values, json_column
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.batches import ANY_STRING, FlatRows, count_nested_values, json_column
+from cratepy.protocols.decoding.series import take_items
 from cratepy.protocols.ingest.fixed_tables import Row, build_arrays, encode_json
 from cratepy.protocols.ingest.otlp.attributes import convert_value
 from cratepy.protocols.ingest.otlp.tables import LOGS
 from cratepy.protocols.ingest.protobuf.arrays import Fields, WireBytes
-from cratepy.protocols.ingest.series import take_items
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, view_numbers

@@ -10,10 +10,10 @@ from dataclasses import field
 from typing import Final
 
 from cratepy import limits
-from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.series import KeyByKey, hash_series
 from cratepy.protocols.ingest.fixed_tables import JSON_FACTOR, Row
 from cratepy.protocols.ingest.otlp.attributes import EncodedAttributes, convert_point_attributes
-from cratepy.protocols.ingest.series import KeyByKey, hash_series
 from cratepy.protocols.ingest.series_cache import KnownSeries
 from cratepy.records import dataclass
 

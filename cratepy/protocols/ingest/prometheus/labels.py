@@ -9,10 +9,10 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from cratepy import limits
-from cratepy.protocols.ingest.batches import shorten
+from cratepy.protocols.decoding.batches import shorten
+from cratepy.protocols.decoding.series import SeriesIdentity, fingerprint_text, series_id
 from cratepy.protocols.ingest.fixed_tables import InvalidRecord, encode_json
 from cratepy.protocols.ingest.prometheus.messages import NAME_LABEL
-from cratepy.protocols.ingest.series import SeriesIdentity, fingerprint_text, series_id
 
 
 def read_labels(message: Any) -> dict[str, str]:

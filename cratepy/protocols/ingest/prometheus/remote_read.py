@@ -15,8 +15,8 @@ from cratepy import limits
 from cratepy.errors import BadRequest, ParsingError
 from cratepy.functions.promql.matchers import matches_missing_label
 from cratepy.model.plan.promql import LabelMatcher
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import shorten
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.batches import shorten
 from cratepy.protocols.ingest.fixed_tables import MalformedRecord
 from cratepy.protocols.ingest.prometheus.messages import (
     NAME_LABEL,

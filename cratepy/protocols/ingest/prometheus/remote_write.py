@@ -14,9 +14,11 @@ import numpy as np
 
 from cratepy import limits
 from cratepy.errors import BodyTooLarge
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.batches import Batch, Outcome
+from cratepy.protocols.decoding.invalid_text import REPAIR_WARNING
+from cratepy.protocols.decoding.series import series_id
 from cratepy.protocols.http.requests import BodyRefused, Refusal
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import Batch, Outcome
 from cratepy.protocols.ingest.fixed_tables import (
     ELEMENT_BYTES,
     JSON_FACTOR,
@@ -27,7 +29,6 @@ from cratepy.protocols.ingest.fixed_tables import (
     encode_json,
     name_enum,
 )
-from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING
 from cratepy.protocols.ingest.prometheus.labels import identify_series, pair_labels, read_labels
 from cratepy.protocols.ingest.prometheus.messages import (
     TIME_MS_MAX,
@@ -40,7 +41,6 @@ from cratepy.protocols.ingest.prometheus.samples import SampleCollector
 from cratepy.protocols.ingest.prometheus.series_arrays import SeriesGroup, SeriesReader, open_series_reader
 from cratepy.protocols.ingest.prometheus.tables import EXEMPLARS, HISTOGRAMS, METADATA, SAMPLES
 from cratepy.protocols.ingest.protobuf.message_reader import MessageReader, check_kind
-from cratepy.protocols.ingest.series import series_id
 from cratepy.protocols.ingest.series_cache import NO_CACHE, KnownSeries
 
 _METADATA_DESCRIPTOR: Final = WriteRequest.DESCRIPTOR.fields_by_name["metadata"].message_type

@@ -10,19 +10,19 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import FlatRows, json_column
-from cratepy.protocols.ingest.decoded_rows import DecodedSeries
-from cratepy.protocols.ingest.fixed_tables import TIME, ColumnRows, Row
-from cratepy.protocols.ingest.prometheus.messages import STALE_BITS
-from cratepy.protocols.ingest.prometheus.tables import SAMPLES
-from cratepy.protocols.ingest.series import (
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.batches import FlatRows, json_column
+from cratepy.protocols.decoding.decoded_rows import DecodedSeries
+from cratepy.protocols.decoding.series import (
     SeriesBatch,
     SeriesIdentity,
     collect_series,
     concatenate_series,
     number_distinct,
 )
+from cratepy.protocols.ingest.fixed_tables import TIME, ColumnRows, Row
+from cratepy.protocols.ingest.prometheus.messages import STALE_BITS
+from cratepy.protocols.ingest.prometheus.tables import SAMPLES
 from cratepy.types.fixed_width import from_numpy, unpack_validity
 
 #: A sample that is added alone: its value, its time, its start or 0, the index of its series, and its position.

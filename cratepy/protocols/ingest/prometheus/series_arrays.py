@@ -26,13 +26,13 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.series import IdentifiedKeys, SeriesBatch, concatenate_series, take_items
 from cratepy.protocols.ingest.prometheus.messages import TIME_MS_MAX, WriteRequest, WriteRequestV2
 from cratepy.protocols.ingest.prometheus.samples import Samples
 from cratepy.protocols.ingest.prometheus.series_identities import LABELS_TAG, identify_labels, identify_symbols
 from cratepy.protocols.ingest.protobuf.arrays import Fields, WireBytes, decode_varint_words
 from cratepy.protocols.ingest.protobuf.message_reader import Unparsed
-from cratepy.protocols.ingest.series import IdentifiedKeys, SeriesBatch, concatenate_series, take_items
 from cratepy.protocols.ingest.series_cache import KnownSeries
 from cratepy.records import dataclass
 

@@ -19,10 +19,7 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.protocols.ingest.fixed_tables import encode_json
-from cratepy.protocols.ingest.prometheus.messages import NAME_LABEL
-from cratepy.protocols.ingest.protobuf.arrays import Fields, WireBytes, cut_ranges
-from cratepy.protocols.ingest.series import (
+from cratepy.protocols.decoding.series import (
     IdentifiedKeys,
     SeriesBatch,
     collect_series,
@@ -31,6 +28,9 @@ from cratepy.protocols.ingest.series import (
     take_items,
     to_object_array,
 )
+from cratepy.protocols.ingest.fixed_tables import encode_json
+from cratepy.protocols.ingest.prometheus.messages import NAME_LABEL
+from cratepy.protocols.ingest.protobuf.arrays import Fields, WireBytes, cut_ranges
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.string_arrays import string_offsets
 from cratepy.types.utf8 import is_utf8

@@ -6,7 +6,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from cratepy.protocols.ingest.batches import OnDuplicate
+from cratepy.protocols.decoding.batches import OnDuplicate
 from cratepy.protocols.ingest.fixed_tables import (
     BIGINT,
     BOOLEAN,

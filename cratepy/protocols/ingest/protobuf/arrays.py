@@ -14,8 +14,8 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.series import take_items
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.series import take_items
 from cratepy.records import dataclass
 
 _VARINT, _FIXED64, _LENGTH_DELIMITED, _FIXED32 = 0, 1, 2, 5

@@ -19,10 +19,10 @@ from google.protobuf.message_factory import GetMessageClass
 
 from cratepy import limits
 from cratepy.errors import BodyTooLarge
-from cratepy.protocols.ingest.allowances import Allowance, too_large_for_memory
-from cratepy.protocols.ingest.batches import shorten
+from cratepy.protocols.decoding.allowances import Allowance, too_large_for_memory
+from cratepy.protocols.decoding.batches import shorten
+from cratepy.protocols.decoding.invalid_text import repair_json, repair_utf8
 from cratepy.protocols.ingest.fixed_tables import MalformedRecord, OversizedRecord
-from cratepy.protocols.ingest.invalid_text import repair_json, repair_utf8
 from cratepy.protocols.ingest.protobuf.otlp_json import JSON_ERRORS, parse_json, split_json
 from cratepy.protocols.ingest.protobuf.wire import (
     LENGTH_DELIMITED,

@@ -14,8 +14,8 @@ from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
 
 from cratepy import limits
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.invalid_text import repair_utf8
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.invalid_text import repair_utf8
 from cratepy.protocols.ingest.protobuf.encoding import encode_bytes_field
 
 LENGTH_DELIMITED: Final = 2

@@ -17,13 +17,13 @@ import msgspec
 from cratepy import limits
 from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest, CrateError, UnsupportedFeature
-from cratepy.protocols.ingest.batches import Batch, Outcome, shorten
-from cratepy.protocols.ingest.log_reader.context import FieldNames
+from cratepy.protocols.decoding.batches import Batch, Outcome, shorten
 from cratepy.protocols.ingest.shippers.documents import DocumentReader
 from cratepy.protocols.ingest.shippers.json_texts import prepare_text, split_lines
 from cratepy.protocols.ingest.shippers.parameters import Target
 from cratepy.protocols.ingest.shippers.records import LogRecords
 from cratepy.protocols.ingest.shippers.reply_filters import ReplyFilter
+from cratepy.protocols.log_reader.context import FieldNames
 from cratepy.records import dataclass
 
 _ACTIONS: Final = ("index", "create", "update", "delete")

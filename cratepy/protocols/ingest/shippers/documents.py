@@ -9,12 +9,12 @@ from typing import Any, Final
 import msgspec
 
 from cratepy.protocols.ingest.fixed_tables import encode_json
-from cratepy.protocols.ingest.log_reader import usual_fields as usual
-from cratepy.protocols.ingest.log_reader.context import FieldNames
-from cratepy.protocols.ingest.log_reader.fields import Fields, put_field
-from cratepy.protocols.ingest.log_reader.records import read_documents
 from cratepy.protocols.ingest.shippers.json_texts import NOT_JSON, parse_chunks
 from cratepy.protocols.ingest.shippers.records import ERROR_ATTRIBUTE, ID_ATTRIBUTE, LogRecords
+from cratepy.protocols.log_reader import usual_fields as usual
+from cratepy.protocols.log_reader.context import FieldNames
+from cratepy.protocols.log_reader.fields import Fields, put_field
+from cratepy.protocols.log_reader.records import read_documents
 
 INDEX_FIELD: Final = "elasticsearch.index"
 #: Stands for a field that a document lacks. It has a text that no value of JSON has.

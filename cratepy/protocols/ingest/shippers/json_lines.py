@@ -8,12 +8,12 @@ from typing import Final
 import msgspec
 
 from cratepy.decoders import make_json_decoder
-from cratepy.protocols.ingest.batches import Batch, Outcome
-from cratepy.protocols.ingest.log_reader.context import FieldNames
+from cratepy.protocols.decoding.batches import Batch, Outcome
 from cratepy.protocols.ingest.shippers.documents import DocumentReader
 from cratepy.protocols.ingest.shippers.json_texts import PIECE_BYTES, prepare_text, split_lines
 from cratepy.protocols.ingest.shippers.parameters import Target
 from cratepy.protocols.ingest.shippers.records import LogRecords
+from cratepy.protocols.log_reader.context import FieldNames
 
 
 class _AnyObject(msgspec.Struct, gc=False):

@@ -13,11 +13,11 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
-from cratepy.protocols.ingest.allowances import too_large_for_memory
+from cratepy.protocols.decoding.allowances import too_large_for_memory
+from cratepy.protocols.decoding.invalid_text import REPAIR_WARNING, repair_json
 from cratepy.protocols.ingest.fixed_tables import InvalidRecord, OversizedRecord
-from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING, repair_json
-from cratepy.protocols.ingest.log_reader.fields import is_deeper
 from cratepy.protocols.ingest.shippers.records import LogRecords
+from cratepy.protocols.log_reader.fields import is_deeper
 
 #: Stands for a text that is not JSON.
 NOT_JSON: Final = object()

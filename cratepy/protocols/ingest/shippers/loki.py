@@ -14,18 +14,18 @@ import msgspec
 
 from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import Batch, Outcome, shorten
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.batches import Batch, Outcome, shorten
+from cratepy.protocols.decoding.invalid_text import REPAIR_WARNING, repair_utf8
 from cratepy.protocols.ingest.fixed_tables import InvalidRecord, MalformedRecord
-from cratepy.protocols.ingest.invalid_text import REPAIR_WARNING, repair_utf8
-from cratepy.protocols.ingest.log_reader.fields import Fields, flatten_all, put_field
-from cratepy.protocols.ingest.log_reader.records import read_records
-from cratepy.protocols.ingest.log_reader.times import read_times_ns
 from cratepy.protocols.ingest.protobuf.message_classes import declare_messages
 from cratepy.protocols.ingest.protobuf.message_reader import MessageReader, check_kind
 from cratepy.protocols.ingest.shippers.json_texts import PIECE_BYTES, parse_chunks, prepare_text
 from cratepy.protocols.ingest.shippers.parameters import Target
 from cratepy.protocols.ingest.shippers.records import ERROR_ATTRIBUTE, LogRecords
+from cratepy.protocols.log_reader.fields import Fields, flatten_all, put_field
+from cratepy.protocols.log_reader.records import read_records
+from cratepy.protocols.log_reader.times import read_times_ns
 
 TENANT_FIELD: Final = "loki.tenant"
 #: The fields that keep labels and a time that cannot be read.

@@ -9,8 +9,8 @@ from operator import is_, not_
 from typing import Any
 
 from cratepy import limits
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import ANY_STRING, count_nested_values
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.batches import ANY_STRING, count_nested_values
 from cratepy.protocols.ingest.fixed_tables import encode_json
 
 #: The memory for a key or an example, and for a value inside an example.

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from cratepy.errors import BadRequest
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.batches import shorten
-from cratepy.protocols.ingest.log_reader.context import FieldNames
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.decoding.batches import shorten
+from cratepy.protocols.log_reader.context import FieldNames
 from cratepy.records import dataclass
 from cratepy.types.epoch_units import NANOS_PER_UNIT
 

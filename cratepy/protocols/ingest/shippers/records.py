@@ -11,7 +11,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import CrateError
-from cratepy.protocols.ingest.batches import (
+from cratepy.protocols.decoding.batches import (
     Batch,
     FlatRows,
     Outcome,
@@ -28,13 +28,13 @@ from cratepy.protocols.ingest.fixed_tables import (
     RecordCollector,
     encode_json,
 )
-from cratepy.protocols.ingest.log_reader import usual_fields as usual
-from cratepy.protocols.ingest.log_reader.context import ReadContext
-from cratepy.protocols.ingest.log_reader.fields import Fields, has_long_number, spell_long_integers
-from cratepy.protocols.ingest.log_reader.records import ReadRecords
 from cratepy.protocols.ingest.otlp.tables import LOGS
 from cratepy.protocols.ingest.shippers.object_examples import ObjectExamples
 from cratepy.protocols.ingest.shippers.parameters import Target
+from cratepy.protocols.log_reader import usual_fields as usual
+from cratepy.protocols.log_reader.context import ReadContext
+from cratepy.protocols.log_reader.fields import Fields, has_long_number, spell_long_integers
+from cratepy.protocols.log_reader.records import ReadRecords
 
 #: The attribute that says why a line is stored as text, and the one for the sender's id of a record.
 ERROR_ATTRIBUTE: Final = "log.parse_error"

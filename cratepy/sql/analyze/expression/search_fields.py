@@ -10,7 +10,7 @@ from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys
 from cratepy.model.catalog.subcolumns import split_path
-from cratepy.protocols.ingest.log_reader import usual_fields as usual
+from cratepy.protocols.log_reader import usual_fields as usual
 from cratepy.records import dataclass
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.subscripts import may_have_undeclared_keys

@@ -19,7 +19,7 @@ from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Cast, Expression, Literal
 from cratepy.model.plan.plans import NO_STATEMENT
-from cratepy.protocols.ingest.log_reader.usual_fields import name_level, number_severity
+from cratepy.protocols.log_reader.usual_fields import name_level, number_severity
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree

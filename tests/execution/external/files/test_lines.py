@@ -28,7 +28,7 @@ from cratepy.model.plan.external import FileCall, FileTable
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from tests.execution.external.files.copying import write
 from tests.execution.external.files.sample_logs import DOUBTFUL_TABLES, LOGS, TABLES
-from tests.protocols.ingest.log_reader.logger_lines import LINES, make_line
+from tests.protocols.log_reader.logger_lines import LINES, make_line
 
 _PIECES = ("E 1 ", "E 22 ", " ", "\tat ", ",", '"', "\\", "é", "😀", "\0", "\x0b", "\u2028", "x" * 300, "")
 _EPOCH = datetime.datetime(1970, 1, 1, tzinfo=datetime.UTC)

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pytest
 
 from cratepy.errors import BadRequest, BodyTooLarge, UnsupportedFeature
-from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
+from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
 from cratepy.protocols.ingest.arrow.streams import read_stream
 from cratepy.protocols.ingest.compression import decompress
 from cratepy.protocols.ingest.row_sizes import measure_rows

@@ -14,7 +14,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import BodyTooLarge
-from cratepy.protocols.ingest.decoded_rows import expand_rows
+from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.protocols.ingest.line_protocol.batches import decode_lines
 from cratepy.protocols.ingest.line_protocol.few_lines import decode_few_lines
 from cratepy.protocols.ingest.series_cache import SeriesCache

@@ -10,7 +10,7 @@ from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsSer
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
+from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
 from cratepy.protocols.ingest.otlp import decoder as otlp
 from cratepy.protocols.ingest.row_sizes import STORED, WRITING, bound_bytes, measure_rows
 from harness.prometheus import encode_fields as fields

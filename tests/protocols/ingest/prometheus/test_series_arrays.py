@@ -19,9 +19,9 @@ import xxhash
 
 from cratepy import limits
 from cratepy.errors import BodyTooLarge, CrateError
+from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
+from cratepy.protocols.decoding.decoded_rows import DecodedSeries, divide_columns, expand_rows
 from cratepy.protocols.http.requests import BodyRefused
-from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
-from cratepy.protocols.ingest.decoded_rows import DecodedSeries, divide_columns, expand_rows
 from cratepy.protocols.ingest.prometheus import remote_write, series_arrays
 from cratepy.protocols.ingest.prometheus.remote_write import decode_write_request
 from cratepy.protocols.ingest.series_cache import SeriesCache

@@ -10,12 +10,12 @@ import pytest
 
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
-from cratepy.protocols.ingest.allowances import Allowance, MemoryPool
-from cratepy.protocols.ingest.log_reader.context import FieldNames
+from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
 from cratepy.protocols.ingest.shippers.bulk import decode_bulk
 from cratepy.protocols.ingest.shippers.json_lines import decode_json_lines
 from cratepy.protocols.ingest.shippers.loki import decode_json_push, decode_protobuf_push, parse_labels
 from cratepy.protocols.ingest.shippers.parameters import Target, read_field_names
+from cratepy.protocols.log_reader.context import FieldNames
 from harness import shippers
 from harness.prometheus import encode_fields as fields
 from tests import effort

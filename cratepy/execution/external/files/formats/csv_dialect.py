@@ -18,7 +18,7 @@ from cratepy.execution.external.files.formats.csv_records import Record, parse_r
 from cratepy.execution.external.files.formats.csv_rewriting import CsvRewriter
 from cratepy.execution.external.files.log_patterns import LOG_LINE
 from cratepy.execution.external.files.options import CopyOptions
-from cratepy.protocols.ingest.log_reader.line_heads import REPLICA_NUMBER, read_head
+from cratepy.protocols.log_reader.line_heads import REPLICA_NUMBER, read_head
 from cratepy.records import dataclass
 
 _DELIMITERS: Final = ",;\t|"

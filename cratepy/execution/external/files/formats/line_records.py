@@ -17,9 +17,9 @@ from cratepy import limits
 from cratepy.execution.external.files.encodings import is_utf8
 from cratepy.execution.external.files.log_patterns import LOG_LINE, expand_pattern
 from cratepy.execution.external.files.options import CopyOptions
-from cratepy.protocols.ingest.log_reader.bodies import begins_with_fields
-from cratepy.protocols.ingest.log_reader.line_heads import read_head
-from cratepy.protocols.ingest.log_reader.time_notations import MONTHS
+from cratepy.protocols.log_reader.bodies import begins_with_fields
+from cratepy.protocols.log_reader.line_heads import read_head
+from cratepy.protocols.log_reader.time_notations import MONTHS
 from cratepy.records import dataclass
 from cratepy.types import lazy_compute as pc
 

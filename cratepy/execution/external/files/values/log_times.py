@@ -19,8 +19,8 @@ from cratepy.execution.external.files.formats.parsed_block import ParsedBlock
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.external.files.values.dates import make_date_normalizer
 from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.protocols.ingest.log_reader.context import ReadContext
-from cratepy.protocols.ingest.log_reader.time_notations import MONTHS, choose_year, list_notations
+from cratepy.protocols.log_reader.context import ReadContext
+from cratepy.protocols.log_reader.time_notations import MONTHS, choose_year, list_notations
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.epoch_units import NANOS_PER_UNIT, UNIT_THRESHOLDS

@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.model.series_rows import SeriesRows
-from cratepy.protocols.ingest.series import fingerprint_column
+from cratepy.protocols.decoding.series import fingerprint_column
 from cratepy.records import dataclass
 from cratepy.types.fixed_width import view_numbers
 

@@ -13,12 +13,12 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.loop_priority import give_way
-from cratepy.protocols.ingest.log_reader import usual_fields as usual
-from cratepy.protocols.ingest.log_reader.bodies import begins_with_fields, split_body
-from cratepy.protocols.ingest.log_reader.context import FieldNames, ReadContext
-from cratepy.protocols.ingest.log_reader.fields import Fields, flatten_all, take_field
-from cratepy.protocols.ingest.log_reader.line_heads import REPLICA_NUMBER, read_head
-from cratepy.protocols.ingest.log_reader.times import read_head_time_ns, restore_hidden_times, take_times
+from cratepy.protocols.log_reader import usual_fields as usual
+from cratepy.protocols.log_reader.bodies import begins_with_fields, split_body
+from cratepy.protocols.log_reader.context import FieldNames, ReadContext
+from cratepy.protocols.log_reader.fields import Fields, flatten_all, take_field
+from cratepy.protocols.log_reader.line_heads import REPLICA_NUMBER, read_head
+from cratepy.protocols.log_reader.times import read_head_time_ns, restore_hidden_times, take_times
 from cratepy.records import dataclass
 
 #: The memory of a field that is read from a body, apart from its text.

@@ -16,7 +16,7 @@ from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.protocols.ingest.decoded_rows import Rows
+from cratepy.protocols.decoding.decoded_rows import Rows
 from cratepy.records import dataclass
 
 #: The generated column by which a table with a time column is partitioned.

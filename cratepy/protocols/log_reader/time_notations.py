@@ -10,7 +10,7 @@ import datetime
 import re
 from typing import Final
 
-from cratepy.protocols.ingest.log_reader.context import ReadContext
+from cratepy.protocols.log_reader.context import ReadContext
 from cratepy.types.temporal import MICROS
 from cratepy.types.time_zones import ABBREVIATIONS, find_zone
 

@@ -11,7 +11,7 @@ import re
 from typing import Final
 
 from cratepy import limits
-from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.decoding.allowances import Allowance
 
 REPAIR_WARNING: Final = "Text that is not UTF-8 was stored with U+FFFD and the hexadecimal code for each invalid part"
 

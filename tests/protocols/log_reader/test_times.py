@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 
-from cratepy.protocols.ingest.allowances import Allowance
-from cratepy.protocols.ingest.log_reader.context import ReadContext
-from cratepy.protocols.ingest.log_reader.times import read_time_ns, read_times_ns
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.protocols.log_reader.context import ReadContext
+from cratepy.protocols.log_reader.times import read_time_ns, read_times_ns
 from tests import effort
 
 _ODD = (

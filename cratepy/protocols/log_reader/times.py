@@ -15,10 +15,10 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import CrateError
-from cratepy.protocols.ingest.log_reader import usual_fields as usual
-from cratepy.protocols.ingest.log_reader.context import FieldNames, ReadContext
-from cratepy.protocols.ingest.log_reader.fields import Fields, take_field
-from cratepy.protocols.ingest.log_reader.time_notations import parse_notation
+from cratepy.protocols.log_reader import usual_fields as usual
+from cratepy.protocols.log_reader.context import FieldNames, ReadContext
+from cratepy.protocols.log_reader.fields import Fields, take_field
+from cratepy.protocols.log_reader.time_notations import parse_notation
 from cratepy.types.epoch_units import NANOS_PER_UNIT, UNIT_THRESHOLDS, guess_unit
 from cratepy.types.parsing import parse_timestamp
 from cratepy.types.temporal import MICROS

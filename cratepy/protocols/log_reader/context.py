@@ -7,7 +7,7 @@ from typing import Final
 
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.protocols.ingest.allowances import Allowance
+from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.records import dataclass
 from cratepy.types.data_types import TypeKind
 from cratepy.types.time_zones import TimeZone

@@ -11,8 +11,8 @@ import re
 from typing import Final, NamedTuple
 
 from cratepy import limits
-from cratepy.protocols.ingest.log_reader.time_notations import ANY_TIME
-from cratepy.protocols.ingest.log_reader.usual_fields import LEVEL_WORDS, name_level
+from cratepy.protocols.log_reader.time_notations import ANY_TIME
+from cratepy.protocols.log_reader.usual_fields import LEVEL_WORDS, name_level
 
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*+[mK]")
 _UPPER: Final = "|".join(sorted(map(str.upper, LEVEL_WORDS), key=lambda word: (-len(word), word)))

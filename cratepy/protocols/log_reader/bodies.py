@@ -12,8 +12,8 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.protocols.ingest.log_reader.fields import Fields, flatten, has_long_number, is_deeper, spell_long_integers
-from cratepy.protocols.ingest.log_reader.line_heads import LineHead, read_head
+from cratepy.protocols.log_reader.fields import Fields, flatten, has_long_number, is_deeper, spell_long_integers
+from cratepy.protocols.log_reader.line_heads import LineHead, read_head
 
 _KEY: Final = r"[A-Za-z_@][\w./@-]*+"
 _VALUE: Final = r'"(?>[^"\\]++|\\.)*+"|[^\s"]*+'
