@@ -18,7 +18,7 @@ import pyarrow as pa
 
 from benchmarks.series import programs
 from benchmarks.series.workloads import Samples, Workload, digest_rows
-from cratepy.protocols.ingest.prometheus.messages import ReadResponse
+from cratepy.telemetry.decoders.prometheus.messages import ReadResponse
 from harness import prometheus
 from harness.processes import START_TIMEOUT_S, Cluster, SqlError, free_ports, polls
 

@@ -55,7 +55,6 @@ from cratepy.server.auth.first_user import create_first_user, read_first_user
 from cratepy.server.auth.host_based import Rule, get_exposure_warning, read_rules
 from cratepy.server.free_memory import release_memory_periodically, sweep_periodically
 from cratepy.server.http.listener import HttpServer
-from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.monitoring.metrics import MachineMetrics, Metrics
 from cratepy.server.monitoring.slow_statements import log_if_slow
 from cratepy.server.net.client_ports import ClientPort, ClientPorts, StartError, open_client_ports
@@ -64,14 +63,15 @@ from cratepy.server.processes.process_config import configure_process
 from cratepy.server.processes.supervised import SupervisedProcess
 from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 from cratepy.server.processes.systemd import ServiceManager
-from cratepy.server.promql.routes import load_promql
 from cratepy.server.retention_schedule import RetentionSchedule
-from cratepy.server.rules.service import RuleService
 from cratepy.server.session.temporary_relations import sweep_temporary_tables
 from cratepy.server.statement_services import StatementServices
 from cratepy.server.views.schedule import RefreshSchedule
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.tasks import run_with_priority
+from cratepy.telemetry.alerts.service import RuleService
+from cratepy.telemetry.api.routes import load_promql
+from cratepy.telemetry.ingest.calls import IngestLoad
 from cratepy.types import lazy_compute
 
 log = logging.getLogger("cratepy.node")

@@ -29,12 +29,12 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.protocols.http.arrow_results import convert_column
-from cratepy.protocols.ingest.line_protocol.batches import decode_lines
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.server.http.arguments import BulkArguments, argument_types, convert_arguments, get_target_types
 from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
 from cratepy.server.session.session import Session
 from cratepy.server.statement_services import StatementServices
+from cratepy.telemetry.decoders.line_protocol.batches import decode_lines
 from cratepy.types.arrow import to_arrow
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, TEXT, DataType

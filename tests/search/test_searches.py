@@ -18,9 +18,9 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.functions.analysis.tokenizers import split_standard
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.protocols.ingest.otlp.tables import LOGS
-from cratepy.server.ingest.tables import create_table
 from cratepy.server.session.session import Session
+from cratepy.telemetry.decoders.otlp.tables import LOGS
+from cratepy.telemetry.ingest.tables import create_table
 from tests import effort
 from tests.search.generated_logs import Record, make_records, make_search
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script

@@ -14,7 +14,7 @@ from cratepy import limits
 from cratepy.cluster.state.features import find_unknown_feature
 from cratepy.execution.scan import programs
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.server.rules.state_files import StateFiles
+from cratepy.telemetry.alerts.state_files import StateFiles
 from tests.simulation.nodes.postgres_tools import run_tool
 from tests.simulation.nodes.protocol_clients import HttpClient
 from tests.simulation.nodes.rule_scenes import Scene, play

@@ -9,7 +9,7 @@ import trio
 
 from cratepy import limits
 from cratepy.server.monitoring.rule_metrics import collect_rule_totals
-from cratepy.server.rules.evaluation import Evaluation
+from cratepy.telemetry.alerts.evaluation import Evaluation
 from harness.prometheus import HEADERS, compress, encode_series
 from tests.simulation.nodes.protocol_clients import HttpClient
 from tests.simulation.nodes.rule_scenes import Scene, play

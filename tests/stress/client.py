@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 import psycopg
 from h2.errors import ErrorCodes
 
-from cratepy.protocols.ingest.otlp.grpc import PREFIX_BYTES, Code
+from cratepy.telemetry.decoders.otlp.grpc import PREFIX_BYTES, Code
 from harness.grpc_client import GrpcClient
 from harness.processes import Node
 

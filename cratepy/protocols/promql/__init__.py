@@ -1,1 +1,1 @@
-"""The formats of Prometheus' HTTP API: the parameters of its requests, and the JSON of its replies."""
+"""Prometheus' notations that the core needs too: durations and times, numbers, and the alerts that receivers get."""

@@ -41,7 +41,6 @@ from cratepy.protocols.http.requests import (
 )
 from cratepy.protocols.http.service_info import root_body
 from cratepy.protocols.http.statements import SqlRequest, has_query_flag, parse_body
-from cratepy.protocols.ingest.foreign_senders import recognize_path
 from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.console.serving import console_reply, is_for_console
@@ -57,18 +56,19 @@ from cratepy.server.http.readiness import LEVELS, unready_reason
 from cratepy.server.http.routes import find_endpoint
 from cratepy.server.http.sql_reply import SqlReply, state_header
 from cratepy.server.http.uploads import UPLOAD_PATH, upload
-from cratepy.server.ingest import influx
-from cratepy.server.ingest.admission import Arrival
-from cratepy.server.ingest.calls import IngestLoad
-from cratepy.server.ingest.counting import count_failure
-from cratepy.server.ingest.endpoint import Endpoint, Reply, serve, turn_away
-from cratepy.server.ingest.shippers import is_rsyslog
-from cratepy.server.ingest.unsupported import count_unserved
 from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.session.saved_sessions import restore_session, save_session
 from cratepy.server.session.session import Session, SessionServices
+from cratepy.telemetry.decoders.foreign_senders import recognize_path
+from cratepy.telemetry.ingest import influx
+from cratepy.telemetry.ingest.admission import Arrival
+from cratepy.telemetry.ingest.calls import IngestLoad
+from cratepy.telemetry.ingest.counting import count_failure
+from cratepy.telemetry.ingest.endpoint import Endpoint, Reply, serve, turn_away
+from cratepy.telemetry.ingest.shippers import is_rsyslog
+from cratepy.telemetry.ingest.unsupported import count_unserved
 
 LIVE_BODY: Final = b'{"status":"live"}'
 _CONNECTION_CLOSE: Final = "connection: close\r\n"

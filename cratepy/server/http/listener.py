@@ -20,10 +20,10 @@ from cratepy.protocols.http import replies
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientTls
 from cratepy.server.http.connection import LIVE_BODY, HttpConnection, HttpSettings
-from cratepy.server.ingest.calls import IngestLoad
 from cratepy.server.net.listening import ClientListener
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.session.session import SessionServices, default_authenticator
+from cratepy.telemetry.ingest.calls import IngestLoad
 
 #: The first byte of a TLS handshake.
 _TLS_HANDSHAKE: Final = b"\x16"

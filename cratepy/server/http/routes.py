@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from typing import Final
 
 from cratepy.protocols.http.requests import Request
-from cratepy.server.ingest import arrow, grpc, influx, otlp, prometheus
-from cratepy.server.ingest.elasticsearch import find_elasticsearch_endpoint
-from cratepy.server.ingest.endpoint import Endpoint
-from cratepy.server.ingest.shippers import find_shipper_endpoint
-from cratepy.server.promql.routes import find_api_endpoint
+from cratepy.telemetry.api.routes import find_api_endpoint
+from cratepy.telemetry.ingest import arrow, grpc, influx, otlp, prometheus
+from cratepy.telemetry.ingest.elasticsearch import find_elasticsearch_endpoint
+from cratepy.telemetry.ingest.endpoint import Endpoint
+from cratepy.telemetry.ingest.shippers import find_shipper_endpoint
 
 ENDPOINTS: Final[Mapping[str, Endpoint]] = {
     "/write": influx.WRITE,

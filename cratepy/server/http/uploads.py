@@ -34,12 +34,12 @@ from cratepy.model.plan.relations import ExternalScan
 from cratepy.model.plan.walk import operators
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.http.statements import has_query_flag
-from cratepy.protocols.ingest.otlp.tables import LOGS
 from cratepy.protocols.log_reader.context import is_log_table
-from cratepy.server.ingest.tables import create_table, session_catalog
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.telemetry.decoders.otlp.tables import LOGS
+from cratepy.telemetry.ingest.tables import create_table, session_catalog
 from cratepy.types.data_types import DataType, TypeKind, is_undetermined
 
 UPLOAD_PATH: Final = "/_upload/"

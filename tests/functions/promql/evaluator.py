@@ -19,8 +19,8 @@ from cratepy.functions.promql.durations import compute_duration
 from cratepy.functions.promql.matchers import match_labels
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
 from cratepy.model.plan.promql import bind_execution
-from cratepy.protocols.ingest.prometheus.remote_write import HISTOGRAMS
 from cratepy.sql.promql.parser import parse_query
+from cratepy.telemetry.decoders.prometheus.remote_write import HISTOGRAMS
 
 LOOKBACK_MS = 300_000
 STALE = "stale"

@@ -17,7 +17,7 @@ from tests.processes.guides import sql_blocks
 from tests.processes.storage.test_full_disk import fill_last_pages, small  # noqa: F401
 from tests.processes.waiting import wait_for, wait_until_green
 from tests.processes.web import request
-from tests.protocols.ingest.test_bad_records import export, log
+from tests.telemetry.decoders.test_bad_records import export, log
 
 ENABLE = "SET GLOBAL audit.enabled = true"
 ROLES = "SELECT count(*), count(DISTINCT stmt) FROM sys.audit_log WHERE stmt LIKE 'CREATE ROLE%' AND error IS NULL"

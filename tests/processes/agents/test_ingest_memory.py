@@ -10,8 +10,8 @@ import pytest
 from harness.processes import Cluster, peak_memory_mib
 from harness.prometheus import encode_fields
 from tests.processes.web import request
-from tests.protocols.ingest.arrow.test_streams import to_stream
-from tests.protocols.ingest.test_bad_records import export, log, pair
+from tests.telemetry.decoders.arrow.test_streams import to_stream
+from tests.telemetry.decoders.test_bad_records import export, log, pair
 
 
 @pytest.fixture(scope="module")

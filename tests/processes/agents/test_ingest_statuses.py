@@ -9,7 +9,7 @@ import time
 
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 
-from cratepy.protocols.ingest.otlp.grpc import Code
+from cratepy.telemetry.decoders.otlp.grpc import Code
 from harness.processes import Cluster
 from harness.prometheus import encode_series
 from tests.processes.manual.test_examples import table_rows

@@ -10,8 +10,8 @@ from base64 import b64encode
 import pytest
 
 from cratepy import limits
-from cratepy.protocols.ingest.compression import decompress
-from cratepy.protocols.ingest.prometheus.messages import ReadResponse
+from cratepy.telemetry.decoders.compression import decompress
+from cratepy.telemetry.decoders.prometheus.messages import ReadResponse
 from harness.processes import polls
 from harness.prometheus import (
     HEADERS,

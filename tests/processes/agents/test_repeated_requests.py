@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from cratepy.protocols.ingest.otlp.grpc import Code
+from cratepy.telemetry.decoders.otlp.grpc import Code
 from harness import shippers
 from harness.grpc_client import METHODS, GrpcClient, frame_message
 from harness.processes import Cluster, Node, polls

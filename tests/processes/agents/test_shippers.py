@@ -13,7 +13,7 @@ from harness import shippers
 from tests import effort
 from tests.processes.agents.test_otlp import NOW, NOW_MS, SPAN, TRACE, encode_logs, post, select, to_pairs
 from tests.processes.web import request
-from tests.protocols.ingest.shippers.test_shippers import decode, make_document
+from tests.telemetry.decoders.shippers.test_shippers import decode, make_document
 
 pytestmark = pytest.mark.one_node
 

@@ -57,11 +57,11 @@ import msgspec
 import psycopg
 import pytest
 
-from cratepy.server.rules.sender_watch import SavedSenders
-from cratepy.server.rules.senders import Sender
-from cratepy.server.rules.state_files import StateFiles
 from cratepy.storage.io.filesystem import RealFileSystem
 from cratepy.storage.manifest import decode_manifest
+from cratepy.telemetry.alerts.sender_watch import SavedSenders
+from cratepy.telemetry.alerts.senders import Sender
+from cratepy.telemetry.alerts.state_files import StateFiles
 from harness.processes import Cluster, Node, SqlError
 from tests.archives import unpack
 from tests.processes.agents.test_repeated_requests import FINE_NS, PROTOCOLS, Lines, count_lines, send

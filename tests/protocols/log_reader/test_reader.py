@@ -7,12 +7,11 @@ import pytest
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 
 from cratepy import limits
-from cratepy.protocols.ingest.otlp.decoder import decode_export_request
-from cratepy.protocols.ingest.shippers.json_lines import decode_json_lines
 from cratepy.protocols.log_reader.context import FieldNames
+from cratepy.telemetry.decoders.otlp.decoder import decode_export_request
+from cratepy.telemetry.decoders.shippers.json_lines import decode_json_lines
 from harness import shippers
 from tests import effort
-from tests.protocols.ingest.shippers.test_shippers import ARRIVAL_US, NOW_NS, decode, decode_one, make_target
 from tests.protocols.log_reader.logger_lines import (
     ISO,
     LINES,
@@ -22,6 +21,7 @@ from tests.protocols.log_reader.logger_lines import (
     WITHOUT_LEVEL,
     make_line,
 )
+from tests.telemetry.decoders.shippers.test_shippers import ARRIVAL_US, NOW_NS, decode, decode_one, make_target
 
 
 def decode_otlp(records):

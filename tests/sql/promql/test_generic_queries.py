@@ -12,11 +12,11 @@ import trio
 from cratepy.errors import CrateError
 from cratepy.functions.promql.durations import compute_duration
 from cratepy.model.plan.promql import Node, bind_execution
-from cratepy.server.ingest.tables import session_catalog
 from cratepy.sql.promql.generic_queries import generalize_query
 from cratepy.sql.promql.parser import parse_query
 from cratepy.sql.promql.sources import find_schemas_for_any_name
 from cratepy.sql.promql.tokens import split_tokens
+from cratepy.telemetry.ingest.tables import session_catalog
 from tests import effort
 from tests.privileges.node import start_node
 from tests.promql.queries import Generator

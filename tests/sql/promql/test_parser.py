@@ -26,9 +26,9 @@ from cratepy.model.plan.promql import (
     operands_of,
     type_of,
 )
-from cratepy.server.promql.api_calls import ApiCall
 from cratepy.sql.promql.generic_queries import generalize_query
 from cratepy.sql.promql.parser import parse_query, parse_selector
+from cratepy.telemetry.api.api_calls import ApiCall
 from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 from tests import effort
 

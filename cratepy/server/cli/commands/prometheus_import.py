@@ -22,10 +22,10 @@ from cratepy import limits
 from cratepy.clock import Clock
 from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
-from cratepy.protocols.ingest.compression import decompress
-from cratepy.protocols.ingest.prometheus.messages import ReadRequest, ReadResponse, WriteRequest
 from cratepy.server.cli.commands.client import RequestFailed
 from cratepy.sql.promql.parser import parse_selector
+from cratepy.telemetry.decoders.compression import decompress
+from cratepy.telemetry.decoders.prometheus.messages import ReadRequest, ReadResponse, WriteRequest
 
 #: The operators of matchers, in the order of their numbers in remote read.
 _OPERATORS: Final = ("=", "!=", "=~", "!~")

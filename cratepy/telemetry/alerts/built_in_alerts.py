@@ -1,0 +1,51 @@
+"""Makes the alerts by which receivers learn that alerting itself is in trouble. All functions are pure.
+
+Their texts quote no error, because the owner of a receiver may not be allowed to see it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from cratepy import limits
+from cratepy.model.catalog.catalog_objects import RuleGroup
+from cratepy.model.cluster.rule_states import NO_RULE_STATE, Alert, RuleState
+from cratepy.protocols.promql.alerts import print_time
+from cratepy.telemetry.alerts.profiles import Profile
+from cratepy.telemetry.alerts.senders import SilentSender
+
+
+def describe_rule_problems(
+    group: RuleGroup, profiles: Mapping[str, Profile], states: Mapping[str, RuleState], now_ms: int
+) -> Iterator[Alert]:
+    """Yield an alert for each rule that keeps failing, and for each that has found more alerts than it can keep."""
+    for key, profile in profiles.items():
+        state = states.get(key, NO_RULE_STATE)
+        name = profile.rule.name
+        labels = {"schema": group.name.schema, "group": group.name.name, "rule": name}
+        if state.failures >= limits.RULE_FAILURES_ALERTED:
+            yield _make("CratepyRuleFailing", labels, f"The rule {name} keeps failing. See sys.rules.", now_ms)
+        if state.dropped:
+            summary = f"The rule {name} has too many alerts. At least {state.dropped:,} of them are not sent."
+            yield _make("CratepyAlertsDropped", labels, summary, now_ms)
+
+
+def describe_silent_sender(group: RuleGroup, source: str, sender: SilentSender, now_ms: int) -> Alert:
+    """Return the alert about a sender to the schema ``source``. It is the same for all groups of a schema."""
+    labels = {"schema": group.name.schema, "source": source, "user": sender.user, "address": sender.address}
+    summary = (
+        f"An agent of the user {sender.user} has delivered no data after {print_time(sender.newest_ms)}. "
+        f"The rules that read the schema {source} are late, or run without its data."
+    )
+    return _make("CratepySenderSilent", labels, summary, now_ms)
+
+
+def describe_stop(*, schema: str, node: str, reason: str, now_ms: int) -> Alert:
+    """Return the alert of a node that does not evaluate the rules of a schema."""
+    summary = f"The node {node} does not evaluate rules, because {reason}."
+    return _make("CratepyRulesStopped", {"schema": schema, "node": node}, summary, now_ms)
+
+
+def _make(name: str, labels: dict[str, str], summary: str, now_ms: int) -> Alert:
+    labels = {"alertname": name, "severity": "critical"} | {label: text for label, text in labels.items() if text}
+    return Alert(labels=labels, annotations={"summary": summary}, value=1.0, active_ms=now_ms)

@@ -1,0 +1,104 @@
+"""Keeps track of what the rules of one group read, and of how far the senders of those tables have come."""
+
+from __future__ import annotations
+
+import math
+from contextlib import aclosing, suppress
+from typing import Final
+
+from cratepy import limits
+from cratepy.errors import Condition, CrateError
+from cratepy.model.catalog.catalog_objects import RuleGroup
+from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.rule_states import NO_GROUP_STATE, NO_RULE_STATE, list_keyed_rules
+from cratepy.server.session.session import SessionServices
+from cratepy.telemetry.alerts.profiles import Profile, build_profile
+from cratepy.telemetry.alerts.queries import has_metrics, open_session
+from cratepy.telemetry.alerts.recorders import RecorderCache
+from cratepy.telemetry.alerts.sender_watch import SenderWatch
+from cratepy.telemetry.alerts.senders import Progress, SilentSender
+
+#: The tables that every selector scans, because only their rows tell which metrics they have.
+_SCANNED_BY_ALL: Final = ("samples", "metrics")
+
+
+class GroupSources:
+    """The sources of one group. Only the task that evaluates the group uses this."""
+
+    def __init__(self, services: SessionServices, watch: SenderWatch, recorders: RecorderCache) -> None:
+        self._services = services
+        self._watch = watch
+        self._recorders = recorders
+        #: By the keys of the running rules, in their order.
+        self.profiles: dict[str, Profile] = {}
+        self._profiled: tuple[int, RuleGroup] | None = None
+        #: For each table with a late sender, and each query: whether the table has any of the query's metrics.
+        self._is_related: dict[tuple[RelationName, str], bool] = {}
+
+    async def update(self, group: RuleGroup) -> None:
+        """Follow the changes of the group, of the tables and of their senders."""
+        state = self._services.cluster.state
+        if self._profiled != (state.version, group):
+            recorders = await self._recorders.get(state)
+            rules = list_keyed_rules(group) if group.options.enabled else ()
+            async with aclosing(open_session(self._services, group, self._services.clock.wall_ms())) as session:
+                self.profiles = {
+                    key: await build_profile(session, recorders, group, key, rule, self.profiles.get(key))
+                    for key, rule in rules
+                }
+            self._profiled = state.version, group
+        await self._find_related_tables(group)
+
+    def find_progress(self, key: str) -> dict[RelationName, Progress]:
+        """Return the progress of those tables of a rule that have senders."""
+        profile = self.profiles[key]
+        found = {}
+        for table in self._list_tables(profile) if profile.reads_agents or profile.reads_promql else ():
+            progress = self._watch.find_progress(table)
+            if progress is not None:
+                found[table] = progress if self._is_related.get((table, profile.rule.query), True) else Progress()
+        return found
+
+    def list_silent(self) -> list[tuple[str, SilentSender]]:
+        """Return the silent senders that some rule depends on, each with its schema."""
+        by_table = {
+            table: progress.silent
+            for key in self.profiles
+            for table, progress in self.find_progress(key).items()
+            if progress.silent
+        }
+        return sorted({(table.schema, sender) for table, senders in by_table.items() for sender in senders})
+
+    def _list_tables(self, profile: Profile) -> list[RelationName]:
+        """Return the tables of a rule, and those from which the recorded series in its query are made."""
+        tables = list(profile.tables)
+        for group, key, _ in profile.expansion.recorders if profile.expansion else ():
+            tables += self._services.rule_states.get(group.id, NO_GROUP_STATE).rules.get(key, NO_RULE_STATE).tables
+        return list(dict.fromkeys(tables))
+
+    async def _find_related_tables(self, group: RuleGroup) -> None:
+        """Find out which late tables matter, so that a stalled Collector holds up no rule over Prometheus' metrics."""
+        known = self._is_related
+        self._is_related = {}
+        punctual_ms = self._services.clock.wall_ms() - limits.SENDER_LAG_MS
+        for profile in self.profiles.values():
+            tables = [table for table in profile.tables if table.name in _SCANNED_BY_ALL]
+            if profile.rule.language == "sql" or len({table.schema for table in profile.tables}) < 2:
+                continue
+            for table in tables:
+                progress = self._watch.find_progress(table) or Progress()
+                late_ms = min([progress.stalled_ms, *(sender.newest_ms for sender in progress.silent)])
+                if progress.watermark_ms < punctual_ms:
+                    late_ms = min(late_ms, progress.watermark_ms)
+                if late_ms < math.inf:
+                    pair = table, profile.rule.query
+                    if pair not in known:
+                        query = profile.expansion.unfiltered if profile.expansion else profile.rule.query
+                        known[pair] = await self._has_metrics(group, table, query, int(late_ms))
+                    self._is_related[pair] = known[pair]
+
+    async def _has_metrics(self, group: RuleGroup, table: RelationName, query: str, time_ms: int) -> bool:
+        with suppress(CrateError, Condition):
+            async with aclosing(open_session(self._services, group, time_ms)) as session:
+                return await has_metrics(session, table.schema, query, time_ms)
+        return True

@@ -1,0 +1,1 @@
+"""Prints the JSON replies of Prometheus' HTTP API from Arrow batches."""
