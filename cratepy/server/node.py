@@ -63,16 +63,16 @@ from cratepy.server.processes.process_config import configure_process
 from cratepy.server.processes.supervised import SupervisedProcess
 from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 from cratepy.server.processes.systemd import ServiceManager
-from cratepy.server.retention_schedule import RetentionSchedule
 from cratepy.server.session.temporary_relations import sweep_temporary_tables
 from cratepy.server.statement_services import StatementServices
-from cratepy.server.views.schedule import RefreshSchedule
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.tasks import run_with_priority
 from cratepy.telemetry.alerts.service import RuleService
 from cratepy.telemetry.api.routes import load_promql
 from cratepy.telemetry.ingest.calls import IngestLoad
 from cratepy.types import lazy_compute
+from cratepy.upkeep.retention.retention_schedule import RetentionSchedule
+from cratepy.upkeep.views.schedule import RefreshSchedule
 
 log = logging.getLogger("cratepy.node")
 http_log = logging.getLogger("cratepy.http")

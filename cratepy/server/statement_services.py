@@ -47,7 +47,6 @@ from cratepy.scheduler import Scheduler
 from cratepy.server.audit.recorder import AuditRecorder
 from cratepy.server.audit.saved_entries import SavedEntries
 from cratepy.server.audit_writer import AuditWriter
-from cratepy.server.backups.schedule import BackupSchedule
 from cratepy.server.jobs_log_settings import JobsLogSettings
 from cratepy.server.session.added_columns import hide_added_columns
 from cratepy.server.session.compiling import Compiler, run_compiler
@@ -55,8 +54,6 @@ from cratepy.server.session.created_tables import hide_created, keep_created
 from cratepy.server.session.dump_holds import DumpHolds
 from cratepy.server.session.nested_statements import run_text
 from cratepy.server.session.session import Session, SessionServices
-from cratepy.server.views.history import ViewHistory
-from cratepy.server.views.refresh import ViewRefresher
 from cratepy.shards.lifecycle.planner_statistics import PlannerStatistics
 from cratepy.shards.lifecycle.row_counts import RowCounts
 from cratepy.shards.service import ShardServices
@@ -70,6 +67,9 @@ from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import DataType, innermost
 from cratepy.types.registry import type_oid
+from cratepy.upkeep.backups.schedule import BackupSchedule
+from cratepy.upkeep.views.history import ViewHistory
+from cratepy.upkeep.views.refresh import ViewRefresher
 from cratepy.work_budget import budget_for_compiling
 
 #: The fraction of the process's memory for each of the engine's two pools, and the largest fraction on a node with

@@ -18,8 +18,8 @@ from cratepy.model.catalog.materialized_views import MaterializedView, RefreshCl
 from cratepy.model.cluster.commands import BeginRefresh, CreateTable, DropMaterializedViews, EndRefresh
 from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.server.views.schedule import Attempt, find_due_time_ms
 from cratepy.sql.session_view import SessionView
+from cratepy.upkeep.views.schedule import Attempt, find_due_time_ms
 from tests.cluster.services import running_cluster
 from tests.cluster.states import definition
 from tests.sql.analyze.helpers import analysis

@@ -9,13 +9,13 @@ from cratepy import limits
 from cratepy.cluster.coordination import leadership
 from cratepy.errors import InternalError, ShardUnavailable
 from cratepy.execution.multi_step import collect_rows
-from cratepy.server import retention_schedule
-from cratepy.server.retention_schedule import RetentionSchedule
 from cratepy.server.session.session import Session
-from cratepy.server.views import schedule
-from cratepy.server.views.refresh import ViewRefresher
-from cratepy.server.views.schedule import RefreshSchedule
 from cratepy.shards.lifecycle import refresh
+from cratepy.upkeep.retention import retention_schedule
+from cratepy.upkeep.retention.retention_schedule import RetentionSchedule
+from cratepy.upkeep.views import schedule
+from cratepy.upkeep.views.refresh import ViewRefresher
+from cratepy.upkeep.views.schedule import RefreshSchedule
 from tests.simulation.nodes.scripts import fetch, run_local_script
 
 

@@ -2,7 +2,7 @@
 
 from unittest import mock
 
-from cratepy.server.views.handover import Handover
+from cratepy.upkeep.views.handover import Handover
 from tests.simulation.nodes.scripts import fetch
 from tests.simulation.test_retention_by_size import create, list_ages, run_rounds, run_script, write
 

@@ -15,8 +15,8 @@ from cratepy.server.http.listener import HttpServer
 from cratepy.server.net.listening import ClientListener
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.listener import PostgresServer
-from cratepy.server.retention_schedule import RetentionSchedule
-from cratepy.server.views.schedule import RefreshSchedule
+from cratepy.upkeep.retention.retention_schedule import RetentionSchedule
+from cratepy.upkeep.views.schedule import RefreshSchedule
 from tests.crash.disk import Image
 from tests.simulation.nodes.node import IS_ALIVE, PROCESS, ConnectionLost, Process
 

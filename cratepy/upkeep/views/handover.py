@@ -5,7 +5,7 @@ expiring rows, as rows that are never replaced. One change of the cluster state 
 takes the rows out of what the rollups read, so no query sees a row in both places or in neither.
 
 If anything fails, nothing has changed. Only a rollup whose owner may not hold back retention is left out instead
-(:mod:`cratepy.server.views.expiry_waits`).
+(:mod:`cratepy.upkeep.views.expiry_waits`).
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_rollups_above
 from cratepy.records import dataclass
 from cratepy.server.session.session import SessionServices
-from cratepy.server.views.expiry_waits import ExpiryWaits
-from cratepy.server.views.incremental_refresh import ExpiringRows, IncrementalRefresh
-from cratepy.server.views.maintenance import MaintenanceSession
-from cratepy.server.views.refresh import ViewRefresher
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.plan.rollups.group_parts import list_unmergeable
 from cratepy.types.data_types import BIGINT
+from cratepy.upkeep.views.expiry_waits import ExpiryWaits
+from cratepy.upkeep.views.incremental_refresh import ExpiringRows, IncrementalRefresh
+from cratepy.upkeep.views.maintenance import MaintenanceSession
+from cratepy.upkeep.views.refresh import ViewRefresher
 
 
 @dataclass(slots=True, kw_only=True)

@@ -28,10 +28,10 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.plans import CreateSnapshotPlan
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.server.backups.inventory import Inventory
-from cratepy.server.backups.upkeep import PolicyUpkeep
 from cratepy.server.session.session import SessionServices
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
+from cratepy.upkeep.backups.inventory import Inventory
+from cratepy.upkeep.backups.upkeep import PolicyUpkeep
 
 logger = logging.getLogger(__name__)
 

@@ -8,9 +8,9 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.view_dependencies import has_same_shape
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 from cratepy.sql.analyze.expression.storable import EARLIER_NUMERIC, to_column_type
 from cratepy.types.data_types import ANY_JSON, CHARACTER_KINDS, NUMERIC, TEXT, DataType
+from cratepy.upkeep.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 
 
 async def find_column_types(

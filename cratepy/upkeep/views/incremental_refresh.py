@@ -39,8 +39,6 @@ from cratepy.model.plan.scanned_tables import find_scanned_tables
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
 from cratepy.server.session.session import SessionServices
-from cratepy.server.views.expiry_bounds import find_view_start
-from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 from cratepy.shards.primary.primary_routing import wait_until_opened
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.plan.rollups.definition import COUNT_ALL, Rollup, StoredValue, canonical_key
@@ -59,6 +57,8 @@ from cratepy.types.time_spans import (
     subtract,
     unite,
 )
+from cratepy.upkeep.views.expiry_bounds import find_view_start
+from cratepy.upkeep.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 
 logger = logging.getLogger(__name__)
 

@@ -18,7 +18,7 @@ from cratepy.errors import CrateError, NodeUnavailable, ShardUnavailable
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_awaited_rollups, find_rollups_above
-from cratepy.server.views.supervision import Supervisor, find_time_limit_s
+from cratepy.upkeep.views.supervision import Supervisor, find_time_limit_s
 
 logger = logging.getLogger(__name__)
 

@@ -34,15 +34,15 @@ from cratepy.model.cluster.view_dependencies import find_rollups_above, list_mat
 from cratepy.model.plan.walk import item_reference
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.server.session.session import SessionServices
-from cratepy.server.views.expiry_bounds import find_handover_end, find_view_start
-from cratepy.server.views.handover import Handover
-from cratepy.server.views.incremental_refresh import ExpiringRows
-from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
-from cratepy.server.views.refresh import ViewRefresher
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.plan.rollups.definition import Rollup
 from cratepy.types.temporal import MICROS, MILLIS
 from cratepy.types.time_spans import EARLIEST, unite
+from cratepy.upkeep.views.expiry_bounds import find_handover_end, find_view_start
+from cratepy.upkeep.views.handover import Handover
+from cratepy.upkeep.views.incremental_refresh import ExpiringRows
+from cratepy.upkeep.views.maintenance import MAINTAINED_SQL, MaintenanceSession
+from cratepy.upkeep.views.refresh import ViewRefresher
 
 WRITE_BLOCK: Final = "blocks.write"
 

@@ -3,7 +3,7 @@ makes old partitions read-only or cold.
 
 If the partition values determine the time, a whole partition is dropped once its newest possible row is too old.
 Otherwise a DELETE is run, which appears in ``sys.jobs`` like any other. Either way, rollups keep what is removed
-(:mod:`cratepy.server.views.downsampling`). Work that is left unfinished is in the cluster state, so a new master
+(:mod:`cratepy.upkeep.views.downsampling`). Work that is left unfinished is in the cluster state, so a new master
 simply continues. What was removed and what has to wait is recorded there too, for ``sys.retention``.
 
 A limit on a table's size only chooses partitions (:mod:`cratepy.model.catalog.size_limits`). They are then dropped or
@@ -63,15 +63,21 @@ from cratepy.model.plan.plans import DeletePlan
 from cratepy.plan_analysis.partition_periods import group_by_period, partitions_before
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
-from cratepy.server.partition_sizes import ShardSizes, TableSize, add_up_partitions, measure_shards, merge_partitions
-from cratepy.server.quiet_partitions import QuietPartitions
 from cratepy.server.session.session import Session, SessionServices
-from cratepy.server.views.downsampling import WRITE_BLOCK, Downsampler
-from cratepy.server.views.expiry_bounds import find_end_of_partitions, round_to_step, wait_for_whole_buckets
-from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
-from cratepy.server.views.refresh import ViewRefresher
 from cratepy.sql.compiler import compile_partition_columns
 from cratepy.types.temporal import MICROS, MILLIS
+from cratepy.upkeep.retention.partition_sizes import (
+    ShardSizes,
+    TableSize,
+    add_up_partitions,
+    measure_shards,
+    merge_partitions,
+)
+from cratepy.upkeep.retention.quiet_partitions import QuietPartitions
+from cratepy.upkeep.views.downsampling import WRITE_BLOCK, Downsampler
+from cratepy.upkeep.views.expiry_bounds import find_end_of_partitions, round_to_step, wait_for_whole_buckets
+from cratepy.upkeep.views.maintenance import MAINTAINED_SQL, MaintenanceSession
+from cratepy.upkeep.views.refresh import ViewRefresher
 
 logger = logging.getLogger(__name__)
 

@@ -29,13 +29,13 @@ from cratepy.model.plan.plans import ChangeHistoryPlan, DeletePlan, ExtendViewPl
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.scanned_tables import find_scanned_tables
 from cratepy.server.session.session import SessionServices
-from cratepy.server.views.downsampling import Downsampler
-from cratepy.server.views.incremental_refresh import ExpiringRows, IncrementalRefresh
-from cratepy.server.views.maintenance import MAINTAINED_SQL, MaintenanceSession
-from cratepy.server.views.refresh import ViewRefresher
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.types.data_types import BIGINT, BOOLEAN
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, END
+from cratepy.upkeep.views.downsampling import Downsampler
+from cratepy.upkeep.views.incremental_refresh import ExpiringRows, IncrementalRefresh
+from cratepy.upkeep.views.maintenance import MAINTAINED_SQL, MaintenanceSession
+from cratepy.upkeep.views.refresh import ViewRefresher
 
 #: Runs a write as the statement's user.
 _Write = Callable[[InsertPlan | DeletePlan], Awaitable[Result]]

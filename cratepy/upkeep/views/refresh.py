@@ -33,11 +33,11 @@ from cratepy.model.cluster.rollup_space import check_rollup_space
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_materialized_view, list_materialized_views
 from cratepy.server.session.session import SessionServices
-from cratepy.server.views.full_refresh import fill_from_query, find_column_types
-from cratepy.server.views.incremental_refresh import ExpiringRows, IncrementalRefresh
-from cratepy.server.views.maintenance import MaintenanceSession
-from cratepy.server.views.supervision import Supervisor
 from cratepy.sql.analyze.query.rollups import complete_columns, describe_rollup
+from cratepy.upkeep.views.full_refresh import fill_from_query, find_column_types
+from cratepy.upkeep.views.incremental_refresh import ExpiringRows, IncrementalRefresh
+from cratepy.upkeep.views.maintenance import MaintenanceSession
+from cratepy.upkeep.views.supervision import Supervisor
 
 logger = logging.getLogger(__name__)
 

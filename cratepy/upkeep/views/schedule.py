@@ -1,6 +1,6 @@
 """Refreshes materialized views on the master when their schedules say so, and cleans up after interrupted refreshes.
 
-Scheduled work leaves room for clients. Refreshes take turns (:mod:`cratepy.server.views.turns`) and have a time limit.
+Scheduled work leaves room for clients. Refreshes take turns (:mod:`cratepy.upkeep.views.turns`) and have a time limit.
 A view rests several times as long as its last refresh took, and one whose refresh fails is tried less and less often.
 A new master needs nothing from the old one: the time of each view's last refresh is in the cluster state.
 """
@@ -25,9 +25,9 @@ from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.model.settings.session_values import duration_ms, read_user_settings
 from cratepy.records import dataclass
 from cratepy.server.session.session import SessionServices
-from cratepy.server.views.refresh import ViewRefresher, is_busy
-from cratepy.server.views.supervision import Supervised, find_time_limit_s
-from cratepy.server.views.turns import Turn, Waiting, choose_turn, has_long_turn
+from cratepy.upkeep.views.refresh import ViewRefresher, is_busy
+from cratepy.upkeep.views.supervision import Supervised, find_time_limit_s
+from cratepy.upkeep.views.turns import Turn, Waiting, choose_turn, has_long_turn
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

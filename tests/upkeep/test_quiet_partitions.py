@@ -1,6 +1,6 @@
 """Checks that the policy for cold partitions can tell those that are still being written."""
 
-from cratepy.server.quiet_partitions import QuietPartitions
+from cratepy.upkeep.retention.quiet_partitions import QuietPartitions
 from tests.simulation.nodes.scripts import run_local_script
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cratepy import limits
-from cratepy.server.views.turns import Turn, Waiting, choose_turn
+from cratepy.upkeep.views.turns import Turn, Waiting, choose_turn
 
 
 def waiting(oid: int, owner: str, *, is_slow: bool = False, overdue_ms: int = 0) -> Waiting:
