@@ -21,9 +21,9 @@ from cratepy.model.settings.no_effect import find_no_effect_warnings
 from cratepy.model.settings.table_settings import TABLE_SETTINGS
 from cratepy.server.cli import main
 from cratepy.server.cli.commands.settings_list import all_settings
-from cratepy.server.session.session_settings import SessionSettings
 from cratepy.settings import Setting, SettingScope
 from cratepy.sql.analyze.admin.settings import table_setting
+from cratepy.statements.session.session_settings import SessionSettings
 
 
 def with_default(scope: SettingScope) -> Any:

@@ -63,9 +63,9 @@ from cratepy.server.processes.process_config import configure_process
 from cratepy.server.processes.supervised import SupervisedProcess
 from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 from cratepy.server.processes.systemd import ServiceManager
-from cratepy.server.session.temporary_relations import sweep_temporary_tables
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
+from cratepy.statements.session.temporary_relations import sweep_temporary_tables
 from cratepy.tasks import run_with_priority
 from cratepy.telemetry.alerts.service import RuleService
 from cratepy.telemetry.api.routes import load_promql

@@ -44,16 +44,6 @@ from cratepy.model.plan.plans import (
 from cratepy.model.settings.access_paths import add_notes
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.scheduler import Scheduler
-from cratepy.server.audit.recorder import AuditRecorder
-from cratepy.server.audit.saved_entries import SavedEntries
-from cratepy.server.audit_writer import AuditWriter
-from cratepy.server.jobs_log_settings import JobsLogSettings
-from cratepy.server.session.added_columns import hide_added_columns
-from cratepy.server.session.compiling import Compiler, run_compiler
-from cratepy.server.session.created_tables import hide_created, keep_created
-from cratepy.server.session.dump_holds import DumpHolds
-from cratepy.server.session.nested_statements import run_text
-from cratepy.server.session.session import Session, SessionServices
 from cratepy.shards.lifecycle.planner_statistics import PlannerStatistics
 from cratepy.shards.lifecycle.row_counts import RowCounts
 from cratepy.shards.service import ShardServices
@@ -63,6 +53,16 @@ from cratepy.sql.analyze.query.view_texts import find_view_sources
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.session_view import SessionView
+from cratepy.statements.audit.recorder import AuditRecorder
+from cratepy.statements.audit.saved_entries import SavedEntries
+from cratepy.statements.audit_writer import AuditWriter
+from cratepy.statements.jobs_log_settings import JobsLogSettings
+from cratepy.statements.session.added_columns import hide_added_columns
+from cratepy.statements.session.compiling import Compiler, run_compiler
+from cratepy.statements.session.created_tables import hide_created, keep_created
+from cratepy.statements.session.dump_holds import DumpHolds
+from cratepy.statements.session.nested_statements import run_text
+from cratepy.statements.session.session import Session, SessionServices
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import DataType, innermost

@@ -32,8 +32,8 @@ from cratepy.protocols.http.arrow_results import convert_column
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.server.http.arguments import BulkArguments, argument_types, convert_arguments, get_target_types
 from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
-from cratepy.server.session.session import Session
 from cratepy.server.statement_services import StatementServices
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.decoders.line_protocol.batches import decode_lines
 from cratepy.types.arrow import to_arrow
 from cratepy.types.casts import cast_to_text

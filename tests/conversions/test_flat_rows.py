@@ -15,7 +15,7 @@ import trio
 from cratepy.errors import CrateError
 from cratepy.protocols.decoding.batches import FlatRows, TableBatch
 from cratepy.protocols.decoding.decoded_rows import expand_rows
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.decoders.line_protocol.batches import decode_lines
 from tests import effort
 from tests.conversions.routes import open_session, run

@@ -10,7 +10,7 @@ import pytest
 import trio
 
 from cratepy.errors import ConversionError
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from tests.conversions.routes import open_session, run
 
 AS_TEXT = "Values of another type were cast to text, the inferred type of o['s']"

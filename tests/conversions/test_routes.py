@@ -17,7 +17,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, InternalError
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT
 from cratepy.types.registry import DEFINITIONS
 from tests import effort

@@ -14,7 +14,7 @@ import trio
 
 from cratepy.errors import CrateError
 from cratepy.execution.multi_step import collect_rows
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.types.data_types import TEXT
 from tests.conversions.routes import ROUTES, Sending, open_session, run
 

@@ -41,9 +41,9 @@ from cratepy.model.plan.relations import (
     Values,
     WindowCalculation,
 )
-from cratepy.server.client_memory import ClientMemory, KeptMemory
 from cratepy.server.net.slices import rows_per_slice
-from cratepy.server.session.cursors import Cursor
+from cratepy.statements.client_memory import ClientMemory, KeptMemory
+from cratepy.statements.session.cursors import Cursor
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, INTERVAL, TEXT, TIMESTAMP, array_of
 from cratepy.types.memory_checks import batch_bytes_max
 from cratepy.types.value_sizes import has_variable_size

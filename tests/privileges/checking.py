@@ -11,7 +11,7 @@ from cratepy.model.catalog.catalog_objects import ForeignTable, user_type
 from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, constraint_oid, schema_oid
 from cratepy.model.catalog.system_tables import system_tables
 from cratepy.model.cluster.state import ClusterState
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.types.data_types import TEXT
 from cratepy.types.registry import type_oid
 from tests.privileges.node import LocalNode

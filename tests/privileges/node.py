@@ -23,9 +23,9 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.model.catalog.names import SUPERUSER, quoted_name
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CopyStreamPlan, ReadPublicationPlan
-from cratepy.server.session.session import Session
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
+from cratepy.statements.session.session import Session
 from tests.privileges.repositories import create_troubled_repositories
 from tests.privileges.statements import SETUP
 

@@ -13,7 +13,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, JobKilled, MissingPrivilege, SessionLost, TooManyConnections
-from cratepy.server.session.saved_sessions import restore_session, save_session
+from cratepy.statements.session.saved_sessions import restore_session, save_session
 from cratepy.upkeep.retention.retention_schedule import RetentionSchedule
 from tests import effort
 from tests.privileges.checking import check_statements

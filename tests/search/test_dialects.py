@@ -12,7 +12,7 @@ import pytest
 from cratepy.errors import CrateError, InvalidSearch, UnsupportedFeature
 from cratepy.execution.multi_step import collect_rows
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from tests import effort
 from tests.search.test_searches import run
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script

@@ -18,7 +18,7 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.functions.analysis.tokenizers import split_standard
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.decoders.otlp.tables import LOGS
 from cratepy.telemetry.ingest.tables import create_table
 from tests import effort

@@ -38,8 +38,8 @@ from cratepy.model.plan.plans import (
     TransactionPlan,
 )
 from cratepy.model.plan.relations import KeyRead, OutputColumn, RowCount
-from cratepy.server.session.compiling import Compiler
-from cratepy.server.session.session import SessionServices
+from cratepy.statements.session.compiling import Compiler
+from cratepy.statements.session.session import SessionServices
 from cratepy.types.arrow import arrow_schema, to_arrow
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT, DataType
 

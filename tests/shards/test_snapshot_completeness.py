@@ -19,7 +19,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import CreateSubscription
 from cratepy.model.cluster.publications import PublisherAddress, Subscription
 from cratepy.model.cluster.state import ClusterState, TableState
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from tests.archives import unpack
 from tests.shards.whole_cluster import SNAPSHOT, STATEMENTS
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script

@@ -22,7 +22,7 @@ from cratepy.errors import (
 from cratepy.execution.plan_executor import PlanExecutor
 from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.model.catalog.names import RelationName
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 from tests.simulation.test_rewrites import rewriting, run
 

@@ -9,8 +9,8 @@ from cratepy import limits
 from cratepy.cluster.coordination import leadership
 from cratepy.errors import InternalError, ShardUnavailable
 from cratepy.execution.multi_step import collect_rows
-from cratepy.server.session.session import Session
 from cratepy.shards.lifecycle import refresh
+from cratepy.statements.session.session import Session
 from cratepy.upkeep.retention import retention_schedule
 from cratepy.upkeep.retention.retention_schedule import RetentionSchedule
 from cratepy.upkeep.views import schedule

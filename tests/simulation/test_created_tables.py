@@ -9,7 +9,7 @@ from cratepy.errors import CrateError, RelationAlreadyExists, ShardUnavailable, 
 from cratepy.execution import plan_executor
 from cratepy.execution.commands import unfilled_tables
 from cratepy.execution.writes.write_service import WriteService
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from tests.simulation.nodes.scripts import fetch, run_local_script, run_script
 
 

@@ -19,7 +19,7 @@ from cratepy.execution.distributed.fragment_host import FragmentHost
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.short_fragments import ShortFragments
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from tests import effort
 from tests.simulation.nodes.node import PROCESS, Process
 from tests.simulation.nodes.scenarios import (

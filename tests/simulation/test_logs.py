@@ -21,7 +21,7 @@ from cratepy.errors import (
     ValueConversionError,
 )
 from cratepy.execution.multi_step import collect_rows
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 
 KEEP = '"mapping.keep_conflicts" = true'

@@ -8,7 +8,7 @@ import pytest
 from cratepy.errors import CrateError
 from cratepy.execution.multi_step import collect_rows
 from cratepy.model.plan.plans import UNSHARED
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from tests.simulation.nodes.scripts import fetch, run_script
 
 TOTALS = "SELECT shop, sum(x) AS total FROM sales WHERE n > {} GROUP BY shop"

@@ -33,9 +33,9 @@ from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.commands import AdvanceResize
 from cratepy.model.cluster.state import ClusterState
-from cratepy.server.session import nested_statements
-from cratepy.server.session.session import Session
 from cratepy.shards.mirroring.resizing import Resizer
+from cratepy.statements.session import nested_statements
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest import writer
 from tests.simulation.nodes.node import ConnectionLost, Process
 from tests.simulation.nodes.scripts import LocalNode, fetch, lagging, run_local_script, run_script

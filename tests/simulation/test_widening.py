@@ -16,8 +16,8 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.server.session.session import Session
 from cratepy.shards.mirroring.shard_mirror import ShardMirror
+from cratepy.statements.session.session import Session
 from tests.simulation.interleaving import before_first_read
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 

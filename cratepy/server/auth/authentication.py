@@ -33,9 +33,9 @@ from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.postgres.scram import ScramServer
 from cratepy.records import dataclass
 from cratepy.server.auth.host_based import DEFAULT_RULES, Client, Rule
-from cratepy.server.auth.logins import Login, TokenIndex, admit, admit_by_secret
 from cratepy.server.auth.refused_logins import RefusedLogins
 from cratepy.server.auth.tokens import TokenChecker
+from cratepy.statements.logins import Login, TokenIndex, admit, admit_by_secret
 
 Roles = Callable[[], Mapping[str, Role]]
 _NONCE_BYTES: Final = 18

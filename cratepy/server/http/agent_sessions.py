@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, NO_ROLE, ROLE
 from cratepy.protocols.http.requests import Request
 from cratepy.server.net.sockets import ClientSocket
-from cratepy.server.session.session import Session, SessionServices
+from cratepy.statements.session.session import Session, SessionServices
 
 
 def open_session(services: SessionServices, client: ClientSocket, request: Request, user: str) -> Session:

@@ -22,8 +22,8 @@ from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumn, ParameterColumns, values_of_column
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.http.statements import column_type, decode_texts, value_type
-from cratepy.server.session.session import check_parameter_count
-from cratepy.server.session.session_settings import SessionSettings
+from cratepy.statements.session.session import check_parameter_count
+from cratepy.statements.session.session_settings import SessionSettings
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,

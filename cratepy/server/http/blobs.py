@@ -23,8 +23,8 @@ from cratepy.model.catalog.names import BLOB_SCHEMA, quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import Request
-from cratepy.server.session.session import Session, SessionServices
 from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.statements.session.session import Session, SessionServices
 
 BLOB_PATH: Final = re.compile(r"/_blobs/([^/]+)/([0-9a-f]{40})")
 _RANGE: Final = re.compile(r"bytes=(\d{1,18})-(\d{0,18})")

@@ -59,8 +59,8 @@ from cratepy.server.http.uploads import UPLOAD_PATH, upload
 from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
-from cratepy.server.session.saved_sessions import restore_session, save_session
-from cratepy.server.session.session import Session, SessionServices
+from cratepy.statements.session.saved_sessions import restore_session, save_session
+from cratepy.statements.session.session import Session, SessionServices
 from cratepy.telemetry.decoders.foreign_senders import recognize_path
 from cratepy.telemetry.ingest import influx
 from cratepy.telemetry.ingest.admission import Arrival

@@ -30,14 +30,14 @@ from cratepy.protocols.http.http2 import (
 )
 from cratepy.protocols.http.requests import Request
 from cratepy.server.auth.authentication import Authenticator
-from cratepy.server.client_memory import Holding, Pace, Share
 from cratepy.server.http.agent_sessions import AgentSessions
 from cratepy.server.http.connection import HttpSettings
 from cratepy.server.http.login import HttpLogin
 from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
-from cratepy.server.session.session import SessionServices
+from cratepy.statements.client_memory import Holding, Pace, Share
+from cratepy.statements.session.session import SessionServices
 from cratepy.telemetry.decoders.compression import body_too_large
 from cratepy.telemetry.decoders.otlp.grpc import CONTENT_TYPE, PREFIX_BYTES, MessageReader, is_grpc, read_timeout_s
 from cratepy.telemetry.ingest import grpc

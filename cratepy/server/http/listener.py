@@ -22,7 +22,7 @@ from cratepy.server.auth.client_tls import ClientTls
 from cratepy.server.http.connection import LIVE_BODY, HttpConnection, HttpSettings
 from cratepy.server.net.listening import ClientListener
 from cratepy.server.net.sockets import ClientSocket
-from cratepy.server.session.session import SessionServices, default_authenticator
+from cratepy.statements.session.session import SessionServices, default_authenticator
 from cratepy.telemetry.ingest.calls import IngestLoad
 
 #: The first byte of a TLS handshake.

@@ -14,13 +14,13 @@ from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.roles import Role, find_role_id
 from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.protocols.http.requests import Request, browser_host
-from cratepy.server.audit.entries import Actor
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import Client
-from cratepy.server.auth.logins import Login
 from cratepy.server.net.sockets import ClientSocket
-from cratepy.server.session.registry import Identity
-from cratepy.server.session.session import SessionServices
+from cratepy.statements.audit.entries import Actor
+from cratepy.statements.logins import Login
+from cratepy.statements.session.registry import Identity
+from cratepy.statements.session.session import SessionServices
 
 
 class HttpLogin:

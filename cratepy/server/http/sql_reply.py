@@ -40,7 +40,7 @@ from cratepy.server.http.closed_clients import run_while_client_listens
 from cratepy.server.http.result_formats import ArrowEncoder, CsvEncoder, JsonEncoder, JsonLinesEncoder, ResultEncoder
 from cratepy.server.net.slices import admit_rows, count_result_bytes, is_quick, rows_per_slice
 from cratepy.server.net.sockets import ClientSocket
-from cratepy.server.session.session import Session, SessionServices
+from cratepy.statements.session.session import Session, SessionServices
 from cratepy.types.time_zones import UTC
 
 

@@ -35,9 +35,9 @@ from cratepy.model.plan.walk import operators
 from cratepy.protocols.http.requests import Request
 from cratepy.protocols.http.statements import has_query_flag
 from cratepy.protocols.log_reader.context import is_log_table
-from cratepy.server.session.nested_statements import run_text
-from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.statements.session.nested_statements import run_text
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.decoders.otlp.tables import LOGS
 from cratepy.telemetry.ingest.tables import create_table, session_catalog
 from cratepy.types.data_types import DataType, TypeKind, is_undetermined

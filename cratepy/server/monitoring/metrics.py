@@ -31,13 +31,13 @@ from cratepy.model.cluster.rule_states import show_groups
 from cratepy.model.cluster.table_health import table_health
 from cratepy.model.cluster.view_dependencies import list_materialized_views
 from cratepy.model.settings.access_paths import AccessPath
-from cratepy.server.client_memory import ClientMemory
 from cratepy.server.monitoring.background_metrics import collect_background_metrics
 from cratepy.server.monitoring.cold_metrics import collect_cold_metrics
 from cratepy.server.monitoring.rule_metrics import collect_rule_metrics, collect_rule_totals
 from cratepy.server.monitoring.statement_log_metrics import collect_audit_metrics, collect_jobs_log_metrics
 from cratepy.server.monitoring.task_metrics import collect_task_metrics
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
+from cratepy.statements.client_memory import ClientMemory
 from cratepy.storage.shard_stats import SHARD_METRICS
 
 _COLLECT_ACTION: Final = "node/metrics"

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from cratepy.execution.jobs_log import JobsLog
-from cratepy.server.audit.recorder import AuditRecorder
+from cratepy.statements.audit.recorder import AuditRecorder
 
 
 def collect_jobs_log_metrics(log: JobsLog) -> Iterator[Any]:

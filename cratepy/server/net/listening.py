@@ -23,9 +23,9 @@ from cratepy.cluster.transport.unauthenticated import UnauthenticatedConnections
 from cratepy.execution.ingest_counts import IngestCounts, IngestKey
 from cratepy.records import dataclass
 from cratepy.server.auth.host_based import is_local
-from cratepy.server.client_memory import ClientMemory
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket, make_poll, open_client
+from cratepy.statements.client_memory import ClientMemory
 from cratepy.telemetry.decoders.foreign_senders import recognize_stream
 
 

@@ -9,7 +9,7 @@ that set (:class:`ClientPoll`). It wakes the tasks whose data has arrived, or le
 Systems without epoll use :mod:`~cratepy.server.net.portable_poll` instead.
 
 Every byte of every route passes through :class:`ClientSocket`, so that is where requests and replies are entered in the
-node's account (:mod:`~cratepy.server.client_memory`).
+node's account (:mod:`~cratepy.statements.client_memory`).
 """
 
 from __future__ import annotations
@@ -32,8 +32,8 @@ from cratepy import limits, machine, portability
 from cratepy.cluster.transport.peer_users import is_own_user
 from cratepy.cluster.transport.security import SecureChannel
 from cratepy.errors import TooManyRequests
-from cratepy.server.client_memory import ClientMemory, Holding, Pace
 from cratepy.server.net.portable_poll import PortablePoll
+from cratepy.statements.client_memory import ClientMemory, Holding, Pace
 
 _log = logging.getLogger(__name__)
 

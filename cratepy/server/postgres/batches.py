@@ -30,7 +30,7 @@ from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, RepeatedCol
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import PreparedStatement, count_parameter_bytes, decode_parameters
 from cratepy.server.postgres.results import write_notices
-from cratepy.server.session.session import Session, command_tag
+from cratepy.statements.session.session import Session, command_tag
 
 
 class ExecuteBatch:

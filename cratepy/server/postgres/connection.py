@@ -68,7 +68,6 @@ from cratepy.protocols.postgres.messages import (
     UnreadableMessage,
 )
 from cratepy.protocols.postgres.rows import RowEncoder
-from cratepy.server.client_memory import KeptMemory
 from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
@@ -78,8 +77,9 @@ from cratepy.server.postgres.fast_path import ExtendedFastPath
 from cratepy.server.postgres.portals import Portal, PreparedStatement, check_result_formats, count_parameter_bytes
 from cratepy.server.postgres.replies import encode_error, format_command_tag
 from cratepy.server.postgres.results import copy_with_notices, send_all, send_portal_rows, write_notices
-from cratepy.server.session.admission import admit
-from cratepy.server.session.session import Session, can_combine, check_parameter_count
+from cratepy.statements.client_memory import KeptMemory
+from cratepy.statements.session.admission import admit
+from cratepy.statements.session.session import Session, can_combine, check_parameter_count
 from cratepy.types.memory_checks import share_of_memory
 
 #: The reply to nearly every read by key.

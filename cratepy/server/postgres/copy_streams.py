@@ -28,7 +28,7 @@ from cratepy.protocols.postgres.messages import CopyMessage, Flush, FrontendMess
 from cratepy.server.net.slices import admit_rows, count_result_bytes, inline_rows_by_value, is_quick
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.types.data_types import DataType
 
 #: Waits for the client's next message and returns it. It is given the bytes that the caller holds and could write, and

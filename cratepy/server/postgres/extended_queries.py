@@ -21,7 +21,7 @@ from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.server.net.failures import explain_failure
 from cratepy.server.postgres.portals import PreparedStatement, check_result_formats
 from cratepy.server.postgres.replies import encode_error, format_command_tag
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 
 _DESCRIBE: Final = b"D\0\0\0\x06P\0"
 _EXECUTE_SYNC: Final = b"E\0\0\0\x09\0\0\0\0\0S\0\0\0\x04"

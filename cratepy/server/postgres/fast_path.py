@@ -22,7 +22,7 @@ from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.postgres.extended_queries import get_extended_query, peek_execution_frames
 from cratepy.server.postgres.portals import Portal, PreparedStatement, decode_parameters
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 
 
 class ExtendedFastPath:

@@ -31,8 +31,8 @@ from cratepy.server.postgres.startup import (
     send_fatal_error,
     write_greeting,
 )
-from cratepy.server.session.session import SessionServices, default_authenticator
-from cratepy.server.session.signals import SessionSignal
+from cratepy.statements.session.session import SessionServices, default_authenticator
+from cratepy.statements.session.signals import SessionSignal
 
 
 class PostgresServer(ClientListener):

@@ -47,10 +47,10 @@ from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.styles import Styles, described_oid
 from cratepy.protocols.postgres.transcoding import Converter, value_converter
-from cratepy.server.client_memory import KeptMemory
 from cratepy.server.postgres.cut_keys import has_finer_parameters
-from cratepy.server.session.session import Session
 from cratepy.sql.analyze.expression.coercion import deepen_array
+from cratepy.statements.client_memory import KeptMemory
+from cratepy.statements.session.session import Session
 from cratepy.types.data_types import (
     BYTEA,
     DOUBLE,

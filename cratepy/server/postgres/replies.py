@@ -9,7 +9,7 @@ from cratepy.errors import CheckViolation, CrateError, DuplicateKey, NotNullViol
 from cratepy.model.catalog.schema import primary_key_name
 from cratepy.model.plan.plans import CompiledStatement, CreateTableAsPlan
 from cratepy.protocols.postgres import encoder
-from cratepy.server.session.session import Session, command_tag
+from cratepy.statements.session.session import Session, command_tag
 
 #: The verb of a statement and the kind of its object, after any comments.
 _OBJECT_STATEMENT: Final = re.compile(

@@ -25,8 +25,8 @@ from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.server.net.slices import admit_rows, count_result_bytes, is_quick, rows_per_slice
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import Portal
-from cratepy.server.session.session import Session
-from cratepy.server.session.session_settings import SessionSettings
+from cratepy.statements.session.session import Session
+from cratepy.statements.session.session_settings import SessionSettings
 
 _ROWS_PER_CHUNK = 512
 

@@ -29,11 +29,11 @@ from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientTls
 from cratepy.server.auth.host_based import Client
-from cratepy.server.auth.logins import Login
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.results import write_notices
-from cratepy.server.session.session import Session, SessionServices
-from cratepy.server.session.unrefreshed_writes import UnrefreshedWrites
+from cratepy.statements.logins import Login
+from cratepy.statements.session.session import Session, SessionServices
+from cratepy.statements.session.unrefreshed_writes import UnrefreshedWrites
 
 #: The first bytes of a TLS handshake record.
 _TLS_HELLO = b"\x16\x03"

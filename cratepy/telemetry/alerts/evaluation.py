@@ -27,7 +27,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.rule_states import NO_RULE_STATE, Alert, GroupState, RuleState, read_identity
 from cratepy.model.masking import mask_prose
 from cratepy.model.plan.promql import NAME_LABEL
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.alerts.completeness import is_disk_full, is_withheld, list_failed_recordings, names_any
 from cratepy.telemetry.alerts.final_results import FinalResults
 from cratepy.telemetry.alerts.profiles import Profile

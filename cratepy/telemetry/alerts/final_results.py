@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import quoted_name
-from cratepy.server.session.session import Session
 from cratepy.sql.analyze.query.promql_functions import LOOKBACK_MS
 from cratepy.sql.promql.parser import parse_query
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.alerts.independence import find_partitioning, write_stopped_queries
 from cratepy.telemetry.alerts.profiles import Profile
 from cratepy.telemetry.alerts.queries import run_query

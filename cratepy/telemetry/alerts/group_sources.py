@@ -11,7 +11,7 @@ from cratepy.errors import Condition, CrateError
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.rule_states import NO_GROUP_STATE, NO_RULE_STATE, list_keyed_rules
-from cratepy.server.session.session import SessionServices
+from cratepy.statements.session.session import SessionServices
 from cratepy.telemetry.alerts.profiles import Profile, build_profile
 from cratepy.telemetry.alerts.queries import has_metrics, open_session
 from cratepy.telemetry.alerts.recorders import RecorderCache

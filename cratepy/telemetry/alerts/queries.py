@@ -31,11 +31,11 @@ from cratepy.model.plan.promql import NAME_LABEL, list_selectors
 from cratepy.model.plan.relations import MaterializedScan, OutputColumn, Relation, SystemScan
 from cratepy.model.plan.walk import operators
 from cratepy.model.settings.session_settings import COMPATIBILITY, POSTGRES
-from cratepy.server.session.session import Session, SessionServices
 from cratepy.sql.analyze.query.promql_functions import RULE_OPTION
 from cratepy.sql.promql.parser import parse_query
 from cratepy.sql.promql.rule_scopes import RuleScope
 from cratepy.sql.promql.sources import UNTRUSTED_WARNING
+from cratepy.statements.session.session import Session, SessionServices
 from cratepy.telemetry.alerts.independence import measure_reach, write_selector
 from cratepy.telemetry.alerts.transitions import Sample
 from cratepy.telemetry.api.api_calls import run_step, write_schema_option

@@ -26,7 +26,7 @@ from cratepy.model.cluster.rule_states import NO_GROUP_STATE, Alert, AlertEvent,
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.outbound.receivers import post
 from cratepy.records import dataclass
-from cratepy.server.session.session import SessionServices
+from cratepy.statements.session.session import SessionServices
 from cratepy.telemetry.alerts import notifier
 from cratepy.telemetry.alerts.built_in_alerts import describe_rule_problems, describe_silent_sender
 from cratepy.telemetry.alerts.evaluation import Evaluation, WrittenSeries

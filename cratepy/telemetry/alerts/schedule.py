@@ -20,7 +20,7 @@ from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
 from cratepy.model.cluster.rule_states import index_receivers
 from cratepy.model.cluster.state import ClusterState
 from cratepy.outbound.access_policy import ExternalAccessPolicy
-from cratepy.server.session.session import SessionServices
+from cratepy.statements.session.session import SessionServices
 from cratepy.telemetry.alerts.placement import choose_node
 from cratepy.telemetry.alerts.runner import GroupRunner, RuleResources
 from cratepy.telemetry.alerts.sender_watch import SenderWatch, has_majority

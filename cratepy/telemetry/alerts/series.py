@@ -13,7 +13,7 @@ from cratepy.errors import BadRequest
 from cratepy.model.cluster.rule_states import Alert
 from cratepy.model.plan.promql import NAME_LABEL
 from cratepy.protocols.http.requests import Request
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.alerts.transitions import LabelSet, to_label_set
 from cratepy.telemetry.api.api_calls import run_step
 from cratepy.telemetry.decoders.prometheus.messages import STALE_BITS

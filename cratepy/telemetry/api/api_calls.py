@@ -21,9 +21,9 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.protocols.decoding.batches import table_name
 from cratepy.protocols.promql.parameters import Parameters, invalid_parameter
-from cratepy.server.session.compiling import run_compiler
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.promql.sources import Columns, check_may_read, list_readable
+from cratepy.statements.session.compiling import run_compiler
 from cratepy.telemetry.api.formats.replies import ListReply, compress
 from cratepy.telemetry.decoders.compression import decompress
 from cratepy.telemetry.decoders.prometheus.messages import TIME_MS_MAX, TIME_MS_MIN

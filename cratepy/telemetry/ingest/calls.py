@@ -1,6 +1,6 @@
 """Admits the requests of agents within the node's memory, and offers an endpoint the steps that serve one.
 
-A request holds memory of three kinds in the node's account (:mod:`~cratepy.server.client_memory`):
+A request holds memory of three kinds in the node's account (:mod:`~cratepy.statements.client_memory`):
 
     admitted ──► waits for its turn ──► decodes ──► writes ──► replied
     ├─ its body ───────────────────────────────────────────────┤
@@ -31,8 +31,8 @@ from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.batches import Batch, Outcome, TableBatch, TupleBatch, table_name
 from cratepy.protocols.http.requests import BodyRefused, Request
 from cratepy.scheduler import CURRENT_USER, Lane, Scheduler
-from cratepy.server.client_memory import ClientMemory
-from cratepy.server.session.session import Session
+from cratepy.statements.client_memory import ClientMemory
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.decoders.compression import decompress
 from cratepy.telemetry.decoders.series_cache import KnownSeries, SeriesCache
 from cratepy.telemetry.decoders.slices import is_quick_to_plan, plan_write

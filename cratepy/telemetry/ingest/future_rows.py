@@ -19,7 +19,7 @@ from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.settings.cluster_settings import TIME_AHEAD
 from cratepy.protocols.decoding.batches import TIME_COLUMN, Batch, Outcome, TableBatch, TupleBatch
 from cratepy.protocols.decoding.decoded_rows import get_point_columns
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.types import lazy_compute as pc
 
 _TICKS_PER_S: Final = {"s": 1, "ms": 10**3, "us": 10**6, "ns": 10**9}

@@ -12,7 +12,7 @@ from cratepy.caches import Cache, CacheName
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.plans import CompiledStatement
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 
 
 class Merge(NamedTuple):

@@ -20,7 +20,7 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.model.catalog.names import quoted_name
 from cratepy.protocols.decoding.batches import Outcome, TableBatch
 from cratepy.protocols.decoding.decoded_rows import expand_rows
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.tables import find_table
 from cratepy.types.data_types import BIGINT, TIMESTAMPTZ_MICROS, array_of
 

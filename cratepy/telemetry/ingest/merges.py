@@ -24,7 +24,7 @@ from cratepy.model.catalog.schema import (
 )
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.protocols.decoding.batches import Outcome
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.blocks import Block
 from cratepy.telemetry.ingest.inserts import Insert, Merge
 from cratepy.telemetry.ingest.statements import (

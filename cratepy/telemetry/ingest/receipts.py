@@ -19,7 +19,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.protocols.decoding.batches import TIME_COLUMN, Batch, Outcome, TupleBatch
 from cratepy.protocols.decoding.decoded_rows import SERIES_ID, DecodedSeries
 from cratepy.protocols.http.requests import Request
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.types.fixed_width import view_numbers
 
 #: How OpenTelemetry's SDKs begin their User-Agent.

@@ -29,7 +29,7 @@ from cratepy.model.settings.cluster_settings import RECOGNIZE_RETRIES
 from cratepy.protocols.decoding.batches import Batch, RecordIds, SentRecords, TableBatch, TupleBatch
 from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.records import dataclass
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.tables import count_new_shards, session_catalog
 
 _NS_PER_US, _NS_PER_MS, _NS_PER_S = 10**3, 10**6, 10**9

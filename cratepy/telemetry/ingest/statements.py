@@ -22,7 +22,7 @@ from cratepy.model.catalog.schema import (
 )
 from cratepy.protocols.decoding.batches import FlatRows, OnDuplicate, Outcome
 from cratepy.protocols.decoding.decoded_rows import Rows, expand_rows
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.blocks import Block
 from cratepy.telemetry.ingest.inserts import Insert
 from cratepy.telemetry.ingest.statuses import is_fault_of_rows

@@ -36,8 +36,8 @@ from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.protocols.decoding.batches import PARTITION_COLUMN, PLACEMENT_COLUMN, TableBatch, TableTemplate
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.server.session.session import Session
 from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.decoders.fixed_tables import LOG_TEXT, LOG_WORDS, OBJECT, TEXT
 from cratepy.telemetry.ingest.inserts import Insert, InsertPlans
 

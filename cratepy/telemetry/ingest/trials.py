@@ -10,7 +10,7 @@ from cratepy import limits
 from cratepy.errors import CrateError, Obstacle
 from cratepy.model.catalog.names import RelationName
 from cratepy.protocols.decoding.batches import Outcome, TableBatch
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.blocks import prepare_blocks
 from cratepy.telemetry.ingest.forecast import Forecast
 from cratepy.telemetry.ingest.inserts import InsertPlans

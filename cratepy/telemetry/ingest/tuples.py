@@ -22,7 +22,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.decoding.batches import PARTITION_COLUMN, Outcome, TableBatch, TupleBatch
 from cratepy.records import dataclass
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.inserts import Insert, InsertPlans
 from cratepy.telemetry.ingest.merges import list_fixed_columns
 from cratepy.telemetry.ingest.statuses import is_fault_of_rows

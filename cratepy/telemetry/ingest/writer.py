@@ -25,7 +25,7 @@ from cratepy.model.catalog.schema import (
 )
 from cratepy.protocols.decoding.batches import OnDuplicate, Outcome, TableBatch
 from cratepy.protocols.decoding.decoded_rows import expand_rows
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.blocks import Block, is_quick_to_prepare, list_positions, prepare_blocks
 from cratepy.telemetry.ingest.inserts import InsertPlans
 from cratepy.telemetry.ingest.merges import may_merge_at_once, merge_rows

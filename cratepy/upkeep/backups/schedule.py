@@ -28,8 +28,8 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.plans import CreateSnapshotPlan
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.server.session.session import SessionServices
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
+from cratepy.statements.session.session import SessionServices
 from cratepy.upkeep.backups.inventory import Inventory
 from cratepy.upkeep.backups.upkeep import PolicyUpkeep
 

@@ -28,9 +28,9 @@ from cratepy.model.cluster.snapshot_policies import (
     select_expired,
 )
 from cratepy.model.cluster.state import ClusterState
-from cratepy.server.session.nested_statements import run_text
-from cratepy.server.session.session import Session, SessionServices
 from cratepy.shards.snapshots.cleanups import RepositoryCleaner
+from cratepy.statements.session.nested_statements import run_text
+from cratepy.statements.session.session import Session, SessionServices
 from cratepy.upkeep.backups.inventory import Inventory
 
 logger = logging.getLogger(__name__)

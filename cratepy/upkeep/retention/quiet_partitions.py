@@ -12,7 +12,7 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import ident_of
-from cratepy.server.session.session import Session, SessionServices
+from cratepy.statements.session.session import Session, SessionServices
 
 _COUNT_WRITES = """SELECT /* retention */ partition_ident, sum(seq_no_stats['max_seq_no']) FROM sys.shards
 WHERE schema_name = $1 AND table_name = $2 AND "primary" GROUP BY 1"""

@@ -63,8 +63,8 @@ from cratepy.model.plan.plans import DeletePlan
 from cratepy.plan_analysis.partition_periods import group_by_period, partitions_before
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.records import dataclass
-from cratepy.server.session.session import Session, SessionServices
 from cratepy.sql.compiler import compile_partition_columns
+from cratepy.statements.session.session import Session, SessionServices
 from cratepy.types.temporal import MICROS, MILLIS
 from cratepy.upkeep.retention.partition_sizes import (
     ShardSizes,

@@ -33,9 +33,9 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_rollups_above, list_materialized_views, may_hold_back
 from cratepy.model.plan.walk import item_reference
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.server.session.session import SessionServices
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.plan.rollups.definition import Rollup
+from cratepy.statements.session.session import SessionServices
 from cratepy.types.temporal import MICROS, MILLIS
 from cratepy.types.time_spans import EARLIEST, unite
 from cratepy.upkeep.views.expiry_bounds import find_handover_end, find_view_start

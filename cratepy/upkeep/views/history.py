@@ -28,8 +28,8 @@ from cratepy.model.plan.expressions import Literal
 from cratepy.model.plan.plans import ChangeHistoryPlan, DeletePlan, ExtendViewPlan, InsertPlan
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.scanned_tables import find_scanned_tables
-from cratepy.server.session.session import SessionServices
 from cratepy.sql.analyze.query.rollups import describe_rollup
+from cratepy.statements.session.session import SessionServices
 from cratepy.types.data_types import BIGINT, BOOLEAN
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, END
 from cratepy.upkeep.views.downsampling import Downsampler

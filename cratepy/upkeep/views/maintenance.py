@@ -18,7 +18,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.plans import CompiledStatement, RefreshPlan
 from cratepy.model.plan.scanned_tables import find_scanned_tables
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, TIME_ZONE
-from cratepy.server.session.session import Session, SessionServices
+from cratepy.statements.session.session import Session, SessionServices
 from cratepy.types.arrow import from_arrow
 from cratepy.types.time_zones import UTC
 

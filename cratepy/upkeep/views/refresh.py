@@ -32,8 +32,8 @@ from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.rollup_space import check_rollup_space
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_materialized_view, list_materialized_views
-from cratepy.server.session.session import SessionServices
 from cratepy.sql.analyze.query.rollups import complete_columns, describe_rollup
+from cratepy.statements.session.session import SessionServices
 from cratepy.upkeep.views.full_refresh import fill_from_query, find_column_types
 from cratepy.upkeep.views.incremental_refresh import ExpiringRows, IncrementalRefresh
 from cratepy.upkeep.views.maintenance import MaintenanceSession

@@ -24,7 +24,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.model.settings.session_values import duration_ms, read_user_settings
 from cratepy.records import dataclass
-from cratepy.server.session.session import SessionServices
+from cratepy.statements.session.session import SessionServices
 from cratepy.upkeep.views.refresh import ViewRefresher, is_busy
 from cratepy.upkeep.views.supervision import Supervised, find_time_limit_s
 from cratepy.upkeep.views.turns import Turn, Waiting, choose_turn, has_long_turn

@@ -15,7 +15,7 @@ from cratepy.execution.distributed import partition_rounds, queries
 from cratepy.execution.distributed.subqueries import materialize
 from cratepy.execution.multi_step import collect_rows
 from cratepy.plan_analysis.shard_pruning import keep_partitions
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from tests.execution.distributed.test_partition_rounds import CREATE, INSERT
 from tests.execution.scan.test_series_filters import connect
 from tests.simulation.nodes.scripts import LocalNode, run_local_script

@@ -13,8 +13,8 @@ from cratepy import limits
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.pending_jobs import Unanswered
 from cratepy.execution.promql import samples, stages
-from cratepy.server.session.session import Session
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.statements.session.session import Session
 from cratepy.storage.head.series_codes import SeriesCodes
 from cratepy.types.data_types import TEXT
 from cratepy.work_budget import spend_bytes

@@ -21,7 +21,7 @@ from cratepy.caches import COUNTERS, CacheName
 from cratepy.errors import MissingPrivilege
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.promql import samples, series_labels, series_reader
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.storage.head.series_head import SeriesHead
 from tests import effort
 from tests.simulation.nodes.scripts import LocalNode, run_local_script

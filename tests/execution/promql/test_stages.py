@@ -12,7 +12,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.execution.multi_step import collect_rows
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.types.data_types import TIMESTAMPTZ
 from tests import effort
 from tests.execution.promql.reference import MINUTE, Data, Series, draw_boundaries, draw_query

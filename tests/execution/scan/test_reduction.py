@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from cratepy.execution.multi_step import collect_rows
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
 
 #: Each of the six partitions is one block. ``far`` ties as a float, and ``zero`` has both zeros in different blocks.

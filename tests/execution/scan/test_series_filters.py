@@ -16,7 +16,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.execution.multi_step import collect_rows
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.segment.mapped_segments import MappedFile
 from cratepy.storage.segment.segment import Segment

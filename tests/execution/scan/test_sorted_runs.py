@@ -12,7 +12,7 @@ import pytest
 
 from cratepy import limits
 from cratepy.execution.multi_step import collect_rows
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.storage.chunks.column_cache import ColumnCache
 from tests import effort
 from tests.simulation.nodes.scripts import LocalNode, run_local_script

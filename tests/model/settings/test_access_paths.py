@@ -28,7 +28,7 @@ from cratepy.model.settings.access_paths import (
     take_notes,
     take_path,
 )
-from cratepy.server.session.session_settings import SessionSettings
+from cratepy.statements.session.session_settings import SessionSettings
 from tests.reference.access_paths import PAGE, build_page
 
 

@@ -16,7 +16,7 @@ from cratepy.model.catalog.roles import Role, UserLimits
 from cratepy.model.token_secrets import digest_secret, make_secret
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import Client, Rule
-from cratepy.server.auth.logins import Login
+from cratepy.statements.logins import Login
 from tests.fake_clock import FakeClock
 
 SECRET = make_secret()

@@ -6,9 +6,9 @@ import socket
 import trio
 
 from cratepy import limits
-from cratepy.server.client_memory import ClientMemory
 from cratepy.server.net.listening import ClientListener
 from cratepy.server.net.sockets import listen_on
+from cratepy.statements.client_memory import ClientMemory
 
 BACKLOG = 20
 

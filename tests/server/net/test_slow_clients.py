@@ -20,9 +20,9 @@ from cratepy.execution.results import Result
 from cratepy.library.launcher import polls
 from cratepy.limits import KIB, MIB
 from cratepy.server.auth.client_tls import ClientCertificates
-from cratepy.server.client_memory import ClientMemory, Holding, Pace, Share
 from cratepy.server.http.listener import HttpServer
 from cratepy.server.postgres.listener import PostgresServer
+from cratepy.statements.client_memory import ClientMemory, Holding, Pace, Share
 from cratepy.types.data_types import TEXT
 from cratepy.types.memory_checks import NODE_MEMORY
 from tests.protocols.postgres.frames import frame

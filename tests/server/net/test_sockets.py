@@ -6,8 +6,8 @@ import select
 import socket
 import struct
 
-from cratepy.server.client_memory import ClientMemory
 from cratepy.server.net.sockets import make_poll, open_client
+from cratepy.statements.client_memory import ClientMemory
 
 
 def test_a_tcp_client_whose_address_cannot_be_read_is_not_served() -> None:

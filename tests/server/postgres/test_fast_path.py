@@ -9,10 +9,10 @@ import trio
 
 from cratepy.limits import KIB
 from cratepy.protocols.postgres.decoder import FrontendDecoder
-from cratepy.server.client_memory import ClientMemory
 from cratepy.server.net.sockets import ClientSocket, make_poll
 from cratepy.server.postgres.fast_path import ExtendedFastPath
-from cratepy.server.session.session import Session
+from cratepy.statements.client_memory import ClientMemory
+from cratepy.statements.session.session import Session
 from tests.server.fakes import Fakes
 
 

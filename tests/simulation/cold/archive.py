@@ -12,7 +12,7 @@ import trio
 
 from cratepy.cluster.state.location import Location
 from cratepy.execution.system.checks import background_checks
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from tests.crash.disk import DIRECTORY
 from tests.simulation.nodes.node import HOME, Process
 from tests.simulation.nodes.scripts import fetch

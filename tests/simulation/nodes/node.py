@@ -24,9 +24,9 @@ from cratepy.errors import CrateError, first_cause
 from cratepy.execution.pending_jobs import Answer, Unanswered
 from cratepy.execution.rows.executor import rows_of_batch
 from cratepy.model.plan.plans import DeletePlan, InsertPlan, UpdatePlan
-from cratepy.server.session.session import Session
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.alerts.service import RuleService
 from cratepy.telemetry.ingest.calls import IngestLoad
 from cratepy.types.data_types import DataType

@@ -16,9 +16,9 @@ from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.execution.multi_step import collect_rows
 from cratepy.model.cluster.state import ClusterState
-from cratepy.server.session.session import Session
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
+from cratepy.statements.session.session import Session
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.world import World
 

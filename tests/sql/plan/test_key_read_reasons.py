@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.server.session.test_plan_templates import CountingCompiler
+from tests.statements.session.test_plan_templates import CountingCompiler
 
 
 @pytest.mark.parametrize(

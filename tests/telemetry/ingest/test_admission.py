@@ -9,7 +9,7 @@ import trio.testing
 from cratepy import limits
 from cratepy.errors import TooManyRequests
 from cratepy.protocols.http.requests import Request
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.admission import PROMPT, Arrival
 from cratepy.telemetry.ingest.calls import Call, IngestLoad
 from tests.server.fakes import Fakes

@@ -11,7 +11,7 @@ import trio.testing
 from cratepy import limits
 from cratepy.errors import BodyTooLarge, CircuitBreaking, TooManyRequests
 from cratepy.protocols.http.requests import Request
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.calls import Call, IngestLoad
 from cratepy.types.memory_checks import NODE_MEMORY
 from tests.server.fakes import Fakes

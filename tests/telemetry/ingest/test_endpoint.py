@@ -10,8 +10,8 @@ import trio.testing
 from cratepy import errors, limits
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.protocols.http.requests import Request
-from cratepy.server.client_memory import ClientMemory, Holding, Pace
-from cratepy.server.session.session import Session
+from cratepy.statements.client_memory import ClientMemory, Holding, Pace
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.calls import Call, IngestLoad
 from cratepy.telemetry.ingest.endpoint import Endpoint, Reply, serve
 from tests.server.fakes import Fakes

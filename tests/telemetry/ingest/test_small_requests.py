@@ -13,7 +13,7 @@ import trio
 from cratepy import limits
 from cratepy.protocols.decoding.batches import TupleBatch
 from cratepy.protocols.http.requests import Request
-from cratepy.server.session.session import Session
+from cratepy.statements.session.session import Session
 from cratepy.telemetry.decoders.otlp.decoder import decode_export_request
 from cratepy.telemetry.decoders.shippers.json_lines import decode_json_lines
 from cratepy.telemetry.decoders.shippers.loki import decode_protobuf_push

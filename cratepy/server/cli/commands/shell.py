@@ -18,7 +18,7 @@ from cratepy.errors import CrateError
 from cratepy.server.cli.commands.client import NodeClient, RequestFailed
 from cratepy.server.cli.commands.terminal import Progress, print_records, print_table
 from cratepy.server.monitoring.logs import escape_unprintable
-from cratepy.server.session.splitting import is_blank, split_statements
+from cratepy.statements.session.splitting import is_blank, split_statements
 
 _PROMPTS: Final = ("cratepy> ", "     ... ")
 _HELP: Final = r"""A statement ends with a semicolon and may span several lines.

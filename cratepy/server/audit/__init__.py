@@ -1,4 +1,0 @@
-"""Collects the entries of the audit log on one node. :mod:`cratepy.server.audit_writer` writes them to the table.
-
-See docs/architecture/security.md#the-audit-log.
-"""

@@ -1,0 +1,207 @@
+"""Implements the statements that a session executes by running other statements: PREPARE and EXECUTE, ``DROP TABLE a,
+b``, and adding a constraint to existing rows.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from typing import TYPE_CHECKING, Any
+
+import trio
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.errors import (
+    CheckViolation,
+    CrateError,
+    DuplicateStatement,
+    InvalidStatementName,
+    NotNullViolation,
+    SQLParseError,
+    TooManyRequests,
+    TypeMismatch,
+    VersionConflict,
+)
+from cratepy.execution.multi_step import collect_rows
+from cratepy.execution.results import Result
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
+from cratepy.functions.exact_values import raw_value
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.cluster.commands import ChangeTable
+from cratepy.model.cluster.partitions import check_all_blocks
+from cratepy.model.plan.expressions import Literal
+from cratepy.model.plan.plans import (
+    CommandPlan,
+    CompiledStatement,
+    ConstraintPlan,
+    ExecutePlan,
+    PreparePlan,
+    ScriptPlan,
+)
+from cratepy.sql.analyze.expression.coercion import to_exact_numeric
+from cratepy.types.cast_rules import can_cast
+from cratepy.types.data_types import TEXT, TypeKind, innermost
+from cratepy.types.digit_times import spell_digit_times
+from cratepy.types.zoned_casts import convert_in_zone
+
+if TYPE_CHECKING:
+    from cratepy.statements.session.session import Session
+
+
+async def run_text(session: Session, text: str) -> Result:
+    """Compile and execute one SQL statement in the session."""
+    return await session.execute(await session.compile(text))
+
+
+async def prepare(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+    """Run SQL PREPARE: compile the statement to check it, and store it in the session under its name."""
+    plan = compiled.plan
+    assert isinstance(plan, PreparePlan)
+    if plan.name in session.prepared:
+        raise DuplicateStatement(f'prepared statement "{plan.name}" already exists')
+    if len(session.prepared) >= limits.PG_STATEMENTS_MAX:
+        raise TooManyRequests(f"A session has at most {limits.PG_STATEMENTS_MAX} prepared statements")
+    checked = await session.compile(plan.text, plan.types)
+    session.prepared_memory.grow(session.prepared_memory.size_bytes + limits.PREPARED_TEXT_COPIES * len(plan.text))
+    session.prepared[plan.name] = replace(plan, types=checked.parameter_types, declared_count=len(plan.types))
+    return Result()
+
+
+async def _compile_prepared(session: Session, plan: ExecutePlan) -> CompiledStatement:
+    """Compile the prepared statement that an EXECUTE names, after checking that it exists and the argument count
+    matches.
+    """
+    known = session.prepared.get(plan.name)
+    if known is None:
+        raise InvalidStatementName(f'prepared statement "{plan.name}" does not exist')
+    if len(known.types) != len(plan.arguments):
+        raise SQLParseError(
+            f'prepared statement "{plan.name}" takes {len(known.types)} parameters, not {len(plan.arguments)}'
+        )
+    return await session.compile(known.text, known.types)
+
+
+async def describe_execute(session: Session, compiled: CompiledStatement) -> CompiledStatement:
+    """Return the compiled EXECUTE with the columns and command tag of its prepared statement, which only the session
+    knows.
+    """
+    assert isinstance(compiled.plan, ExecutePlan)
+    inner = await _compile_prepared(session, compiled.plan)
+    return replace(compiled, columns=inner.columns, tag=inner.tag, is_cacheable=False)
+
+
+async def execute(session: Session, compiled: CompiledStatement, parameters: Sequence[Any]) -> Result:
+    """Run SQL EXECUTE: evaluate and cast the arguments, and run the prepared statement with them."""
+    plan = compiled.plan
+    assert isinstance(plan, ExecutePlan)
+    inner, context = await _compile_prepared(session, plan), session.make_context(compiled, parameters)
+    values = []
+    for number, (given, wanted) in enumerate(zip(plan.arguments, inner.parameter_types, strict=True), 1):
+        if number - 1 in inner.raw_parameters and number > session.prepared[plan.name].declared_count:
+            values.append(raw_value(evaluate_expression(given, NO_COLUMNS, context), given.type))
+            continue
+        if not can_cast(given.type, wanted, explicit=given.type == TEXT):
+            raise TypeMismatch(f"parameter ${number} of type {given.type.name} cannot be cast to {wanted.name}")
+        exact = to_exact_numeric(given) if isinstance(given, Literal) and wanted.kind == TypeKind.NUMERIC else given
+        value = evaluate_expression(exact, NO_COLUMNS, context)
+        if session.settings.is_postgres and innermost(exact.type) == TEXT:
+            value = spell_digit_times(value, wanted)
+        values.append(convert_in_zone(value, exact.type, wanted, session.settings.zone, is_implicit=True))
+    return await session.execute(inner, values)
+
+
+async def run_script(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+    """Run the statements of a script plan in order, and stop at the first error.
+
+    Independent statements are all compiled first.
+    """
+    plan = compiled.plan
+    assert isinstance(plan, ScriptPlan)
+    for text in plan.texts if plan.are_independent else ():
+        await session.compile(text)
+    notices: list[str] = []
+    warnings: list[str] = []
+    for done, text in enumerate(plan.texts):
+        try:
+            result = await run_text(session, text)
+            notices += result.notices
+            warnings += result.warnings
+        except CrateError as error:
+            if not done:
+                raise
+            raise error.with_message(f"{error.message} ({done} of {len(plan.texts)} steps were done)") from error
+    return Result(rowcount=0, notices=tuple(notices), warnings=tuple(warnings))
+
+
+async def add_constraint(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+    """Add a constraint to a table if all existing rows satisfy it, and raise a violation error otherwise.
+
+    The rows are checked before, and again once every statement that began without the constraint has ended. Unless the
+    second check succeeds, the constraint is removed again.
+    """
+    assert isinstance(compiled.plan, ConstraintPlan)
+    await _check_rows(session, compiled.plan)
+    for _ in range(limits.ROUTING_RETRIES_MAX):
+        with contextlib.suppress(VersionConflict):
+            return await _add_and_check(session, compiled)
+    return await _add_and_check(session, compiled)
+
+
+async def _add_and_check(session: Session, compiled: CompiledStatement) -> Result:
+    """Add a constraint and check the rows. Raise VersionConflict if another statement has changed the table."""
+    current = await session.compile(compiled.text)  # Writers may have added columns during the first check.
+    plan, verifications = current.plan, session.services.execution.verifications
+    if not isinstance(plan, ConstraintPlan):
+        return await session.execute(current)
+    table = plan.command.definition
+    async with contextlib.AsyncExitStack() as stack:
+        if not verifications.is_supported:
+            await stack.enter_async_context(_undo_on_failure(session, plan))
+        elif not _is_verified(plan):
+            verification = await stack.enter_async_context(verifications.verify(table.oid, plan.constraint))
+            table = replace(table, unverified=(*table.unverified, verification))
+        step = CommandPlan(command=ChangeTable(definition=table), awaits_writes_to=table.uuid)
+        result = await session.execute(replace(compiled, plan=step, may_recompile=False))
+        await _check_rows(session, plan)
+    return result
+
+
+def _is_verified(plan: ConstraintPlan) -> bool:
+    """Return True if the table has the constraint already, and no other statement is still verifying it."""
+    return not plan.undo and all(
+        verification.constraint != plan.constraint for verification in plan.command.definition.unverified
+    )
+
+
+async def _check_rows(session: Session, plan: ConstraintPlan) -> None:
+    """Raise a violation error if a row does not satisfy the constraint, and a CrateError if some cannot be read."""
+    name = quoted_name(plan.table.schema, plan.table.name)
+
+    def check_readable() -> None:
+        # A query leaves out closed partitions.
+        state = session.services.cluster.state
+        if (table := state.table(plan.table)) is not None and not _is_verified(plan):
+            check_all_blocks(state, table.definition, "READ")
+
+    check_readable()
+    await run_text(session, f"REFRESH TABLE {name}")
+    check_readable()
+    if await collect_rows(await run_text(session, f"SELECT 1 FROM {name} WHERE NOT ({plan.condition}\n) LIMIT 1")):
+        error = NotNullViolation if isinstance(plan.constraint, int) else CheckViolation
+        raise error(f"Some rows of {plan.table} do not satisfy {plan.condition}")
+    check_readable()
+
+
+@contextlib.asynccontextmanager
+async def _undo_on_failure(session: Session, plan: ConstraintPlan) -> AsyncIterator[None]:
+    """Drop the constraint if the block fails. This stands in for a verification while some nodes are not upgraded."""
+    try:
+        yield
+    except VersionConflict:
+        raise  # If the table has such a constraint, another statement has added it.
+    except BaseException:
+        if plan.undo:
+            with trio.move_on_after(limits.ALTER_UNDO_S, shield=True), contextlib.suppress(SQLParseError):
+                await run_text(session, f"ALTER TABLE {quoted_name(plan.table.schema, plan.table.name)} {plan.undo}")
+        raise

@@ -1,0 +1,301 @@
+"""Reuses the plan of a statement for others that differ from it only in comments, or in compared or inserted values.
+
+Dashboards and clients of the simple query protocol write keys and time ranges into the SQL text, and compiling such a
+query costs more than running it. When a second text of the same shape arrives, it is compiled once more with
+parameters in place of the literals that have varied. Later texts get that very plan, and their own values for it::
+
+    SELECT v FROM t WHERE host = 'a' AND ts > 5 LIMIT 9
+    SELECT v FROM t WHERE host = 'b' AND ts > 7 LIMIT 9   ─►  SELECT v FROM t WHERE host = $1 AND ts > $2 LIMIT 9
+
+A template is accepted if filling it in gives the statement that the compiler made of the literal text, with the same
+types, output names and shards. Another value is filled in only if it is the same kind of literal and converts without
+loss; otherwise its text is compiled. For the reasons, see docs/architecture/plan-cache.md#plan-templates.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.caches import Cache, CacheName
+from cratepy.errors import CrateError
+from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
+from cratepy.model.cluster.state import ClusterState
+from cratepy.model.plan.expressions import Expression
+from cratepy.model.plan.plans import NO_STATEMENT, CompiledStatement, DeletePlan, InsertPlan, QueryPlan, UpdatePlan
+from cratepy.model.settings.access_paths import TAKEN, AccessPath, Declined, close_paths
+from cratepy.sql.parse.literal_slots import Kind, SplitText, has_real_comments, kind_of, replace_literals
+from cratepy.sql.plan.generic_plans import (
+    Unsuitable,
+    check_inserted_values,
+    extract_constants,
+    fill_in,
+    fold_inserted_values,
+    is_equivalent,
+)
+from cratepy.sql.session_view import SessionView
+from cratepy.statements.session.literal_values import (
+    NUMBER_TYPES,
+    Converter,
+    choose_converter,
+    has_operator,
+    is_added_interval,
+    without_finer_digits,
+)
+from cratepy.types.data_types import (
+    DOUBLE,
+    INTERVAL,
+    TEXT,
+    DataType,
+    TypeKind,
+)
+
+#: The plans that hold nothing of their statement's text, so that its comments do not matter.
+SHARED_PLANS: Final = (QueryPlan, InsertPlan, UpdatePlan, DeletePlan)
+_IN_TO_TIMESTAMP: Final = re.compile(r"to_timestamp\s{0,9}\(\s{0,9}\Z", re.IGNORECASE)
+_NEEDS_VALUES: Final = "the plan depends on the values of the literals"
+
+#: Compiles a text with a sequence of parameter types, and optionally for another ``view``.
+Compile = Callable[..., list[CompiledStatement]]
+
+
+class Refusal(NamedTuple):
+    """Why no template could be made, and the indexes of the tokens that are known to be the cause."""
+
+    reason: str
+    tokens: frozenset[int] = frozenset()
+
+
+@dataclass(slots=True)
+class PlanTemplate:
+    """A statement that was compiled with parameters in place of some literals."""
+
+    compiled: CompiledStatement
+    #: For each list of literals that has become parameters: the index of its token, and the converter of each literal.
+    slots: tuple[tuple[int, tuple[Converter, ...]], ...]
+    #: The index and the text of each list that is a constant of the plan.
+    fixed: tuple[tuple[int, str], ...]
+    #: The values of the further parameters, which are computed from those of the literals.
+    constants: Sequence[Expression] = ()
+
+    def bind(self, split: SplitText) -> CompiledStatement | None:
+        """Return the template's compiled statement with the literals of a text of its shape.
+
+        Return None if the literals do not fit the template, so that the text has to be compiled.
+        """
+        tokens, lists = split.tokens, split.lists
+        for index, text in self.fixed:
+            if tokens[index] != text:
+                return None
+        values = []
+        try:
+            for index, converters in self.slots:
+                if index in lists:
+                    values += [to_value(literal) for to_value, literal in zip(converters, lists[index], strict=True)]
+                else:
+                    values.append(converters[0](tokens[index]))
+            if self.constants and None not in values:
+                context = NO_STATEMENT.with_parameters(values)
+                values += [evaluate_expression(constant, NO_COLUMNS, context) for constant in self.constants]
+        except CrateError:
+            return None  # The compiler words the error.
+        return None if None in values else replace(self.compiled, text=split.get_statement(), literals=tuple(values))
+
+
+@dataclass(slots=True)
+class _Shape:
+    """What is known about the texts of one shape."""
+
+    first_tokens: list[str]
+    #: Returns True as long as nothing has changed that the template, or else the first plan, was made from.
+    is_valid: Callable[[], bool]
+    #: The indexes of the lists that have had different values.
+    varied: set[int] = field(default_factory=set)
+    #: The indexes of lists that cannot be parameters. If there are any, each choice of them is a shape of its own.
+    pinned: tuple[int, ...] = ()
+    template: PlanTemplate | None = None
+    failures: int = 0
+    last_failure: str = ""
+    is_outdated: bool = False
+
+
+class PlanTemplates:
+    """A cache of plan templates by shape and session view. A hit is a text that a template has served."""
+
+    def __init__(self, entries_max: int) -> None:
+        self._shapes: Cache[tuple[Any, ...], _Shape] = Cache(CacheName.PLAN_TEMPLATES, entries_max)
+
+    def find(
+        self, split: SplitText, scope: tuple[Any, ...], renew: Callable[[CompiledStatement], CompiledStatement]
+    ) -> CompiledStatement | None:
+        """Return the compiled statement for the text from a template, or None if the text has to be compiled.
+
+        ``scope`` is what the plan depends on in the session. ``renew`` brings a valid plan up to the cluster's state.
+        """
+
+        def bind(shape: _Shape) -> CompiledStatement | None:
+            shape.is_outdated = shape.is_outdated or not shape.is_valid()
+            if shape.is_outdated or (template := shape.template) is None:
+                return None
+            template.compiled = renew(template.compiled)
+            return template.bind(split)
+
+        return self._shapes.get_through(self._find_key(split, scope), bind)
+
+    def _find_key(self, split: SplitText, scope: tuple[Any, ...]) -> tuple[Any, ...]:
+        """Return the key of the text's shape, with the values of the lists that cannot be parameters."""
+        key: tuple[Any, ...] = split.shape, scope
+        while (shape := self._shapes.peek(key)) is not None and shape.pinned:
+            key = (*key, tuple([split.tokens[position] for position in shape.pinned]))
+        return key
+
+    def note_compiled(
+        self, split: SplitText, scope: tuple[Any, ...], is_valid: Callable[[], bool]
+    ) -> frozenset[int] | Declined:
+        """Record that a text was compiled, and return the indexes of the lists that a new template should replace.
+
+        If no template should be made, return the reason why the text had none.
+        """
+        if (shape := self._shapes.peek(key := self._find_key(split, scope))) is None:
+            self._shapes.put(key, _Shape(split.tokens, is_valid))
+            return Declined("it was the first query of its shape to be compiled")
+        if shape.is_outdated:
+            shape = self._shapes.put(key, _Shape(shape.first_tokens, is_valid, shape.varied))
+        shape.varied |= {index for index in split.places if shape.first_tokens[index] != split.tokens[index]}
+        if shape.template is not None and len(shape.template.slots) == len(shape.varied):
+            return Declined("a literal does not convert exactly to the type that the template has for it")
+        if shape.failures >= limits.PLAN_TEMPLATE_FAILURES_MAX:
+            return Declined(shape.last_failure)
+        if not shape.varied and shape.first_tokens == split.tokens:
+            return Declined("no other text of its shape has been compiled")
+        return frozenset(shape.varied)
+
+    def add(
+        self, split: SplitText, scope: tuple[Any, ...], template: PlanTemplate | Refusal, is_valid: Callable[[], bool]
+    ) -> None:
+        """Keep a plan template for the texts of this one's shape, or count a failed attempt to make one.
+
+        After a failure, the lists that have caused it divide the shape. If they are not known even at the last attempt,
+        they are taken to be those that are not simply compared with something.
+        """
+        if (shape := self._shapes.peek(self._find_key(split, scope))) is None:
+            return
+        if isinstance(template, PlanTemplate):
+            shape.template, shape.is_valid = template, is_valid
+            return
+        shape.failures, shape.last_failure = shape.failures + 1, template.reason
+        blamed = set(template.tokens)
+        if not blamed and shape.failures == limits.PLAN_TEMPLATE_FAILURES_MAX:
+            blamed = {index for index in shape.varied if not split.places[index].is_operand}
+        if split.is_insert and not split.comments:
+            return  # Inserted values rarely repeat, and a shape for each of them would crowd out the others.
+        if blamed and (len(blamed) < len(split.places) or split.comments):
+            shape.pinned = tuple(blamed)
+
+
+def make_template(
+    split: SplitText,
+    varied: frozenset[int],
+    compiled: CompiledStatement,
+    state: ClusterState,
+    compile_text: Compile,
+    view: SessionView,
+) -> PlanTemplate | Refusal:
+    """Make a plan template by compiling the text with parameters for the lists at the ``varied`` indexes.
+
+    ``compiled`` is what the compiler made of the text itself, and ``compile_text`` compiles for ``view``. Refuse if the
+    statement is unsuitable, or if filling the template with the text's own literals does not give an equivalent plan.
+    """
+    if (AccessPath.LITERAL_ROWS, TAKEN) in compiled.path_notes:
+        # That path gives columns of values, which cannot be compared with rows of parameters.
+        by_grammar = replace(view, settings=close_paths(view.settings, AccessPath.LITERAL_ROWS))
+        try:
+            (compiled,) = compile_text(split.text, (), view=by_grammar)
+        except CrateError:
+            return Refusal(_NEEDS_VALUES)
+    if compiled.text != split.get_statement() or (split.comments and not has_real_comments(split)):
+        return Refusal("its comments cannot be told from its other text")
+    notes = {key: None for key in compiled.path_notes if key[0] != AccessPath.PLAN_TEMPLATES}
+    compiled = replace(compiled, path_notes=notes | {(AccessPath.PLAN_TEMPLATES, TAKEN): None})
+    fixed = tuple((index, split.tokens[index]) for index in split.places if index not in varied)
+    if not varied:
+        return PlanTemplate(compiled, (), fixed)
+    if compiled.parameter_types:
+        return Refusal("it has parameters beside the literals that vary", varied)
+    if not isinstance(compiled.plan, QueryPlan | InsertPlan):
+        return Refusal("it updates or deletes rows", varied)
+    literals = [(index, token_index) for index in sorted(varied) for token_index in split.list_literals(index)]
+    try:
+        generic = _compile_with_parameters(split, literals, compile_text, view)
+        if not isinstance(generic.plan, QueryPlan | InsertPlan):
+            raise Unsuitable(_NEEDS_VALUES)
+        converters: dict[int, list[Converter]] = {index: [] for index, _ in literals}
+        for number, ((index, literal), target) in enumerate(zip(literals, generic.parameter_types, strict=True)):
+            if (converter := choose_converter(split, index, literal, target, view)) is None:
+                raise Unsuitable("the meaning of a literal of this type depends on its value", [number])
+            converters[index].append(without_finer_digits(converter) if number in generic.key_parameters else converter)
+        plan, constants = extract_constants(generic.plan, generic.parameter_types)
+        if isinstance(plan, InsertPlan):
+            check_inserted_values(plan)
+        shared = replace(
+            generic,
+            plan=plan,
+            parameter_types=(),
+            raw_parameters=frozenset(),
+            key_parameters={},
+            cuts_intervals=False,
+            path_notes=compiled.path_notes,
+        )
+        template = PlanTemplate(
+            shared, tuple((key, tuple(key_converters)) for key, key_converters in converters.items()), fixed, constants
+        )
+        if (bound := template.bind(split)) is None:
+            return Refusal("a literal does not convert exactly to the type of its parameter")
+        filled = replace(bound, plan=fill_in(plan, bound.literals, state), literals=())
+        if is_equivalent(fold_inserted_values(filled), fold_inserted_values(compiled)):
+            return template
+        if bound.columns != compiled.columns:
+            return Refusal("the name or type of a result column depends on a literal that varies")
+        return Refusal(_NEEDS_VALUES)
+    except Unsuitable as unsuitable:
+        return Refusal(str(unsuitable), frozenset(literals[number][0] for number in unsuitable.parameters))
+    except (CrateError, RecursionError):
+        return Refusal("a literal that varies stands where no parameter can")
+
+
+def _compile_with_parameters(
+    split: SplitText, literals: list[tuple[int, str]], compile_text: Compile, view: SessionView
+) -> CompiledStatement:
+    """Compile the text with a parameter for each of these literals, which come with the indexes of their tokens."""
+    replacements: dict[int, list[str]] = {}
+    types: list[DataType | None] = []
+    for index, literal in literals:
+        kind, is_operand, before = kind_of(literal), split.places[index].is_operand, split.pieces[index]
+        if split.places[index].is_stored:
+            types.append(None)
+        elif kind is Kind.TEXT:
+            types.append(INTERVAL if is_added_interval(before, literal) else None)
+        elif (own_type := NUMBER_TYPES[kind]) != DOUBLE:
+            types.append(None if is_operand else own_type)  # An operand takes the type of the other side.
+        elif is_operand or not view.is_postgres or _IN_TO_TIMESTAMP.search(before):
+            types.append(DOUBLE)
+        else:
+            raise Unsuitable("a decimal literal that varies is part of a computation", [len(types)])
+        replacements.setdefault(index, []).append(f"{'-' * has_operator(split, index, literal)}${len(types)}")
+    generic, *others = compile_text(text := replace_literals(split, replacements), types)
+    if others or not generic.is_cacheable or len(generic.parameter_types) != len(types):
+        raise Unsuitable(_NEEDS_VALUES)
+    if generic.search_parameters:
+        raise Unsuitable("the text of a search decides the plan", generic.search_parameters)
+    # Unlike a parameter, a string does not take the length of the varchar that it is stored in.
+    unbounded = [
+        TEXT if data_type.kind == TypeKind.TEXT and data_type.length else None for data_type in generic.parameter_types
+    ]
+    if any(unbounded):
+        return compile_text(text, [declared or other for declared, other in zip(types, unbounded, strict=True)])[0]
+    return generic

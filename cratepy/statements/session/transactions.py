@@ -1,0 +1,114 @@
+"""Implements BEGIN, COMMIT, ROLLBACK and savepoints.
+
+They maintain the status that clients expect, and warn when a write is not undone (decision 0027).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+from cratepy import limits
+from cratepy.errors import InFailedTransaction, TooManyRequests, UnsupportedFeature
+from cratepy.execution.results import Result
+from cratepy.model.plan.plans import CompiledStatement, TransactionPlan
+from cratepy.model.settings.session_settings import DUMP, ROLLBACK_AFTER_WRITES, TRANSACTION_READ_ONLY
+from cratepy.statements.session.transaction_block import TransactionBlock
+
+if TYPE_CHECKING:
+    from cratepy.statements.session.session import Session
+
+ROLLBACK_WARNING: Final = "there are no transactions: what was written since BEGIN stays written"
+
+
+async def run_transaction_statement(
+    session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]
+) -> Result:
+    """Execute BEGIN, COMMIT, ROLLBACK or a savepoint statement on the session, without undoing any write."""
+    plan, status = compiled.plan, session.transaction_status
+    assert isinstance(plan, TransactionPlan)
+    if status == "E" and plan.action not in ("commit", "rollback", "rollback_to"):
+        raise InFailedTransaction("current transaction is aborted, commands ignored until end of transaction block")
+    if status == "I" and plan.action not in ("begin", "set_default"):
+        warning: str | None = "there is no transaction in progress"
+        if plan.action == "set" and session.is_in_script:
+            warning = _change_block(session, plan)
+        elif plan.action in ("commit", "rollback") and session.has_pending_settings:
+            if plan.action == "rollback":
+                session.roles.roll_back_request()
+            session.end_local_settings()
+    elif plan.action in ("commit", "rollback"):
+        was_read_only = session.settings.is_read_only
+        warning = await _end_block(session, is_rollback=plan.action == "rollback" or status == "E")
+        if plan.is_chained:
+            _change_block(session, TransactionPlan(action="begin", is_read_only=was_read_only))
+    elif plan.action == "set_snapshot":
+        if session.settings.dump_mode != DUMP or session.services.dump_holds is None:
+            raise UnsupportedFeature("SET TRANSACTION SNAPSHOT is supported only in the sessions of pg_dump")
+        await session.services.dump_holds.import_snapshot(session, plan.name or "")
+        warning = None
+    else:
+        warning = _change_block(session, plan)
+    return Result(rowcount=0, warnings=(warning,) if warning else ())
+
+
+async def _end_block(session: Session, *, is_rollback: bool) -> str | None:
+    """End the transaction block, and return a warning for the client or None. The block also ends if this raises."""
+    block = session.transaction_block
+    try:
+        return _roll_back(session, depth=0, since=0) if is_rollback else None
+    finally:
+        for table_uuid in block.written.tables:
+            session.services.committed.add(table_uuid)
+        session.transaction_status = "I"
+        session.transaction_block = TransactionBlock()
+        session.end_local_settings()
+        session.end_dump()
+        await session.close_cursors(holdable=False)
+
+
+def _roll_back(session: Session, *, depth: int, since: int) -> str | None:
+    """Return to the role of BEGIN or of a savepoint, and report the changes after the first ``since``, which stay.
+
+    The report is a warning, or UnsupportedFeature if the session has asked for an error.
+    """
+    session.roles.roll_back(depth)
+    session.follow_roles()
+    staying = session.transaction_block.describe_changes(since)
+    if staying and session.settings.show(ROLLBACK_AFTER_WRITES) == "error":
+        raise UnsupportedFeature(f"ROLLBACK has undone nothing, because {staying}")
+    return ROLLBACK_WARNING if staying else None
+
+
+def _change_block(session: Session, plan: TransactionPlan) -> str | None:
+    """Apply a transaction statement other than COMMIT or ROLLBACK to the session.
+
+    Return a warning for the client, or None.
+    """
+    block, mode = session.transaction_block, "on" if plan.is_read_only else "off"
+    if plan.is_read_only is not None and plan.action == "set_default":
+        session.settings.set("default_transaction_read_only", mode)
+    elif plan.is_read_only is not None:
+        session.settings.set_local(TRANSACTION_READ_ONLY, mode)
+        session.has_pending_settings = True
+    match plan.action:
+        case "begin" if session.transaction_status == "T":
+            return "there is already a transaction in progress"
+        case "begin":
+            session.transaction_status = "T"
+            session.roles.save(depth=0)
+        case "savepoint":
+            if len(block.savepoints) >= limits.SAVEPOINTS_MAX:
+                raise TooManyRequests(f"A transaction block has at most {limits.SAVEPOINTS_MAX} savepoints")
+            block.savepoints.append((plan.name, block.change_count))
+            session.roles.save(depth=len(block.savepoints))
+            block.local_settings[len(block.savepoints)] = session.settings.save().local
+        case "release":
+            del block.savepoints[block.find_savepoint(plan.name) :]
+        case "rollback_to":
+            del block.savepoints[block.find_savepoint(plan.name) + 1 :]
+            session.transaction_status = "T"
+            if (local := block.local_settings.get(len(block.savepoints))) is not None:
+                session.settings.restore_local(local)
+            return _roll_back(session, depth=len(block.savepoints), since=block.savepoints[-1][1])
+    return None
