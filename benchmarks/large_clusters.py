@@ -13,7 +13,8 @@ from typing import Final
 
 import psutil
 
-from cratepy import limits, machine
+from cratepy import limits
+from cratepy.resources import machine
 from harness.installs import InstalledCluster
 from harness.processes import Node, SqlError, polls
 

@@ -24,9 +24,9 @@ import numpy as np
 import psutil
 import pyarrow as pa
 
-from cratepy.clock import SystemClock
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.runtime.clock import SystemClock
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore

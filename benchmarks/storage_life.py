@@ -25,9 +25,9 @@ from benchmarks.storage_common import (
     events,
     one_core,
 )
-from cratepy.clock import SystemClock
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.cluster.routing import IdGenerator
+from cratepy.runtime.clock import SystemClock
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore
 

@@ -32,7 +32,7 @@ CAST_COLUMN_VALUES_MIN: Final = 48
 #: Expansions of WITH queries and views in one statement. Each can refer to others twice, so the count can grow
 #: exponentially.
 QUERY_EXPANSIONS_MAX: Final = 500
-#: The step budget for compiling a statement (``cratepy.work_budget``): a base, an allowance for each character of
+#: The step budget for compiling a statement (``cratepy.resources.work_budget``): a base, an allowance for each character of
 #: the statement and its views, and a maximum. A step takes about three microseconds.
 COMPILE_BASE_STEPS: Final = 300_000
 COMPILE_STEPS_PER_CHAR: Final = 100
@@ -136,7 +136,7 @@ ROUNDED_KEYS_MAX: Final = 2_048
 ROUNDED_KEYS_PER_READ_MAX: Final = 100_000
 #: Keys that are read on the event loop, at some 5 µs each; more are read on a worker thread.
 GET_INLINE_KEYS: Final = 128
-#: The estimated work, in nanoseconds, that one attempt may do on the event loop (``cratepy.work_budget``).
+#: The estimated work, in nanoseconds, that one attempt may do on the event loop (``cratepy.resources.work_budget``).
 INLINE_WORK_NS: Final = 4_000_000
 #: The same for a lookup by key, of which one request can make many.
 INLINE_LOOKUP_WORK_NS: Final = 512 * KIB

@@ -32,7 +32,7 @@ SERVERS: Final = 3
 USUAL_MODULES: Final = (
     "cratepy.execution.external.arrow_columns",
     "cratepy.execution.promql.stages",
-    "cratepy.loop_thread",
+    "cratepy.runtime.loop_thread",
     "cratepy.telemetry.decoders.line_protocol.batches",
     "cratepy.telemetry.api.handlers",
     "datafusion",

@@ -7,7 +7,7 @@ import uuid
 
 
 class FakeClock:
-    """A :class:`cratepy.clock.Clock` for tests.
+    """A :class:`cratepy.runtime.clock.Clock` for tests.
 
     Time moves only on :meth:`advance`, and the same seed gives the same random values.
     """

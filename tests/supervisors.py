@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import trio
 
-from cratepy.background import TaskSupervisor
 from cratepy.errors import Condition, CrateError, first_cause
+from cratepy.runtime.background import TaskSupervisor
 from tests.fake_clock import FakeClock
 
 

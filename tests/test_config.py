@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from cratepy.config import (
+from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
+from cratepy.model.settings.node_settings import (
     KNOWN_WITHOUT_EFFECT,
     NODE_SETTINGS,
     ConfigError,
     PortRange,
     load_config,
 )
-from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 
 
 def test_a_single_node_needs_no_option() -> None:

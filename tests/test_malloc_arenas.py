@@ -7,12 +7,12 @@ import sys
 
 import pytest
 
-from cratepy import portability
+from cratepy.runtime import portability
 
 #: Eight threads hold 8 MiB each and free it. Freeing the first, larger block makes glibc serve the others from arenas.
 SCRIPT = """
 import ctypes, threading
-from cratepy import portability
+from cratepy.runtime import portability
 portability.limit_malloc_arenas(2)
 bytes(16 << 20)
 before, barrier = portability.private_memory_bytes(), threading.Barrier(8)

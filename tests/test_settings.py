@@ -9,7 +9,6 @@ import pytest
 from cratepy import limits
 from cratepy.cluster.allocation.gateway import GatewayOptions
 from cratepy.cluster.coordination.settings import CoordinationSettings
-from cratepy.config import NODE_SETTINGS, load_config
 from cratepy.errors import SQLParseError
 from cratepy.execution.system.information_schema import table_settings
 from cratepy.model.cluster.watermarks import LEVELS
@@ -17,11 +16,12 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings import access_paths
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.model.settings.cluster_values import parse_cluster_value
+from cratepy.model.settings.declarations import Setting, SettingScope
 from cratepy.model.settings.no_effect import find_no_effect_warnings
+from cratepy.model.settings.node_settings import NODE_SETTINGS, load_config
 from cratepy.model.settings.table_settings import TABLE_SETTINGS
 from cratepy.server.cli import main
 from cratepy.server.cli.commands.settings_list import all_settings
-from cratepy.settings import Setting, SettingScope
 from cratepy.sql.analyze.admin.settings import table_setting
 from cratepy.statements.session.session_settings import SessionSettings
 

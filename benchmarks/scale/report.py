@@ -17,7 +17,7 @@ from benchmarks.scale.day import compare_days
 from benchmarks.scale.growing import compare_cluster_sizes
 from benchmarks.scale.one_host import compare_one_host
 from benchmarks.scale.options import Options
-from cratepy import machine
+from cratepy.resources import machine
 from harness.installs import InstalledCluster
 
 #: Enough connections that the kernel is unlikely to give one process nearly all of them.

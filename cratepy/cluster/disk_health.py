@@ -17,7 +17,7 @@ from typing import Final
 
 import trio
 
-from cratepy.background import Pause, Task, TaskSupervisor
+from cratepy.runtime.background import Pause, Task, TaskSupervisor
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 
 #: The interval between probes, and the time that one probe may take.

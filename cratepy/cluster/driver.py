@@ -68,7 +68,7 @@ from cratepy.cluster.state.state_saver import Done
 from cratepy.cluster.transport.transport import Transport
 from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 logger = logging.getLogger(__name__)
 ACTION: Final = "cluster/coordination"

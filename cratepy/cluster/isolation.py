@@ -13,8 +13,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from cratepy import limits
-from cratepy.background import Task, TaskSupervisor
 from cratepy.cluster.transport.transport import Transport
+from cratepy.runtime.background import Task, TaskSupervisor
 
 
 class IsolationMonitor:

@@ -9,10 +9,10 @@ from __future__ import annotations
 from operator import attrgetter
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.model.cluster.machines import is_surplus
 from cratepy.model.cluster.state import ClusterState, NodeInfo
-from cratepy.records import dataclass
+from cratepy.runtime.clock import Clock
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

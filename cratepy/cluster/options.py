@@ -10,7 +10,7 @@ from typing import Any
 from cratepy.cluster.allocation.gateway import GatewayOptions
 from cratepy.cluster.coordination.settings import CoordinationSettings
 from cratepy.cluster.transport.security import TransportSecurity
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

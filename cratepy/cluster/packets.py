@@ -14,8 +14,8 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.cluster.coordination.messages import Message, Publish
 from cratepy.cluster.state.diff import StateDiff
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.model.cluster.state import ClusterState
+from cratepy.support.decoders import make_msgpack_decoder
 
 replace = msgspec.structs.replace
 

@@ -19,8 +19,6 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, TaskSupervisor
-from cratepy.clock import Clock
 from cratepy.cluster.allocation.gateway import Gateway
 from cratepy.cluster.coordination.coordinator import Coordinator, Mode
 from cratepy.cluster.coordination.messages import Event, HealthChanged, ModeChanged, StepDown
@@ -44,6 +42,8 @@ from cratepy.model.cluster.commands import Command, ReportMirrors
 from cratepy.model.cluster.new_types import refuse_new_types
 from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo, TableState
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
+from cratepy.runtime.background import Pause, TaskSupervisor
+from cratepy.runtime.clock import Clock
 from cratepy.storage.io.filesystem import FileSystem
 
 logger = logging.getLogger(__name__)

@@ -15,7 +15,6 @@ from typing import Any, Final
 import pyarrow as pa
 import trio
 
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, JobKilled, OutcomeUnknown, StaleRouting
 from cratepy.execution.bound_statement import StatementKind, bind_statement
@@ -31,7 +30,6 @@ from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.writes.admission import WriteAdmission
 from cratepy.execution.writes.routing.pending import Outcome, PendingWrite, resolve_outcome
 from cratepy.execution.writes.write_service import WriteService
-from cratepy.future import Future
 from cratepy.model.plan.plans import (
     CompiledStatement,
     DeletePlan,
@@ -42,6 +40,8 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
 )
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
+from cratepy.runtime.clock import Clock
+from cratepy.runtime.future import Future
 
 #: Runs a statement within its job, retrying while its routing is stale. The caller finishes the job.
 RunStatement = Callable[[Job, CompiledStatement, StatementContext], Awaitable[Result]]

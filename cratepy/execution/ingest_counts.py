@@ -16,8 +16,8 @@ import msgspec
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.model.catalog.roles import Access
+from cratepy.runtime.clock import Clock
 
 _log = logging.getLogger(__name__)
 

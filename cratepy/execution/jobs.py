@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.errors import Condition, CrateError, JobKilled, StatementTimeout, TooManyRequests, first_cause
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.job_metrics import CompletionEvent, DurationHistogram, PathCounts
@@ -32,6 +31,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_error
 from cratepy.model.plan.plans import CompiledStatement, StatementContext
 from cratepy.model.settings.access_paths import PathNotes, add_notes
+from cratepy.runtime.clock import Clock
 
 if TYPE_CHECKING:
     from cratepy.execution.scan.materialized_rows import MaterializedRows

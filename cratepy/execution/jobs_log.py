@@ -17,8 +17,6 @@ from typing import Any, Final
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause
-from cratepy.clock import Clock
 from cratepy.errors import CrateError
 from cratepy.execution.job_metrics import PathOutcomes
 from cratepy.execution.local_view import JobEntry, JobLogEntry
@@ -27,8 +25,10 @@ from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.masking import mask_error, split_secrets
 from cratepy.model.plan.job_filters import JobFilter
 from cratepy.model.plan.plans import StatementContext
-from cratepy.records import dataclass
-from cratepy.work_budget import leave_event_loop
+from cratepy.resources.work_budget import leave_event_loop
+from cratepy.runtime.background import Pause
+from cratepy.runtime.clock import Clock
+from cratepy.support.records import dataclass
 
 logger = logging.getLogger(__name__)
 #: The logger of the persistent filter, under CrateDB's name. A filter is a request for these lines at any log level.

@@ -50,7 +50,7 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
 )
 from cratepy.model.settings.access_paths import AccessPath, Declined, is_forced, may_try, run_path, take_path
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.execution.engine.engine import Engine

@@ -14,16 +14,16 @@ from dataclasses import field
 from functools import partial
 from typing import TYPE_CHECKING
 
-from cratepy.background import Task, TaskStatus
 from cratepy.execution.ingest_counts import IngestCount
 from cratepy.execution.job_metrics import PathOutcomes
 from cratepy.model.cluster.rule_states import GroupState
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.plan.plans import PreparePlan
-from cratepy.records import dataclass
-from cratepy.scheduler import Usage
+from cratepy.resources.scheduler import Usage
+from cratepy.runtime.background import Task, TaskStatus
 from cratepy.shards.replication.replicas import RecoveryProgress
 from cratepy.storage.io.tracked_files import DeletedFiles
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.cluster.missing_nodes import MissingNode

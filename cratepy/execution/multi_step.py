@@ -25,7 +25,7 @@ from cratepy.model.plan.plans import (
     UpdatePlan,
 )
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.tasks import run_in_thread
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.types.data_types import DataType, Field, TypeKind, array_of
 
 RunStep = Callable[[Plan, StatementContext], Awaitable[Result]]

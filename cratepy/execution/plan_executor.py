@@ -11,7 +11,6 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError, NoMaster, PublicationTimeout, RequestTimeout, StaleRouting, VersionConflict
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
@@ -108,6 +107,7 @@ from cratepy.model.plan.scanned_tables import find_scanned_tables
 from cratepy.model.settings.cluster_settings import AUDIT_ENABLED
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.clock import Clock
 from cratepy.shards.mirroring.mirror_service import MirrorService
 from cratepy.shards.primary.write_barrier import wait_for_earlier_writes
 from cratepy.shards.snapshots.snapshot_service import SnapshotService

@@ -20,7 +20,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.batches import batch_bytes, estimate_rows_bytes
 from cratepy.model.plan.plans import QueryPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: The ``rowcount`` of a statement that has no row count (ALTER), or of a stream that has not been read.
 UNKNOWN_ROWS = -1

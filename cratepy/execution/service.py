@@ -19,8 +19,7 @@ import pyarrow as pa
 import trio
 from msgspec.structs import replace
 
-from cratepy import limits, machine
-from cratepy.clock import Clock
+from cratepy import limits
 from cratepy.cluster.missing_nodes import MissingNodeTracker
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
@@ -88,10 +87,12 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.plan.relations import RowCount
 from cratepy.outbound.access_policy import ExternalAccessPolicy
-from cratepy.scheduler import CURRENT_USER
+from cratepy.resources import machine
+from cratepy.resources.scheduler import CURRENT_USER
+from cratepy.runtime.clock import Clock
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.service import ShardServices
-from cratepy.tasks import run_in_thread
 
 if TYPE_CHECKING:
     from cratepy.execution.writes.batches.inserter import BatchInserter

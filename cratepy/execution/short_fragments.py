@@ -5,7 +5,7 @@ This is the one driver of short fragments, those of SQL and of PromQL alike, for
 A trip to a thread costs as much as a small query. Worse, a thread and the event loop hand the interpreter's lock back
 and forth at every call of NumPy or of the kernel, so that many clients together got fewer answers than one.
 
-Both places run the same function, which announces its work before it does it (:mod:`cratepy.work_budget`). On a
+Both places run the same function, which announces its work before it does it (:mod:`cratepy.resources.work_budget`). On a
 thread that work is only counted. If it was little, the program's next execution is tried on the event loop, where it is
 interrupted before it exceeds ``limits.INLINE_WORK_NS``, as cold blocks or a wider range of time may make it.
 Binding, and the imports of a first execution, therefore never hold the event loop.
@@ -29,7 +29,7 @@ from cratepy.execution.scan.programs import FragmentProgram, Pace, bind_fragment
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Relation
 from cratepy.model.settings.access_paths import AccessPath, Declined, is_forced, run_path, take_path
-from cratepy.work_budget import NeedsWorkerThread, WorkBudget, spend_work
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget, spend_work
 
 if TYPE_CHECKING:
     from cratepy.execution.engine.engine import Engine

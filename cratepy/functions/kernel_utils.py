@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.data_types import DataType
 from cratepy.types.fixed_width import is_fixed_width, unpack_booleans, unpack_validity, view_numbers

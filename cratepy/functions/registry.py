@@ -89,10 +89,10 @@ from cratepy.functions.scalar.time import (
 from cratepy.functions.signatures import CONSTRUCTED, Binding, Declaration, Signature, TableFunctionDeclaration, bind
 from cratepy.functions.time_series import buckets, gaps, placement, sketches, summary_accessors
 from cratepy.functions.user_functions import USER_FUNCTION, user_declaration
+from cratepy.resources.work_budget import leave_event_loop
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import DOUBLE, DataType, TypeKind, array_of
 from cratepy.types.numeric_bounds import bounded_result
-from cratepy.work_budget import leave_event_loop
 
 __all__ = [
     "Resolution",

@@ -23,7 +23,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 
 from cratepy.model.plan.expressions import Call
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.cast_rules import can_cast, common_type
 from cratepy.types.data_types import (
     DATETIME_KINDS,

@@ -12,9 +12,9 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.decoders import make_json_decoder
 from cratepy.functions.signatures import Declaration, Volatility
 from cratepy.model.catalog.catalog_objects import UserFunction, argument_types
+from cratepy.support.decoders import make_json_decoder
 from cratepy.types.arrow import from_arrow, to_arrow
 
 USER_FUNCTION: Final = "user function "

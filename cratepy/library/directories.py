@@ -12,9 +12,9 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from cratepy import portability
 from cratepy.library.exceptions import StartFailed
 from cratepy.library.launcher import Cluster
+from cratepy.runtime import portability
 
 _RECORD: Final = "cluster.json"
 #: The default of the setting ``cluster.name``.

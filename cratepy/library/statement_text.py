@@ -9,7 +9,7 @@ from collections.abc import Iterator, Mapping
 from pathlib import PurePath
 from typing import Any, Final
 
-from cratepy.nested_comments import blank_nested_comments
+from cratepy.support.nested_comments import blank_nested_comments
 
 #: One token. A quote or a comment that is never closed takes the rest of the text, which the node then refuses.
 _TOKEN: Final = re.compile(

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from cratepy import limits
 from cratepy.model.token_secrets import TOKEN_PREFIX, TOKEN_SECRET
-from cratepy.nested_comments import blank_nested_comments
+from cratepy.support.nested_comments import blank_nested_comments
 
 _STARS: Final = "********"
 MASK: Final = f"'{_STARS}'"

@@ -28,7 +28,7 @@ from typing import Final, Literal
 from cratepy.errors import MissingPrivilege, RemoteFailed
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.cluster.repositories import Authority
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: A NAT64 gateway forwards these to the IPv4 address in their last four bytes (RFC 6052).
 _NAT64: Final = ip_network("64:ff9b::/96")

@@ -18,7 +18,7 @@ from typing import Any, Final
 import asyncpg
 
 from cratepy.model.plan.external import SSL_MODES
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _OPTIONAL_TLS: Final = ("allow", "prefer")
 

@@ -22,8 +22,8 @@ from cratepy.model.cluster.rule_states import Alert, Identity, read_identity
 from cratepy.model.cluster.state import ClusterState
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.outbound.http_client import send_post
-from cratepy.portability import private_file
 from cratepy.protocols.promql.alerts import encode_for_alertmanager, encode_for_webhook, with_plain_names
+from cratepy.runtime.portability import private_file
 
 
 def find_authority(state: ClusterState, receiver: Receiver) -> Authority:

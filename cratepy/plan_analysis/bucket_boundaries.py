@@ -32,7 +32,7 @@ from cratepy.plan_analysis.time_conversions import (
     time_argument,
 )
 from cratepy.plan_analysis.volatility import is_foldable
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT, DATE, DATETIME_KINDS, TIMESTAMP, TypeKind
 from cratepy.types.temporal import MICROS, days_from_civil
 from cratepy.types.time_spans import EARLIEST, END, Spans, unite

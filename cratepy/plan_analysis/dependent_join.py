@@ -86,7 +86,7 @@ from cratepy.model.plan.walk import (
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.row_order import ARRIVAL
 from cratepy.plan_analysis.subquery_effects import split_outer_equality
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN, FLOAT_KINDS, TEXT, DataType, Field, TypeKind
 
 #: The kinds of values that the engine cannot compare itself.

@@ -10,7 +10,6 @@ import functools
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import PreparedExpression, prepare_expression
 from cratepy.functions.registry import declaration_of
@@ -20,7 +19,8 @@ from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.model.plan.relations import PartitionColumn
 from cratepy.model.plan.walk import expression_key, has_columns, subexpressions
 from cratepy.plan_analysis.volatility import is_foldable
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import DATETIME_KINDS, INTEGER_KINDS, TypeKind
 
 #: Earlier versions gave other results for some calls of these functions, and rows may be in partitions of those values.

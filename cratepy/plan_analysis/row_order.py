@@ -53,7 +53,7 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.plan_analysis.subquery_effects import has_one_row_at_most
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT
 
 #: The name of the column that numbers the rows of a recursive query as they arrive. Its window must not be given

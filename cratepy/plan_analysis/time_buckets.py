@@ -17,7 +17,7 @@ from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.model.plan.walk import has_columns
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import intervals
 from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind
 from cratepy.types.temporal import (

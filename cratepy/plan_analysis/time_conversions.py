@@ -11,7 +11,7 @@ from typing import Final
 
 from cratepy.functions.scalar.time.zones import CAST_IN_ZONE, TRUNCATE_IN_ZONE
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import (
     BIGINT,
     DATETIME_KINDS,

@@ -10,11 +10,12 @@ from typing import Final
 
 import trio
 
-from cratepy import limits, machine
-from cratepy.background import Task, TaskSupervisor
-from cratepy.caches import sweep_dropped_tables, sweep_plan_details
+from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.execution.engine.engine import Engine
+from cratepy.resources import machine
+from cratepy.resources.caches import sweep_dropped_tables, sweep_plan_details
+from cratepy.runtime.background import Task, TaskSupervisor
 from cratepy.types.memory_checks import release_free_memory
 
 #: A node that uses less than this fraction of one processor counts as idle.

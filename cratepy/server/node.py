@@ -30,9 +30,7 @@ from functools import partial
 
 import trio
 
-from cratepy import CRATEDB_VERSION, __version__, limits, machine
-from cratepy.background import Task
-from cratepy.clock import Clock
+from cratepy import CRATEDB_VERSION, __version__, limits
 from cratepy.cluster.allocation.gateway import GatewayOptions
 from cratepy.cluster.coordination.settings import CoordinationSettings
 from cratepy.cluster.options import ClusterOptions, SeedOptions
@@ -42,13 +40,17 @@ from cratepy.cluster.state.state_log import StateDamaged
 from cratepy.cluster.transport.cluster_secret import from_secret
 from cratepy.cluster.transport.network import TcpNetwork
 from cratepy.cluster.transport.security import SecurityError, TransportSecurity, from_files, is_loopback
-from cratepy.config import NodeConfig
 from cratepy.errors import CrateError
-from cratepy.loop_priority import LOOP_PRIORITY
 from cratepy.model.catalog.roles import Role
 from cratepy.model.cluster.machines import format_process_name
 from cratepy.model.cluster.state import ClusterState, format_address
+from cratepy.model.settings.node_settings import NodeConfig
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.resources import machine
+from cratepy.runtime.background import Task
+from cratepy.runtime.clock import Clock
+from cratepy.runtime.loop_priority import LOOP_PRIORITY
+from cratepy.runtime.tasks import run_with_priority
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientCertificates, ClientTls
 from cratepy.server.auth.first_user import create_first_user, read_first_user
@@ -66,7 +68,6 @@ from cratepy.server.processes.systemd import ServiceManager
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.statements.session.temporary_relations import sweep_temporary_tables
-from cratepy.tasks import run_with_priority
 from cratepy.telemetry.alerts.service import RuleService
 from cratepy.telemetry.api.routes import load_promql
 from cratepy.telemetry.ingest.calls import IngestLoad

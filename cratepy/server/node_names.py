@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.clock import Clock
+from cratepy.runtime.clock import Clock
 
 MOUNTAINS: Final = (
     "Grossglockner", "Wildspitze", "Weisskugel", "Grossvenediger", "Hochfeiler", "Zuckerhuetl", "Ankogel", "Hochkoenig",

@@ -14,8 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from cratepy import limits, machine
-from cratepy.clock import Clock
+from cratepy import limits
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, TemporaryRelationLost, UnsupportedFeature
 from cratepy.execution.bound_statement import bind_statement
@@ -43,7 +42,10 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.settings.access_paths import add_notes
 from cratepy.outbound.access_policy import ExternalAccessPolicy
-from cratepy.scheduler import Scheduler
+from cratepy.resources import machine
+from cratepy.resources.scheduler import Scheduler
+from cratepy.resources.work_budget import budget_for_compiling
+from cratepy.runtime.clock import Clock
 from cratepy.shards.lifecycle.planner_statistics import PlannerStatistics
 from cratepy.shards.lifecycle.row_counts import RowCounts
 from cratepy.shards.service import ShardServices
@@ -70,7 +72,6 @@ from cratepy.types.registry import type_oid
 from cratepy.upkeep.backups.schedule import BackupSchedule
 from cratepy.upkeep.views.history import ViewHistory
 from cratepy.upkeep.views.refresh import ViewRefresher
-from cratepy.work_budget import budget_for_compiling
 
 #: The fraction of the process's memory for each of the engine's two pools, and the largest fraction on a node with
 #: little memory.

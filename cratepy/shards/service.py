@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import trio
 
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.outbound.access_policy import ExternalAccessPolicy
-from cratepy.scheduler import Scheduler
+from cratepy.resources.scheduler import Scheduler
+from cratepy.runtime.clock import Clock
 from cratepy.shards.cold.cold_service import ColdService
 from cratepy.shards.lifecycle.build_problems import BuildProblems
 from cratepy.shards.lifecycle.file_release import FileReleaser

@@ -15,7 +15,6 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import Pause, Task
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, RequestTimeout, UnsupportedFeature
 from cratepy.execution.job_metrics import CompletionEvent
@@ -28,6 +27,7 @@ from cratepy.model.plan.audit_events import AuditEvent
 from cratepy.model.plan.plans import CommandPlan
 from cratepy.model.settings.cluster_settings import AUDIT_ENABLED, AUDIT_SLOW_THRESHOLD
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.background import Pause, Task
 from cratepy.statements.audit.entries import INSERT_ENTRY, TABLE_LAYOUT, Actor, AuditEntry
 from cratepy.statements.audit.problems import AuditProblems
 from cratepy.statements.audit.saved_entries import SavedEntries

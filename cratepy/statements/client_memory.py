@@ -19,10 +19,11 @@ from collections.abc import Callable
 
 import trio
 
-from cratepy import limits, machine
+from cratepy import limits
 from cratepy.errors import TooManyRequests
 from cratepy.protocols.decoding.allowances import MemoryPool
-from cratepy.records import dataclass
+from cratepy.resources import machine
+from cratepy.support.records import dataclass
 from cratepy.types.memory_checks import NODE_MEMORY, share_of_memory
 
 

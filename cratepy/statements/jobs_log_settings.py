@@ -11,7 +11,6 @@ from collections.abc import Mapping
 from typing import Any
 
 from cratepy import limits
-from cratepy.background import Task
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
 from cratepy.execution.engine.constants import fold
@@ -22,7 +21,7 @@ from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.job_filters import JobFilter
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS
 from cratepy.model.settings.cluster_values import parse_cluster_value
-from cratepy.settings import (
+from cratepy.model.settings.declarations import (
     JOBS_LOG_EXPIRATION,
     JOBS_LOG_FILTER,
     JOBS_LOG_PERSISTENT_FILTER,
@@ -30,6 +29,7 @@ from cratepy.settings import (
     JOBS_LOG_SIZE,
     STATS_ENABLED,
 )
+from cratepy.runtime.background import Task
 from cratepy.sql.analyze.admin.job_filters import compile_job_filter
 
 logger = logging.getLogger(__name__)

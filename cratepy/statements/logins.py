@@ -10,7 +10,7 @@ from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.roles import Role
 from cratepy.model.token_secrets import TOKEN_PREFIX, digest_secret
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,10 +21,10 @@ import google_crc32c
 import msgspec
 
 from cratepy import limits
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.term_history import Terms
+from cratepy.support.decoders import make_msgpack_decoder
 
 FORMAT: Final = 1
 NAME: Final = "manifest"

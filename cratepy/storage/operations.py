@@ -13,8 +13,8 @@ import pyarrow as pa
 
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.series_rows import SeriesRows
-from cratepy.records import dataclass
 from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.support.records import dataclass
 
 #: The reason why a row was not written. "duplicate": an ``insert`` of an existing id. "conflict": the row does not have
 #: the ``expected`` (seq_no, primary_term). "missing": a ``delete`` or an ``expected`` version for a row that does not

@@ -25,11 +25,12 @@ from typing import Any, Final, TypeVar
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.errors import CopiesBehind, DiskFull, SegmentBuildFailed, ShardFailed, StaleRouting
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.model.catalog.rollups import ShardMark
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.resources.work_budget import TOO_SLOW, run_if_warm, spend_bytes
+from cratepy.runtime.clock import Clock
 from cratepy.storage.buffer.buffered_segment import BufferedSegment, LiveRange, SearchableSegment
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.statistics import combine_bounds
@@ -75,7 +76,6 @@ from cratepy.storage.text.top_k import ShortSearch
 from cratepy.storage.tombstones import read_tombstones
 from cratepy.storage.write.writer import ShardWriter
 from cratepy.types.time_spans import Spans, cover
-from cratepy.work_budget import TOO_SLOW, run_if_warm, spend_bytes
 
 T = TypeVar("T")
 Q = TypeVar("Q")

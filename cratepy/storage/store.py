@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import Final
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.errors import CrateError, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.runtime.clock import Clock
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.cold.cache import DiskCache
 from cratepy.storage.cold.reader import ColdReader

@@ -21,10 +21,10 @@ import google_crc32c
 import msgspec
 
 from cratepy import limits
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
+from cratepy.support.decoders import make_msgpack_decoder
 
 PREFIX: Final = "tombstones-"
 FORMAT: Final = 1

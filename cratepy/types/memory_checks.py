@@ -23,10 +23,11 @@ from typing import Final
 
 import pyarrow as pa
 
-from cratepy import limits, machine
+from cratepy import limits
 from cratepy.errors import CircuitBreaking, StatementTooComplex
+from cratepy.resources import machine
+from cratepy.resources.work_budget import spend_work
 from cratepy.types.value_sizes import parsed_input_bytes
-from cratepy.work_budget import spend_work
 
 #: Parsing takes up to a hundred times the input's size, so an input below memory / this fits in a fifth of the memory.
 _UNCOUNTED_INPUT_FRACTION: Final = 512

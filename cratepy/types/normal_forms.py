@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.work_budget import spend_work
+from cratepy.resources.work_budget import spend_work
 
 _CHARACTER_NS: Final = 500
 

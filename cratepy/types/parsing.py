@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.decoders import make_json_decoder
+from cratepy.support.decoders import make_json_decoder
 from cratepy.types import intervals
 from cratepy.types.canonical_strings import parse_time_of_day
 from cratepy.types.temporal import (

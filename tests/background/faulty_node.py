@@ -12,7 +12,7 @@ from pathlib import Path
 import trio
 
 from cratepy import limits
-from cratepy.background import TaskSupervisor
+from cratepy.runtime.background import TaskSupervisor
 from cratepy.server import node
 from cratepy.server.cli import main
 
@@ -45,7 +45,7 @@ def find_unsupervised(task):
     if task is trio.lowlevel.current_task():
         return  # Reading the frames of a running coroutine can crash Python 3.11.
     frames = [frame for frame, _ in task.iter_await_frames()]
-    in_supervisor = [frame.f_globals["__name__"] == "cratepy.background" for frame in frames]
+    in_supervisor = [frame.f_globals["__name__"] == "cratepy.runtime.background" for frame in frames]
     if not any(in_supervisor) and not any(frame.f_code.co_name == "__aexit__" for frame in frames):
         yield task
     # The nurseries that a supervised round opens end with it, but a task's outer nursery outlives the rounds.

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from cratepy.background import Task
+from cratepy.runtime.background import Task
 from harness.processes import Cluster, Node, SqlError, polls
 from tests.background.unsupervised import HOSTS, NESTED, STOPPING
 from tests.processes.waiting import wait_for, wait_until_green

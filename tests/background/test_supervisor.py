@@ -7,8 +7,8 @@ import trio
 import trio.testing
 
 from cratepy import limits
-from cratepy.background import Pause, Task, TaskSupervisor, describe_error
 from cratepy.errors import BadRequest
+from cratepy.runtime.background import Pause, Task, TaskSupervisor, describe_error
 from tests.fake_clock import FakeClock
 
 

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import trio
 
-from cratepy.clock import SystemClock
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.model.cluster.state import ClusterState
+from cratepy.runtime.clock import SystemClock
 from harness.processes import free_ports
 
 

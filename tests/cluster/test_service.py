@@ -14,7 +14,6 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.clock import SystemClock
 from cratepy.cluster.coordination.messages import StepDown
 from cratepy.cluster.discovery.discovery import Discovery, PeersReply, PeersRequest
 from cratepy.cluster.service import ClusterService
@@ -26,6 +25,7 @@ from cratepy.errors import BadRequest, NoMaster, RelationAlreadyExists, Relation
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.commands import CreateTable, DropTable, SetClusterSettings, ShardsStarted, StartedCopy
 from cratepy.model.cluster.state import ClusterState
+from cratepy.runtime.clock import SystemClock
 from cratepy.storage.io.filesystem import SyncFailed
 from harness.processes import free_ports
 from tests.cluster.services import Cluster, running_cluster

@@ -21,7 +21,6 @@ import pyarrow.parquet as pq
 import trio
 
 from cratepy import limits
-from cratepy.clock import SystemClock
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, InternalError
@@ -30,6 +29,7 @@ from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.protocols.http.arrow_results import convert_column
 from cratepy.protocols.postgres.binary import binary_encoder
+from cratepy.runtime.clock import SystemClock
 from cratepy.server.http.arguments import BulkArguments, argument_types, convert_arguments, get_target_types
 from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
 from cratepy.server.statement_services import StatementServices

@@ -10,8 +10,9 @@ from typing import Any
 
 import pytest
 
-from cratepy import limits, machine
+from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.resources import machine
 from cratepy.types.memory_checks import NODE_MEMORY
 
 

@@ -17,9 +17,9 @@ from cratepy.execution.engine.sessions import ExecutionMode
 from cratepy.model.plan.plans import QueryPlan, StatementContext
 from cratepy.model.plan.relations import ExchangeInput, KeyRead, Relation, RowCount, Scan, output_columns
 from cratepy.model.plan.walk import operators
+from cratepy.resources.work_budget import budget_for_compiling
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
-from cratepy.work_budget import budget_for_compiling
 from tests.sql.plan.building import state
 
 CONTEXT = StatementContext(

@@ -16,7 +16,7 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy import limits, machine
+from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError
 from cratepy.execution.distributed.subqueries import _subquery_value
 from cratepy.execution.engine.engine import Engine
@@ -41,6 +41,7 @@ from cratepy.model.plan.relations import (
     Values,
     WindowCalculation,
 )
+from cratepy.resources import machine
 from cratepy.server.net.slices import rows_per_slice
 from cratepy.statements.client_memory import ClientMemory, KeptMemory
 from cratepy.statements.session.cursors import Cursor

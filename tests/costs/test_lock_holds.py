@@ -23,7 +23,6 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.abandonment import Abandoned
 from cratepy.errors import CrateError
 from cratepy.execution.engine.kernels import FragmentStatus, Stopped
 from cratepy.functions.aggregate import collectors
@@ -37,11 +36,12 @@ from cratepy.functions.scalar.text.patterns import find_matches
 from cratepy.functions.scalar.text.regex_translation import translate_pattern
 from cratepy.functions.signatures import Declaration
 from cratepy.functions.table_functions import TABLE_FUNCTIONS
-from cratepy.tasks import run_in_thread
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
+from cratepy.runtime.abandonment import Abandoned
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.types.casts import convert
 from cratepy.types.data_types import INTEGER, JSONB, NUMERIC, TEXT, DataType
 from cratepy.types.normal_forms import normalize
-from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 from tests import effort
 from tests.costs.calls import calls_of
 from tests.costs.lock_holds import NUMERICS, SIZE, TEXTS, holds_lock_too_long, list_hard_values

@@ -6,14 +6,14 @@ import pyarrow as pa
 import pytest
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.functions.analysis.budget import BoundedRegex
 from cratepy.functions.evaluate import row_function
 from cratepy.functions.scalar.text import patterns
 from cratepy.functions.scalar.text.pattern_kernels import regex_match_kernel
 from cratepy.functions.scalar.text.pattern_sizes import ITEM_BYTES, compile_bounded
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.types.data_types import BOOLEAN, TEXT
-from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 from tests.costs.allocations import measure, small_node
 
 #: Without the check each takes 100 to 300 MB: enough to fail, and too little to endanger the machine.

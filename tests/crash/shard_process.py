@@ -17,8 +17,8 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from cratepy.clock import SystemClock
 from cratepy.errors import ShardFailed
+from cratepy.runtime.clock import SystemClock
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from tests.crash.session import Setup, shrink_limits

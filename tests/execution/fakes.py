@@ -17,7 +17,6 @@ import msgspec
 import pyarrow as pa
 import trio
 
-from cratepy.clock import SystemClock
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.transport.transport import Transport
@@ -52,6 +51,7 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.plan.relations import ExchangeInput, OutputColumn, Relation, Scan, ScanColumn, output_columns
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.runtime.clock import SystemClock
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.service import ShardServices

@@ -15,7 +15,6 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.clock import SystemClock
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
@@ -23,6 +22,7 @@ from cratepy.execution.multi_step import collect_rows
 from cratepy.model.catalog.names import SUPERUSER, quoted_name
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import CopyStreamPlan, ReadPublicationPlan
+from cratepy.runtime.clock import SystemClock
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.statements.session.session import Session

@@ -11,7 +11,6 @@ from typing import Any
 import pyarrow as pa
 import trio
 
-from cratepy.clock import SystemClock
 from cratepy.errors import ColumnUnknown, CrateError, DuplicateKey, ParsingError, RelationUnknown
 from cratepy.execution.bound_statement import StatementKind, bind_statement
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
@@ -38,6 +37,7 @@ from cratepy.model.plan.plans import (
     TransactionPlan,
 )
 from cratepy.model.plan.relations import KeyRead, OutputColumn, RowCount
+from cratepy.runtime.clock import SystemClock
 from cratepy.statements.session.compiling import Compiler
 from cratepy.statements.session.session import SessionServices
 from cratepy.types.arrow import arrow_schema, to_arrow

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 import pytest
 
-from cratepy.config import load_config
+from cratepy.model.settings.node_settings import load_config
 from cratepy.server.node import StartError, _choose_transport_host, _transport_security
 
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from cratepy import limits
-from cratepy.config import ConfigError, NodeConfig, PortRange, load_config
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.settings.node_settings import ConfigError, NodeConfig, PortRange, load_config
 from cratepy.server.processes import layout
 from cratepy.server.processes.process_config import configure_process
 from cratepy.server.processes.supervised import find_reason_to_stay

@@ -66,7 +66,7 @@ def test_the_library_of_a_function_is_imported_off_the_event_loop() -> None:
 import sys
 from cratepy.functions.registry import resolve
 from cratepy.types.data_types import GEO_SHAPE
-from cratepy.work_budget import NeedsWorkerThread, WorkBudget, budget_for_compiling
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget, budget_for_compiling
 
 for budget in (WorkBudget(), budget_for_compiling(), WorkBudget()):
     try:

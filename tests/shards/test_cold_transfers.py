@@ -8,9 +8,9 @@ from types import SimpleNamespace
 import trio
 from trio.testing import MockClock
 
-from cratepy.background import TaskSupervisor
 from cratepy.errors import StoreUnavailable
 from cratepy.model.cluster.state import ClusterState
+from cratepy.runtime.background import TaskSupervisor
 from cratepy.shards.cold.transfers import ShardTransfers, _Transfer
 from cratepy.storage.repository.directories import DirectoryStore
 from tests.cluster.metadata.test_restores import REPOSITORY

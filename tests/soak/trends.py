@@ -5,7 +5,7 @@ import time
 from statistics import median
 from typing import NamedTuple
 
-from cratepy.caches import CacheName
+from cratepy.resources.caches import CacheName
 from tests.soak.nodes import read_metrics
 
 #: How much larger the median of each measure may be in the last quarter than in the third. None sets no bound.

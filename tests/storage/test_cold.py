@@ -16,10 +16,10 @@ from google_crc32c import value as crc32c
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.clock import SystemClock
 from cratepy.errors import ColdUnavailable, DiskFull, RepositoryFailed, StaleRouting, StoreUnavailable
 from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.runtime.clock import SystemClock
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.cold.cache import DiskCache
 from cratepy.storage.cold.reader import ColdFile, ColdReader

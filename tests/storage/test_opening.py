@@ -9,7 +9,7 @@ from pathlib import Path
 PROGRAM = """
 import sys, threading
 from pathlib import Path
-from cratepy.clock import SystemClock
+from cratepy.runtime.clock import SystemClock
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.types.data_types import INTEGER

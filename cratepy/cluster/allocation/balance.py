@@ -25,7 +25,7 @@ from cratepy.cluster.allocation.shard_copies import Placement
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.cluster.commands import CopyMove
 from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, TableState
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 replace = msgspec.structs.replace
 #: Settings with CrateDB's defaults: the weight of a shard, the weight of a shard of the same table, and the allowed

@@ -20,7 +20,7 @@ from cratepy.model.cluster.machines import count_data_machines, get_machine_id, 
 from cratepy.model.cluster.rollup_space import stores_rollup
 from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy
 from cratepy.model.settings.table_values import read_table_setting
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _PREFIX: Final = "cluster.routing.allocation."
 #: The node fields that a filter may test, in addition to custom attributes.

@@ -11,7 +11,7 @@ from typing import Final
 
 from cratepy.model.cluster.machines import count_machines
 from cratepy.model.cluster.state import NodeInfo
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: How long to wait for the expected nodes if ``gateway.recover_after_time`` is not set. This is CrateDB's default.
 EXPECTED_NODES_WAIT_S: Final = 300.0

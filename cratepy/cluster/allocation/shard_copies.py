@@ -31,7 +31,7 @@ from cratepy.cluster.allocation.deciders import TableDeciders
 from cratepy.errors import VersionConflict
 from cratepy.model.cluster.commands import CopyStale, StartedCopy
 from cratepy.model.cluster.state import NodeInfo, ShardCopy, ShardRouting
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 replace = msgspec.structs.replace
 

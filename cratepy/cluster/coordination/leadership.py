@@ -53,7 +53,7 @@ from cratepy.cluster.metadata.segment_formats import SegmentFormatSwitch
 from cratepy.errors import CrateError, InternalError, TooManyRequests
 from cratepy.model.cluster.commands import Command, ShardsStarted
 from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 logger = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from cratepy.cluster.coordination.coordination_state import Vote
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import Command
 from cratepy.model.cluster.state import ClusterState, NodeInfo
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 class PreVote(msgspec.Struct, frozen=True, tag_field="$", tag="pre_vote"):

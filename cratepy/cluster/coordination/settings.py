@@ -11,7 +11,7 @@ which nothing may block for more than milliseconds.
 
 from __future__ import annotations
 
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

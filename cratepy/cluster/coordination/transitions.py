@@ -11,7 +11,7 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 class Mode(enum.Enum):

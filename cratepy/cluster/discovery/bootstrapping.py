@@ -11,13 +11,13 @@ from collections.abc import Callable
 
 import trio
 
-from cratepy.clock import Clock
 from cratepy.cluster.coordination.messages import Bootstrapped
 from cratepy.cluster.discovery.discovery import BOOTSTRAP_GRACE_S, PLACEHOLDER, Discovery, bootstrap_config
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.transport.security import SecurityError
 from cratepy.cluster.transport.transport import Transport
 from cratepy.model.cluster.state import ClusterState, NodeInfo
+from cratepy.runtime.clock import Clock
 
 logger = logging.getLogger(__name__)
 #: The intervals at which the known nodes are polled, before and after a majority of the initial master nodes is found.

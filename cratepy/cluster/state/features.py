@@ -37,7 +37,7 @@ from cratepy.model.settings.cluster_settings import (
 )
 from cratepy.model.settings.session_settings import ROLE
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,8 +17,8 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import Final, Literal
 
-from cratepy import machine
-from cratepy.records import dataclass
+from cratepy.resources import machine
+from cratepy.support.records import dataclass
 
 #: How well the places of a cluster's nodes match the recorded ones. A disk can be cloned between two boots only.
 Likeness = Literal["same boot", "same machine", "elsewhere"]

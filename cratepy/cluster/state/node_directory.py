@@ -16,11 +16,11 @@ from pathlib import Path
 
 import msgspec
 
-from cratepy import portability
 from cratepy.cluster.state.location import find_location
 from cratepy.cluster.state.state_log import STATE_FILE, StateDamaged, StateLog
-from cratepy.decoders import make_json_decoder
+from cratepy.runtime import portability
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
+from cratepy.support.decoders import make_json_decoder
 
 
 class DirectoryInUse(Exception):

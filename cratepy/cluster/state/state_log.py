@@ -37,10 +37,10 @@ import msgspec
 from cratepy import limits
 from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
 from cratepy.cluster.state.features import find_reader_level
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
 from cratepy.storage.io.filesystem import DISK_FULL_ERRNOS, AppendFile, FileSystem, RealFileSystem, is_disk_full
+from cratepy.support.decoders import make_msgpack_decoder
 
 _MAGIC: Final = b"cpS1"
 _RECORD: Final = struct.Struct(">4sII")

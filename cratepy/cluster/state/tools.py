@@ -23,10 +23,10 @@ import msgspec
 from cratepy.cluster.discovery.addresses import parse_address
 from cratepy.cluster.state.node_directory import NodeDirectory
 from cratepy.cluster.state.state_log import StateLog
-from cratepy.decoders import make_json_decoder
 from cratepy.errors import CrateError
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo
+from cratepy.support.decoders import make_json_decoder
 
 replace = msgspec.structs.replace
 #: The only voter of a detached node. No node has this id, so the detached node can neither elect a master nor

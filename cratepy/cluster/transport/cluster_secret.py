@@ -20,9 +20,9 @@ import ssl
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.transport.security import SecurityError, TransportSecurity, tls_context
-from cratepy.portability import private_file
+from cratepy.runtime.clock import Clock
+from cratepy.runtime.portability import private_file
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey

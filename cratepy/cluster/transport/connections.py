@@ -6,7 +6,7 @@ as soon as the connection breaks. :class:`IncomingConnection` runs request handl
 streams. Choosing peers and reconnecting is left to :mod:`cratepy.cluster.transport.transport`.
 
 A request handler may be a synchronous function, which needs no task. Its reply is sent before the next frame is read
-or, if it returns a :class:`~cratepy.future.Future`, when that completes. A coroutine
+or, if it returns a :class:`~cratepy.runtime.future.Future`, when that completes. A coroutine
 handler runs in a task, which is cancelled when the request's deadline passes, the requester stops waiting or the
 connection breaks. At most ``limits.TRANSPORT_HANDLERS_MAX`` handlers of both kinds may be in progress per connection.
 
@@ -43,7 +43,6 @@ from cratepy.errors import (
     error_from_wire,
     error_to_wire,
 )
-from cratepy.future import Future
 from cratepy.protocols.node.frames import Frame, FrameError, Kind
 from cratepy.protocols.node.messages import (
     StreamEnd,
@@ -53,7 +52,8 @@ from cratepy.protocols.node.messages import (
     decode_request,
     encode_request,
 )
-from cratepy.records import dataclass
+from cratepy.runtime.future import Future
+from cratepy.support.records import dataclass
 
 logger = logging.getLogger(__name__)
 

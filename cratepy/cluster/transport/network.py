@@ -15,9 +15,9 @@ from typing import Protocol
 
 import trio
 
-from cratepy import portability
 from cratepy.cluster.transport.acceptor import Acceptor
 from cratepy.cluster.transport.peer_users import is_own_user
+from cratepy.runtime import portability
 
 Address = tuple[str, int]
 

@@ -16,7 +16,8 @@ from typing import Final
 import psutil
 import trio
 
-from cratepy import limits, portability
+from cratepy import limits
+from cratepy.runtime import portability
 
 _NETLINK_SOCK_DIAG: Final = 4
 _SOCK_DIAG_BY_FAMILY: Final = 20

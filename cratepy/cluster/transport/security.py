@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from cratepy.errors import CrateError
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _READ_BYTES: Final = 256 * 1024
 

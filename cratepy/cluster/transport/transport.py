@@ -28,7 +28,6 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.transport.cluster_secret import LegacyNodeTracker
 from cratepy.cluster.transport.connections import Action, Handler, IncomingConnection, OutgoingConnection, report_bug
 from cratepy.cluster.transport.handshake_slots import HandshakeSlots
@@ -39,12 +38,13 @@ from cratepy.cluster.transport.streams import StreamRegistry, local_stream, refu
 from cratepy.cluster.transport.streams import StreamSender as StreamSender
 from cratepy.cluster.transport.unauthenticated import UnauthenticatedConnections
 from cratepy.cluster.transport.wire import Wire, WireBroken
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import Condition, CrateError, PeerUnavailable, RequestTimeout
-from cratepy.future import Future
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.protocols.node.frames import FrameError, Kind
 from cratepy.protocols.node.messages import Hello, Refused, Welcome, decode_body, rejection_reason
+from cratepy.runtime.clock import Clock
+from cratepy.runtime.future import Future
+from cratepy.support.decoders import make_msgpack_decoder
 
 logger = logging.getLogger(__name__)
 _encode = msgspec.msgpack.Encoder().encode

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import ColdUnavailable, PartitionUnknown, RequestTimeout, VersionConflict, upgrade_needed
 from cratepy.execution.results import UNKNOWN_ROWS, Result
 from cratepy.model.cluster.commands import MovePartition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.clock import Clock
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import ColumnValidation, DuplicateKey
 from cratepy.execution.commands.resizes import run_rewrite
@@ -15,6 +14,7 @@ from cratepy.execution.writes.rows.conversion import encode_conversion
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.plan.plans import KeyUpdatePlan, Plan, RefreshPlan, StatementContext
 from cratepy.model.plan.relations import RowCount
+from cratepy.runtime.clock import Clock
 
 
 async def run_key_update(

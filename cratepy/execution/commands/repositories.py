@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.metadata.cold_owners import read_check_interval_s
 from cratepy.cluster.metadata.cold_releases import find_repository
 from cratepy.cluster.metadata.snapshots import check_no_cold_partitions
@@ -22,6 +21,7 @@ from cratepy.model.cluster.partitions import typed_values
 from cratepy.model.cluster.repositories import REPOSITORY_TYPES
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import PutRepositoryPlan, ReleaseLostClusterPlan
+from cratepy.runtime.clock import Clock
 from cratepy.shards.cold.lost_clusters import release_lost_cluster
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
 from cratepy.storage.repository.cold_inventory import StoredPartition

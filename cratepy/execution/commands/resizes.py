@@ -8,7 +8,6 @@ import math
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, RequestTimeout, ResizeFailed, error_from_wire
 from cratepy.execution.commands.statements import run_command
@@ -18,6 +17,7 @@ from cratepy.model.catalog.schema import Rewrite
 from cratepy.model.cluster.commands import AdvanceResize, BeginResize, BeginRewrite
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import ResizePlan, RewritePlan, StatementContext
+from cratepy.runtime.clock import Clock
 
 
 async def run_resize(plan: ResizePlan, cluster: ClusterService, clock: Clock) -> Result:

@@ -12,7 +12,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.metadata.segment_formats import FORMAT_CAPABILITIES
 from cratepy.cluster.metadata.snapshots import get_repository, running_snapshot
 from cratepy.cluster.service import lowest_protocol_level
@@ -43,6 +42,7 @@ from cratepy.model.plan.plans import (
     VerifySnapshotPlan,
 )
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.clock import Clock
 from cratepy.shards.snapshots.creation import name_taken
 from cratepy.shards.snapshots.omissions import OF_EARLIER_VERSION, describe_omissions
 from cratepy.shards.snapshots.outages import OutageRetries

@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
-from cratepy.clock import Clock
 from cratepy.cluster.service import lowest_protocol_level, until_state
 from cratepy.errors import CrateError
 from cratepy.model.catalog.schema import Verification
 from cratepy.model.cluster.commands import EndVerification
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.background import Pause, Task
+from cratepy.runtime.clock import Clock
 from cratepy.shards.primary.primary_routing import newer_than
 
 if TYPE_CHECKING:

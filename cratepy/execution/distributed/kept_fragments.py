@@ -11,10 +11,10 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.relations import Relation
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.support.decoders import make_msgpack_decoder
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = make_msgpack_decoder(Relation).decode

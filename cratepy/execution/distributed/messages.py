@@ -22,9 +22,9 @@ from typing import Final
 
 import msgspec
 
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.settings.access_paths import PathNotes
+from cratepy.support.decoders import make_msgpack_decoder
 
 START: Final = "job/start"
 FRAGMENT: Final = "job/fragment"

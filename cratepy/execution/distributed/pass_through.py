@@ -17,7 +17,7 @@ from cratepy.execution.engine.constants import compute_constants
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExchangeInput, Limit, Project, Relation, output_columns
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

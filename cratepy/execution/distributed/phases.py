@@ -27,7 +27,6 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock, SystemClock
 from cratepy.errors import (
     CrateError,
     InternalError,
@@ -84,9 +83,10 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import has_subquery_or_recursion, operators
-from cratepy.records import dataclass
-from cratepy.scheduler import CURRENT_USER
+from cratepy.resources.scheduler import CURRENT_USER
+from cratepy.runtime.clock import Clock, SystemClock
 from cratepy.shards.lifecycle.workers import IS_BACKGROUND, Workers
+from cratepy.support.records import dataclass
 from cratepy.types.memory_checks import nested_too_deeply
 
 if TYPE_CHECKING:

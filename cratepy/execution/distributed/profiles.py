@@ -10,12 +10,12 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
 from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES, profile_lines
 from cratepy.execution.jobs import Operation
 from cratepy.model.plan.plans import QueryPlan
+from cratepy.runtime.clock import Clock
 from cratepy.storage.cold.reader import PROFILED_FETCHES, FetchCounts
 
 PROFILE: Final = "jobs/profile"

@@ -23,7 +23,7 @@ from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.sources import Shards
 from cratepy.model.plan.plans import Phase
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard

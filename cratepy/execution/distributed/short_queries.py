@@ -31,12 +31,12 @@ from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.jobs import Job
 from cratepy.execution.local_operators import TOO_MANY_ROWS, OperatorResult
 from cratepy.execution.scan.programs import leaves
-from cratepy.future import Future
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import Gather, Phase
 from cratepy.model.plan.relations import ExternalScan, Relation, Scan, Values, output_columns
 from cratepy.model.settings.access_paths import AccessPath, Declined, add_notes, run_path_async
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.future import Future
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

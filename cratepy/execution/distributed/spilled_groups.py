@@ -44,8 +44,8 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import has_subquery_or_recursion, identity_items, operators, referenced_column_ids
+from cratepy.runtime.tasks import run_concurrently
 from cratepy.shards.lifecycle.workers import Workers
-from cratepy.tasks import run_concurrently
 from cratepy.types.data_types import BIGINT, IDENTICAL_KINDS, TypeKind
 
 _STRING_KINDS: Final = frozenset({TypeKind.TEXT, TypeKind.IP})

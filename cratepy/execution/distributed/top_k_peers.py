@@ -15,7 +15,7 @@ from cratepy.execution.distributed.side_streams import SideStreams
 from cratepy.execution.scan.sources import count_late_values
 from cratepy.model.plan.plans import Phase
 from cratepy.model.settings.access_paths import pays
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 def exchanges_top_k_keys(phase: Phase, plan: RunPlan) -> bool:

@@ -28,13 +28,13 @@ from cratepy.model.plan.expressions import Call, Case, Cast, Expression, Literal
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.walk import child_expressions, has_columns, map_child_expressions, replace_subexpressions
 from cratepy.plan_analysis.volatility import is_foldable
+from cratepy.resources.work_budget import leave_event_loop, spend_steps
 from cratepy.types.arrow import is_text
 from cratepy.types.casts import convert
 from cratepy.types.data_types import DataType, TypeKind, innermost
 from cratepy.types.literal_format import literal_text, type_text
 from cratepy.types.memory_checks import row_bytes_max
 from cratepy.types.value_sizes import value_bytes
-from cratepy.work_budget import leave_event_loop, spend_steps
 
 
 def compute_constants(expressions: Sequence[Expression], context: StatementContext) -> list[Any]:

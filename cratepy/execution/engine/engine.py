@@ -68,12 +68,12 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import referenced_columns, substitute
 from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, run_path, take_path
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
-from cratepy.records import dataclass
-from cratepy.scheduler import Lane, Scheduler
-from cratepy.tasks import run_in_thread
+from cratepy.resources.scheduler import Lane, Scheduler
+from cratepy.resources.work_budget import leave_event_loop
+from cratepy.runtime.tasks import run_in_thread
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_schema, arrow_type, from_arrow
 from cratepy.types.memory_checks import Promise
-from cratepy.work_budget import leave_event_loop
 
 if TYPE_CHECKING:
     from datafusion import SessionContext
@@ -84,7 +84,7 @@ PYTHON_ROWS_MAX: Final = 256
 
 def start_loop_thread() -> StreamLoop:
     """Start a thread with an asyncio loop. This imports asyncio, which only streams need."""
-    from cratepy.loop_thread import LoopThread
+    from cratepy.runtime.loop_thread import LoopThread
 
     return LoopThread()
 
@@ -196,7 +196,7 @@ class Engine:
         """Load DataFusion and asyncio and create a session on this thread, so that the first fragment does not have to
         wait for that.
         """
-        import cratepy.loop_thread  # noqa: F401
+        import cratepy.runtime.loop_thread  # noqa: F401
 
         kind = SessionOptions(1, BATCH_ROWS, ExecutionMode.SPILLING, False)
         self._sessions.put_back(self._sessions.take(kind), kind)

@@ -41,8 +41,8 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.plan_analysis.volatility import is_constant
-from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import BIGINT, TypeKind
 from cratepy.types.memory_checks import reserve

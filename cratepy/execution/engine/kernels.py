@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.abandonment import IS_ABANDONED, Abandoned
 from cratepy.errors import CrateError, RowOverflow, SQLParseError
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, with_batch_check
 from cratepy.execution.engine.partitioning import take
 from cratepy.functions.kernel_utils import PartialResult, is_repeated, value_codes
-from cratepy.loop_priority import give_way
 from cratepy.model.catalog.catalog_objects import UserFunction
+from cratepy.runtime.abandonment import IS_ABANDONED, Abandoned
+from cratepy.runtime.loop_priority import give_way
 from cratepy.storage.cold.reader import PROFILED_FETCHES
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.types.data_types import DataType, TypeKind, decimal_digits, innermost

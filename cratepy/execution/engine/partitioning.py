@@ -16,9 +16,9 @@ import pyarrow as pa
 import xxhash
 
 from cratepy.execution.batches import BatchJoiner
-from cratepy.records import dataclass
 from cratepy.storage.chunks import column_cache
 from cratepy.storage.io.hashing import splitmix64
+from cratepy.support.records import dataclass
 from cratepy.types.fixed_width import to_numpy
 
 _NULL_HASH: Final = np.uint64(0x9E3779B97F4A7C15)

@@ -9,10 +9,11 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from cratepy import limits, portability
-from cratepy.caches import Cache, CacheName
+from cratepy import limits
 from cratepy.execution.engine.optimizer_rules import LOGICAL_RULES_REMOVED, PHYSICAL_RULES_DISABLED
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.runtime import portability
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from datafusion import RuntimeEnvBuilder, ScalarUDF, SessionContext

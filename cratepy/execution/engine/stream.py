@@ -24,8 +24,8 @@ import trio
 from cratepy.errors import CrateError, drop_tracebacks
 from cratepy.execution.batches import fills_read_ahead
 from cratepy.execution.engine.partitioning import Split
-from cratepy.scheduler import Lane
-from cratepy.tasks import run_in_thread
+from cratepy.resources.scheduler import Lane
+from cratepy.runtime.tasks import run_in_thread
 
 if TYPE_CHECKING:
     import asyncio
@@ -35,7 +35,7 @@ READY_BATCHES_MAX: Final = 4
 
 
 class StreamLoop(Protocol):
-    """The asyncio loop on which streams are read: a :class:`~cratepy.loop_thread.LoopThread`, or the simulation's."""
+    """The asyncio loop on which streams are read: a :class:`~cratepy.runtime.loop_thread.LoopThread`, or the simulation's."""
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], None]:
         """Start the coroutine on the loop, and return a function that cancels it."""

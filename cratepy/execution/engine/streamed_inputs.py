@@ -22,7 +22,7 @@ from cratepy.execution.batches import batch_bytes, compact
 from cratepy.execution.engine.inputs import FileChunks, FragmentInput, LazyRows
 from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.rendering.expressions import opaque
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema
 

@@ -29,7 +29,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import child_expressions, operators, subexpressions
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.value_sizes import has_variable_size
 
 #: The size of a value of a fixed width, and the least size of a computed string, such as a hash.

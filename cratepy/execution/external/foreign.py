@@ -28,7 +28,6 @@ from cratepy.execution.external.foreign_types import (
     describe_change,
     is_read_in_binary,
 )
-from cratepy.loop_thread import LoopThread
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserMapping
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState
@@ -40,6 +39,7 @@ from cratepy.outbound.database_client import DatabaseAddress, connect
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.oids import PARAMETER_TYPES
 from cratepy.protocols.postgres.text import text_encoder
+from cratepy.runtime.loop_thread import LoopThread
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, arrow_schema
 from cratepy.types.data_types import (
     BIGINT,

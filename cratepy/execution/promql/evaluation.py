@@ -39,7 +39,7 @@ from cratepy.model.plan.promql import (
     Subquery,
     type_of,
 )
-from cratepy.work_budget import spend_work
+from cratepy.resources.work_budget import spend_work
 
 Value: TypeAlias = Vector | Scalar | str
 _Value = TypeVar("_Value", bound=Value)

@@ -59,9 +59,9 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import column_ids, identity_items, map_items, operators, unused_ids
+from cratepy.resources.work_budget import is_on_event_loop, spend_work
 from cratepy.shards.lifecycle.workers import Workers, offer_thread
 from cratepy.types.memory_checks import reserve
-from cratepy.work_budget import is_on_event_loop, spend_work
 
 if TYPE_CHECKING:
     from cratepy.functions.promql.series import Context

@@ -28,6 +28,7 @@ from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.labels import EMPTY, NAME, Labels
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.plan.relations import SeriesEvaluation
+from cratepy.resources.work_budget import spend_bytes, spend_work
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.read.series_selection import SegmentSeries
 from cratepy.storage.segment.label_sets import list_label_names
@@ -42,7 +43,6 @@ from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import from_numpy, unpack_booleans
 from cratepy.types.memory_checks import promise_memory, reserve
 from cratepy.types.string_arrays import string_offsets
-from cratepy.work_budget import spend_bytes, spend_work
 
 _NO_STRINGS: Final = pa.array([], pa.string())
 #: The JSON texts that are split at once, which bounds the intermediate arrays.

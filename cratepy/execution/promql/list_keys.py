@@ -26,11 +26,11 @@ from cratepy.execution.scan.series_groups import RowPerGroup
 from cratepy.functions.promql import otlp_names
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.model.plan.relations import SeriesEvaluation
+from cratepy.resources.work_budget import spend_bytes, spend_work
 from cratepy.storage.read.series_selection import SegmentSeries
 from cratepy.storage.segment.series_directory import ColumnEntry, Stretches
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.memory_checks import reserve
-from cratepy.work_budget import spend_bytes, spend_work
 
 #: The states of a row in a column. A boolean that is false has a state of its own.
 _NULL, _VALUE, _FALSE, _NOT_STORED = range(4)

@@ -22,11 +22,11 @@ from cratepy.functions.promql import otlp_names
 from cratepy.functions.promql.matchers import list_accepted, matches_missing_label, select_values
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
+from cratepy.resources.work_budget import spend_work
 from cratepy.storage.read.series_selection import FindOptions, ListLabels, Options, ValueTest
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.series_directory import STRING
 from cratepy.types.data_types import TEXT
-from cratepy.work_budget import spend_work
 
 #: The rough time in nanoseconds for naming a metric.
 _METRIC_NS: Final = 10_000

@@ -31,7 +31,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.execution.promql.sample_rows import (
     DerivedRows,
     InputRows,
@@ -51,8 +50,9 @@ from cratepy.functions.promql.matchers import list_accepted, select_values
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.promql import NAME_LABEL, Selector
 from cratepy.model.plan.relations import Item, SeriesInput
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.resources.work_budget import spend_bytes, spend_work
 from cratepy.types.data_types import BOOLEAN, DOUBLE, TypeKind
-from cratepy.work_budget import spend_bytes, spend_work
 
 LabelSet = Mapping[str, str]
 #: Computes a column for the rows at some positions.

@@ -31,7 +31,7 @@ from cratepy.model.plan.promql import (
     operands_of,
     type_of,
 )
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

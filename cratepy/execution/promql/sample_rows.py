@@ -16,9 +16,9 @@ from cratepy.functions.promql.arrays import expand_runs, to_offsets
 from cratepy.functions.promql.labels import Labels
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.relations import SeriesInput
-from cratepy.records import dataclass
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.storage.read.scanning import LiveBlock
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import BIGINT, DataType
 from cratepy.types.fixed_width import is_fixed_width, to_numpy

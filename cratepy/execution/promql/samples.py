@@ -36,8 +36,8 @@ from cratepy.functions.promql.series import STALE, Context, Samples, merge_sampl
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.promql import NAME_LABEL, Selector
 from cratepy.model.plan.relations import METRIC_FIELDS, OTLP_POINTS, SeriesInput
+from cratepy.resources.work_budget import spend_work
 from cratepy.types.fixed_width import unpack_booleans
-from cratepy.work_budget import spend_work
 
 #: The memory of a sample while a chunk is put together, and of a series while its labels are.
 _SAMPLE_BYTES, _SERIES_BYTES = 48, 600

@@ -41,10 +41,10 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher, list_selectors
 from cratepy.model.plan.relations import LABEL_SETS, METRIC_FIELDS, OTLP_POINTS, Scan, SeriesEvaluation, SeriesInput
 from cratepy.model.settings.access_paths import AccessPath, is_closed, note_path
+from cratepy.resources.work_budget import spend_work
 from cratepy.storage.read.series_selection import ValueTest
 from cratepy.types.data_types import TEXT, TypeKind
 from cratepy.types.memory_checks import reserve
-from cratepy.work_budget import spend_work
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard

@@ -32,12 +32,12 @@ from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import SeriesInput
 from cratepy.model.plan.walk import has_columns, subexpressions
+from cratepy.resources.work_budget import run_to_fill_cache, spend_work
 from cratepy.storage.segment.label_sets import parse_labels, split_labels, to_label_text
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import BIGINT, TEXT, TypeKind
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 from cratepy.types.string_arrays import take_strings
-from cratepy.work_budget import run_to_fill_cache, spend_work
 
 #: The label sets that are split at once, which bounds the intermediate arrays.
 _SLICE_SERIES: Final = 65_536

@@ -29,6 +29,7 @@ from cratepy.execution.promql.sample_rows import KnownRuns, Positions, Runs, Sto
 from cratepy.execution.scan.indexes.interface import Matcher
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.relations import SeriesInput
+from cratepy.resources.work_budget import spend_bytes, spend_work
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.head_segment import HeadSegment
@@ -40,7 +41,6 @@ from cratepy.storage.read.series_selection import SegmentSeries, SeriesCondition
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.series_directory import SeriesDirectory, Stretches, expand_ranges
 from cratepy.types.data_types import TypeKind
-from cratepy.work_budget import spend_bytes, spend_work
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard

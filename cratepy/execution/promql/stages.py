@@ -59,8 +59,8 @@ from cratepy.model.plan.promql import (
 )
 from cratepy.model.plan.relations import LABEL_SETS, PartitionColumn, SeriesEvaluation, SeriesSpread
 from cratepy.model.plan.walk import subexpressions
+from cratepy.resources.work_budget import expect_work, is_on_event_loop, spend_work
 from cratepy.types.fixed_width import from_numpy, is_constant
-from cratepy.work_budget import expect_work, is_on_event_loop, spend_work
 
 _ANNOTATIONS: Final = -1
 _TIMES: Final = pa.list_(pa.int64())

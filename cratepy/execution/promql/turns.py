@@ -12,8 +12,9 @@ from typing import TypeVar
 
 import trio
 
-from cratepy import limits, machine
-from cratepy.scheduler import Lane
+from cratepy import limits
+from cratepy.resources import machine
+from cratepy.resources.scheduler import Lane
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.memory_checks import NODE_MEMORY
 

@@ -17,7 +17,6 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError
 from cratepy.execution.batches import batch_of
 from cratepy.execution.engine.batch_sizes import BatchTooLarge
@@ -39,7 +38,8 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import count_nodes, expressions_of, operators, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, run_path
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_schema, is_text
 
 #: A program counts as one entry of the cache for each this many bytes of its encoded plan.

@@ -56,7 +56,8 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import count_nodes, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, Declined, note_path, run_path
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import (
     BIGINT,
@@ -66,7 +67,6 @@ from cratepy.types.data_types import (
 from cratepy.types.memory_checks import check_result
 from cratepy.types.value_sizes import value_bytes
 from cratepy.types.values import INTEGER_RANGES
-from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 
 Row = tuple[Any, ...]
 Rows = list[Row]

@@ -19,7 +19,7 @@ from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Liter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item, Project, ProjectSet, Relation, TableFunction, Values, output_columns
 from cratepy.model.settings.access_paths import Declined
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.values import INTEGER_RANGES

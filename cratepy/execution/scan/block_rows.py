@@ -15,7 +15,7 @@ from cratepy.errors import StaleRouting
 from cratepy.execution.batches import batch_of
 from cratepy.model.catalog.inferred_types import find_widened
 from cratepy.model.plan.relations import MATCH_SOURCE_PREFIX, Scan, ScanColumn
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import spend_work
 from cratepy.storage.buffer.buffered_segment import BufferedBlock
 from cratepy.storage.chunks.column_cache import VIEW_BYTES
 from cratepy.storage.chunks.dictionary_codes import Codes
@@ -25,9 +25,9 @@ from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.rows.cells import cast_stored_column
 from cratepy.storage.segment.runs import find_run
 from cratepy.storage.text.matches import Matches
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
 from cratepy.types.fixed_width import from_numpy, is_fixed_width
-from cratepy.work_budget import spend_work
 
 #: The source name of a virtual column that numbers a scan's rows: the block's number in the high bits, and the row's
 #: index in the low bits.

@@ -18,13 +18,13 @@ from cratepy import limits
 from cratepy.execution.batches import distinct_values
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.model.plan.expressions import Column, SortKey
+from cratepy.resources.work_budget import spend_bytes, spend_work
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.types.data_types import FLOAT_KINDS, TypeKind
 from cratepy.types.temporal import TICKS_PER_DAY
-from cratepy.work_budget import spend_bytes, spend_work
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard

@@ -15,8 +15,8 @@ from cratepy.execution.batches import distinct_values
 from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.access_paths import is_forced
-from cratepy.records import dataclass
 from cratepy.storage.chunks.dictionary_codes import Codes
+from cratepy.support.records import dataclass
 
 #: A dictionary is worthwhile if the scan has at least this many rows per value.
 _ROWS_PER_VALUE_MIN: Final = 8

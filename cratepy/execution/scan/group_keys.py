@@ -21,10 +21,10 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
+from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.read.series_selection import SegmentSeries
 from cratepy.storage.segment.series_directory import DirectoryColumn, Stretches
 from cratepy.types import lazy_compute as pc
-from cratepy.work_budget import spend_bytes
 
 #: The code and the group of a stretch whose rows are all needed, because none of them can stand for the others.
 NO_GROUP: Final = -1

@@ -30,8 +30,8 @@ from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, may_try, take_path
 from cratepy.plan_analysis.bounds import compute_bounds
 from cratepy.plan_analysis.restrictions import restrictions_of
-from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange, SearchRequest
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow
 from cratepy.types.data_types import TypeKind

@@ -17,8 +17,8 @@ from cratepy.execution.scan.top_k import TopKPlan, as_top_k_plan
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.plans import NO_STATEMENT, Plan, QueryPlan, StatementContext
-from cratepy.records import dataclass
-from cratepy.work_budget import run_if_warm
+from cratepy.resources.work_budget import run_if_warm
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.shards.lifecycle.searchable_copies import SearchableCopies

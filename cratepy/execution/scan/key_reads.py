@@ -20,7 +20,6 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.local_operators import run_operators
 from cratepy.execution.rows.executor import RowInput, try_run_in_python
 from cratepy.execution.scan.row_reader import Row, RowReader
-from cratepy.future import Future
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.partitions import all_shard_keys, has_cold_partitions, resolve_shard_key, shard_key_of_id
@@ -30,9 +29,10 @@ from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.parameter_columns import columns_of_rows, values_of_column
 from cratepy.model.plan.plans import QueryPlan, StatementContext, key_read
 from cratepy.model.plan.relations import KeyRead, Relation, output_columns
-from cratepy.records import dataclass
+from cratepy.runtime.future import Future
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.write_requests import ShardRows
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import innermost
 from cratepy.types.equal_values import FindEqual, make_equal_finder
 

@@ -55,12 +55,12 @@ from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed,
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.time_buckets import as_time_bucket
 from cratepy.plan_analysis.volatility import is_volatile
+from cratepy.resources.work_budget import spend_work
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.read.series_selection import SegmentSeries
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import from_numpy, view_numbers
-from cratepy.work_budget import spend_work
 
 #: The search reads about one block or run of each shard that it visits, and this many more. If the bounds have not
 #: ruled out the other blocks by then, the column does not follow the order of writing, and the engine's threads are

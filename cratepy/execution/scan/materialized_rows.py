@@ -8,7 +8,7 @@ import pyarrow as pa
 from cratepy.execution.batches import batch_of
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.model.plan.relations import ROW_POSITION, MaterializedScan, output_columns
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_schema
 
 

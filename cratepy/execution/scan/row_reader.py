@@ -27,19 +27,19 @@ from cratepy.errors import (
     StaleRouting,
     drop_tracebacks,
 )
-from cratepy.future import Future
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import find_resize_successor, full_definition, resolve_shard_key
 from cratepy.model.cluster.routing import possible_shards
 from cratepy.model.cluster.state import ClusterState, ShardCopy
-from cratepy.records import dataclass
+from cratepy.runtime.future import Future
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.primary.durability import Durability, is_demoted
 from cratepy.shards.primary.local_primary import primary_nowait, wait_for_primary
 from cratepy.shards.primary.primary_routing import any_opening, primary_of, wait_for_routing, wait_until_opened
 from cratepy.shards.primary.write_requests import GET, ShardGet, ShardRows
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
-from cratepy.tasks import run_in_thread
+from cratepy.support.records import dataclass
 
 Row = tuple[Any, ...]
 _RowsRead = tuple[list[Row | None], list[tuple[Shard, int]]]

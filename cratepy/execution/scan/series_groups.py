@@ -38,10 +38,10 @@ from cratepy.execution.scan.group_keys import (
     PostingGroups,
     ValueGroups,
 )
+from cratepy.resources.work_budget import spend_bytes, spend_work
 from cratepy.storage.read.series_selection import SegmentSeries
 from cratepy.storage.segment.series_directory import NO_NUMBERS, NO_STRETCHES, Stretches, expand_ranges
 from cratepy.types.fixed_width import view_numbers
-from cratepy.work_budget import spend_bytes, spend_work
 
 #: A lower rank is better. This one is better than no other.
 _WORST_RANK: Final = 2**63 - 1

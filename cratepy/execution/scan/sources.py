@@ -60,9 +60,9 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import referenced_column_ids
 from cratepy.model.settings.access_paths import AccessPath, is_closed, pays
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import leave_event_loop, spend_work
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_type
-from cratepy.work_budget import leave_event_loop, spend_work
 
 if TYPE_CHECKING:
     from cratepy.execution.system.tables import SystemTables

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.sources import LocalSources, local_shards
@@ -18,9 +17,10 @@ from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.plan.relations import Limit, Project, Relation, Scan, Sort
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
-from cratepy.records import dataclass
+from cratepy.runtime.clock import Clock
+from cratepy.runtime.tasks import run_concurrently
 from cratepy.shards.lifecycle.workers import Workers
-from cratepy.tasks import run_concurrently
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard

@@ -15,7 +15,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.publications import Subscription
 from cratepy.model.cluster.retention_progress import RetentionProgress
 from cratepy.model.cluster.state import ClusterState, ShardRouting
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 ResizeCause = Literal[
     "failed", "no_primary", "disk_full", "error", "copying", "snapshot", "replicas", "partitions", "writes", "switching"

@@ -16,7 +16,6 @@ from typing import Final
 import psutil
 
 from cratepy import limits
-from cratepy.background import Task, TaskStatus
 from cratepy.cluster.missing_nodes import MissingNode
 from cratepy.execution.system.background_work import list_resizes, list_retention, list_subscriptions
 from cratepy.execution.system.cold_checks import list_damaged_tables, list_waiting_deletions
@@ -45,7 +44,8 @@ from cratepy.model.cluster.view_dependencies import (
 )
 from cratepy.model.cluster.watermarks import levels_reached
 from cratepy.model.settings.cluster_settings import AUDIT_ENABLED, BACKUP_WARN_AFTER
-from cratepy.records import dataclass
+from cratepy.runtime.background import Task, TaskStatus
+from cratepy.support.records import dataclass
 
 LOW, MEDIUM, HIGH = 1, 2, 3
 #: More voting nodes than this slow down every publication without adding useful safety.

@@ -8,10 +8,11 @@ from typing import Final
 
 import psutil
 
-from cratepy import limits, machine
-from cratepy.background import Pause, Task, TaskSupervisor
-from cratepy.clock import Clock
+from cratepy import limits
 from cratepy.execution.job_metrics import DurationHistogram
+from cratepy.resources import machine
+from cratepy.runtime.background import Pause, Task, TaskSupervisor
+from cratepy.runtime.clock import Clock
 
 #: The statement classifications that count as reads and as writes.
 _GROUPS: Final = {"read": ("SELECT",), "write": ("INSERT", "UPDATE", "DELETE", "COPY")}

@@ -16,15 +16,16 @@ from typing import Any, Final
 
 import psutil
 
-from cratepy import CRATEDB_VERSION, __version__, limits, machine
-from cratepy.background import MASTER_TASKS
-from cratepy.caches import COUNTERS
+from cratepy import CRATEDB_VERSION, __version__, limits
 from cratepy.execution.jobs_log import list_declined_paths, list_taken_paths
 from cratepy.execution.local_view import JobLogEntry, LocalView
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.partitions import ident_of
 from cratepy.model.cluster.state import NodeInfo, ShardCopy, ShardRouting, format_address
+from cratepy.resources import machine
+from cratepy.resources.caches import COUNTERS
+from cratepy.runtime.background import MASTER_TASKS
 from cratepy.shards.replication.replicas import RecoveryProgress
 from cratepy.storage.shard import Shard
 

@@ -18,7 +18,7 @@ from cratepy.model.catalog.system_tables import system_tables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.session_settings import CATALOG_TYPES, COMPATIBILITY, POSTGRES
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
 
 Row = Mapping[str, Any]

@@ -24,9 +24,9 @@ from cratepy.model.plan.plans import (
     CopyFromPlan,
     DeletePlan,
 )
-from cratepy.records import dataclass
 from cratepy.shards.primary.primary_routing import wait_for_routing
 from cratepy.shards.primary.write_barrier import EARLIER_WRITES, EarlierWrites, WritesEnded
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -18,7 +18,6 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     ColumnValidation,
@@ -62,9 +61,10 @@ from cratepy.model.cluster.routing import IdGenerator
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, take_path
-from cratepy.records import dataclass
+from cratepy.runtime.clock import Clock
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.rows.ids import IdArray, ids_at
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType
 

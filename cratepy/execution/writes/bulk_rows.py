@@ -37,7 +37,7 @@ from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import replace_subexpressions, subexpressions
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow
 from cratepy.types.canonical_strings import parse_jsonb

@@ -24,11 +24,11 @@ from cratepy.errors import CrateError, OutcomeUnknown, StaleRouting
 from cratepy.execution.results import BulkItem
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_expressions import is_deterministic
-from cratepy.future import Future
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumns, concat_parameters
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
-from cratepy.records import dataclass
+from cratepy.runtime.future import Future
+from cratepy.support.records import dataclass
 
 #: Writes rows that have been built, and returns an item for each row of parameters.
 FinishBulk: TypeAlias = Callable[[], Awaitable[list[BulkItem]]]

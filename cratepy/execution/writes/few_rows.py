@@ -35,10 +35,10 @@ from cratepy.model.cluster.partitions import resolve_shard_key
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.settings.access_paths import Declined
-from cratepy.records import dataclass
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.rows.tuple_rows import TupleRows, tuples_to_batch
 from cratepy.storage.shard import Shard
+from cratepy.support.records import dataclass
 
 
 @dataclass(slots=True)

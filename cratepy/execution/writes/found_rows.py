@@ -16,7 +16,7 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.updater import ReadRows
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.relations import OutputColumn
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(slots=True)

@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Container, Sequence
 
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.execution.local_view import ConflictEntry
 from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.model.catalog.schema import Keys
+from cratepy.runtime.clock import Clock
 
 
 class ConflictCounts:

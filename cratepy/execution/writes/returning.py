@@ -18,7 +18,7 @@ from cratepy.model.catalog.schema import SYSTEM_COLUMNS
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item, OutputColumn
 from cratepy.model.plan.walk import referenced_columns
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.casts import to_document_value
 

@@ -62,8 +62,8 @@ from cratepy.model.catalog.subcolumns import SubcolumnsBySource, subcolumns_of
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns
-from cratepy.records import dataclass
 from cratepy.storage.segment.shredding import shred
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
 
 

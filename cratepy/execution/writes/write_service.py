@@ -16,7 +16,6 @@ from typing import Any
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     PeerUnavailable,
@@ -57,6 +56,7 @@ from cratepy.model.plan.plans import (
     StatementContext,
     UpdatePlan,
 )
+from cratepy.runtime.clock import Clock
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing
 from cratepy.shards.primary.remote_writes import RemoteWrites

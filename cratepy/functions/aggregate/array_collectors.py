@@ -37,7 +37,7 @@ from cratepy.functions.time_series.summaries import (
     summarize_counters,
     summarize_time_weights,
 )
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
 from cratepy.types.data_types import CONSTRUCTED_KINDS, DOUBLE, DataType, TypeKind

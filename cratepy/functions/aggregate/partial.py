@@ -21,7 +21,7 @@ from cratepy.functions.aggregate.moments import DISPERSIONS, MEAN_REFINEMENTS
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Expression, Literal
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import item_reference
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT, DOUBLE, NUMERIC, DataType, TypeKind, numeric
 from cratepy.types.numeric_bounds import bounded_argument, bounded_result
 

@@ -20,10 +20,10 @@ from typing import Final, TypeVar
 import regex
 
 from cratepy import limits
-from cratepy.clock import SystemClock
 from cratepy.errors import BadRequest
 from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.regex_timeout import match_within
+from cratepy.runtime.clock import SystemClock
 from cratepy.types.memory_checks import reserve
 
 #: The free time allowance for one regex call, in addition to the allowance per character.

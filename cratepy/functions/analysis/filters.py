@@ -25,7 +25,7 @@ from cratepy.functions.analysis.tokenizers import (
     integer_setting,
     parse_list_setting,
 )
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.normal_forms import normalize
 
 #: Distinct words of a synonym or stop filter.

@@ -16,7 +16,7 @@ from typing import Final
 from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.tokenizers import TOKEN_CHARS_MAX
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 KINDS: Final = ("best_fields", "most_fields", "cross_fields", "phrase", "phrase_prefix")
 #: A match type that only ``search`` uses. Its text is a ``model.catalog.full_text.Formula``.

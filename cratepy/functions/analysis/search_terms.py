@@ -23,7 +23,7 @@ from cratepy.functions.analysis.tokenizers import (
     split_logs,
 )
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 SEARCH: Final = "search"
 SEARCH_RECORD: Final = "search_record"

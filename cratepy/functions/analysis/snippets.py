@@ -21,15 +21,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import msgspec
 
 from cratepy import limits
-from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.analyzers import find_analyzer, may_be_costly
 from cratepy.functions.analysis.match_options import MatchOptions, match_options
 from cratepy.functions.scalar.text.patterns import find_matches
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.resources.work_budget import leave_event_loop
+from cratepy.support.decoders import make_json_decoder
 from cratepy.types.memory_checks import reserve
-from cratepy.work_budget import leave_event_loop
 
 if TYPE_CHECKING:
     from cratepy.functions.analysis.word_offsets import LocatedToken

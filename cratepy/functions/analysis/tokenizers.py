@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.budget import BoundedRegex, collect_within_budget
-from cratepy.work_budget import leave_event_loop
+from cratepy.resources.work_budget import leave_event_loop
 
 #: Lucene's default ``max_token_length`` in characters.
 TOKEN_CHARS_MAX: Final = 255

@@ -15,7 +15,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import ConversionError, NothingDrawn, RelationUnknown, SchemaUnknown
 from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.catalog_facts import CatalogFacts
@@ -42,7 +41,8 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.visibility import filter_visible
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.session_settings import COMPATIBILITY, DUMP, DUMP_MODE, POSTGRES
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
 from cratepy.types.pg_names import format_type, type_oid_of_name
 

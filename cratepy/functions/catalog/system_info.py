@@ -12,7 +12,6 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy import CRATEDB_VERSION, POSTGRES_VERSION, __version__
-from cratepy.clock import SystemClock
 from cratepy.errors import SettingUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.names import CATALOG_NAME, DEFAULT_SCHEMA, SUPERUSER
@@ -25,6 +24,7 @@ from cratepy.model.settings.session_settings import (
     SESSION_AUTHORIZATION,
     SILENT_SETTINGS,
 )
+from cratepy.runtime.clock import SystemClock
 from cratepy.types.data_types import DataType
 from cratepy.types.pg_names import type_name
 from cratepy.types.temporal import (

@@ -39,7 +39,7 @@ from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import METRIC_LABELS, Labels
 from cratepy.functions.promql.series import Context, Scalar, Vector
 from cratepy.functions.promql.sums import SHRINK, exact_sums
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _PLANES: Final = {"sum": 2, "avg": 4, "stddev": 4, "stdvar": 4, "min": 1, "max": 1, "count": 1, "group": 1}
 MERGEABLE: Final = frozenset({*_PLANES, "topk", "bottomk", "count_values"})

@@ -18,7 +18,7 @@ from cratepy.functions.promql.histograms import CUSTOM, GAUGE, HINT, SCALE, UNKN
 from cratepy.functions.promql.native_ranges import Result
 from cratepy.functions.promql.series import CELL_BYTES, Context, Samples, Steps, Vector
 from cratepy.functions.promql.windows import Windows, find_after, find_ranges, split_series
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -15,7 +15,7 @@ from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql import series
 from cratepy.functions.promql.arrays import Floats, Indexes, Mask, outside_quantiles, padded_groups
 from cratepy.functions.promql.series import Context, Scalar, Vector
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 BOUND: Final = "le"
 #: Counts that differ by less than this share are equal, and the difference is an error of rounding.

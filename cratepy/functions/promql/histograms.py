@@ -14,7 +14,7 @@ from typing import Final
 import numpy as np
 
 from cratepy.functions.promql.arrays import Floats, Indexes, Mask, count_before, expand_runs, owners_of, to_offsets
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: The scale of a histogram with custom bounds.
 CUSTOM: Final = -53

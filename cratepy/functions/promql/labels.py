@@ -18,9 +18,9 @@ import pyarrow as pa
 import xxhash
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.functions.promql.arrays import Indexes
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, view_numbers
 

@@ -16,12 +16,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import ParsingError
 from cratepy.functions.promql.arrays import Mask
 from cratepy.functions.promql.labels import Labels
 from cratepy.model.plan.promql import LabelMatcher
-from cratepy.work_budget import leave_event_loop, spend_work
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.resources.work_budget import leave_event_loop, spend_work
 
 _ESCAPED: Final = r"\\[!-/:-@\[-`{-~]"
 _PLAIN: Final = r"[^\\.+*?()|\[\]{}^$]"

@@ -14,7 +14,7 @@ from cratepy.functions.promql import histograms
 from cratepy.functions.promql.arrays import Floats, Indexes, Mask, chunks, outside_quantiles, pick
 from cratepy.functions.promql.histograms import COUNT, CUSTOM, SCALE, SUM, ZERO_COUNT, ZERO_THRESHOLD, Histograms
 from cratepy.functions.promql.series import Context, Vector
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

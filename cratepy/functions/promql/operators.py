@@ -19,7 +19,7 @@ from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import METRIC_LABELS, Labels
 from cratepy.functions.promql.series import CELL_BYTES, Context, Scalar, Vector
 from cratepy.model.plan.promql import TRIM_OPERATORS
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 ARITHMETIC: Final[Mapping[str, np.ufunc]] = {
     "+": np.add,

@@ -15,8 +15,8 @@ from cratepy.functions.promql.arrays import Floats, Indexes, Mask, chunks, padde
 from cratepy.functions.promql.histograms import Histograms
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.series import CELL_BYTES, Context, Scalar, Vector
+from cratepy.resources.work_budget import spend_work
 from cratepy.types import lazy_compute as pc
-from cratepy.work_budget import spend_work
 
 #: What printing a bucket of a native histogram costs: in memory, in time, and as the cells of a chunk.
 _BUCKET_TEXT_BYTES, _BUCKET_TEXT_NS, _BUCKET_TEXT_CELLS = 150, 10_000, 100

@@ -25,7 +25,7 @@ from cratepy.functions.promql.arrays import Floats, Indexes, Mask, expand_runs, 
 from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.series import STALE_BITS, Context, Samples, order_by_series_and_time
-from cratepy.work_budget import spend_work
+from cratepy.resources.work_budget import spend_work
 
 #: The functions for which a falling value is the reset of a counter.
 COUNTER_FUNCTIONS: Final = frozenset({"rate", "irate", "increase", "resets"})

@@ -14,7 +14,7 @@ from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import Floats, Indexes, Mask, expand_runs, to_offsets
 from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import METRIC_LABELS, NAME, Labels
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: A number for each step.
 Scalar: TypeAlias = Floats

@@ -14,7 +14,7 @@ from cratepy import limits
 from cratepy.functions.promql.arrays import Floats, Indexes, Mask, quantiles
 from cratepy.functions.promql.sums import SHRINK, cancelling_windows, kahan_sums, window_sums
 from cratepy.functions.promql.windows import Windows
-from cratepy.work_budget import spend_work
+from cratepy.resources.work_budget import spend_work
 
 #: The time in nanoseconds that sorting or merging takes for a value.
 _VALUE_NS = 30

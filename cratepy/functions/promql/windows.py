@@ -16,8 +16,8 @@ from cratepy.functions.promql.arrays import Floats, Indexes, to_offsets
 from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.series import Context, Samples, Scalar, Steps
-from cratepy.records import dataclass
-from cratepy.work_budget import spend_work
+from cratepy.resources.work_budget import spend_work
+from cratepy.support.records import dataclass
 
 #: One round of bisection for one time costs as much as shifting this many samples.
 _BISECTION_COST: Final = 4

@@ -16,8 +16,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from cratepy import limits, portability
+from cratepy import limits
 from cratepy.errors import ScriptFailed, ScriptStopped, UnsupportedFeature
+from cratepy.runtime import portability
 
 _WORKER: Final = Path(__file__).with_name("worker.py")
 #: A minimal environment, because the node's may hold secrets. It selects one thread and an allocator that reserves

@@ -19,7 +19,7 @@ from cratepy.functions.templates.library import FUNCTIONS, Function, call_functi
 from cratepy.functions.templates.printing import print_value
 from cratepy.functions.templates.syntax import Branch, Inclusion, Jump, Node, Operand, Pipeline
 from cratepy.functions.templates.values import Failure, Struct, check_length, name_type, read_field
-from cratepy.work_budget import spend_work
+from cratepy.resources.work_budget import spend_work
 
 #: Returns the labels and the value of each series of an instant query. What it raises passes through the expansion.
 RunQuery = Callable[[str], Sequence[tuple[Mapping[str, str], float]]]

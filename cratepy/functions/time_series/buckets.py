@@ -18,7 +18,7 @@ from cratepy.errors import RowOverflow, SQLParseError
 from cratepy.functions.kernel_utils import is_repeated, null_mask, to_numbers
 from cratepy.functions.scalar.time.datetime_kernels import map_by_day
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import intervals
 from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import DataType, TypeKind

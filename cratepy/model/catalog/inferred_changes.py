@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping
 from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
 
 

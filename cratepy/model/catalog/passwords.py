@@ -18,7 +18,7 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import BadRequest
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.normal_forms import normalize
 
 MECHANISM: Final = "SCRAM-SHA-256"

@@ -8,7 +8,7 @@ from typing import Final
 
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import DATE
 
 COLUMN: Final = "retention.column"

@@ -14,11 +14,11 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cratepy.decoders import make_json_decoder
 from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rollups import DOCUMENT_SUFFIX, EXPIRED_COLUMN, GENERATION_COLUMN, HIDDEN_PREFIX
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.support.decoders import make_json_decoder
 
 HISTORY_SUFFIX: Final = "_expired_buckets"
 _COMMENT_PREFIX: Final = "The expired buckets of a materialized view. For cratepy: "

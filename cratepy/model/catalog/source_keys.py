@@ -14,7 +14,7 @@ from dataclasses import field
 from typing import Final
 
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, TableDefinition
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _NOT_IN_NAMES: Final = re.compile(r"[.\[\]\x00-\x1f]+")
 _INNER_DOT: Final = re.compile(r"\S\.\S")

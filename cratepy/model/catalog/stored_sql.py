@@ -21,7 +21,7 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.stored_compatibility import find_mark_end
 from cratepy.model.masking import MASK, is_secret_option, mask_address
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: The file format of each function that reads files. None means that the format is detected from the files.
 FILE_FUNCTIONS: Final = {

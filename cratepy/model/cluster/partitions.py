@@ -19,7 +19,6 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import OperationOnInaccessibleRelation, PartitionUnknown
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rewrites import build_mirror_schema
@@ -29,7 +28,8 @@ from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.routing import decode_document_id, shard_of, vint
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import compare_tables
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.support.records import dataclass
 from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import DataType, TypeKind
 

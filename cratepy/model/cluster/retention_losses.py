@@ -16,7 +16,7 @@ from cratepy.model.catalog.retention import MAX_SIZE, PERIOD
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import list_materialized_views
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: Matches the reasons that were stored by, or because of, a version that could maintain fewer views.
 _OUTDATED_REASON: Final = re.compile(

@@ -23,11 +23,11 @@ import mmh3
 import numpy as np
 import pyarrow as pa
 
-from cratepy.clock import Clock
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
 from cratepy.model.cluster.bulk_routing import hash_routing_tails, hash_routing_values
 from cratepy.model.cluster.digest_ids import join_ids
+from cratepy.runtime.clock import Clock
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import JSON_KINDS, TEXT_KINDS, from_arrow
 from cratepy.types.data_types import DataType, TypeKind

@@ -22,7 +22,7 @@ from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, find_key_column
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT
 
 SERIES_PLACEMENT: Final = "series_placement"

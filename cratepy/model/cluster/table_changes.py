@@ -11,7 +11,7 @@ from itertools import compress
 from typing import Final, Generic, TypeVar
 
 from cratepy.model.cluster.state import TableState
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _T = TypeVar("_T")
 _Tables = Mapping[str, TableState]

@@ -10,7 +10,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.machines import count_data_machines
 from cratepy.model.cluster.state import ClusterState, ShardRouting
 from cratepy.model.settings.table_values import read_table_setting, read_table_value
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cratepy.model.plan.expressions import Expression
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

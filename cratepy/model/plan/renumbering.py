@@ -18,8 +18,8 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import operators
+from cratepy.resources.work_budget import spend_steps
 from cratepy.types.data_types import DataType
-from cratepy.work_budget import spend_steps
 
 _WITH_COLUMN_ID: Final = (Column, OuterColumn, OutputColumn, ScanColumn, Item, Apply)
 #: The columns in the expression of a PartitionColumn are numbered by their oids, and not by the statement.

@@ -65,8 +65,8 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
+from cratepy.resources.work_budget import spend_steps
 from cratepy.types.data_types import BOOLEAN
-from cratepy.work_budget import spend_steps
 
 ExpressionMap = Callable[[Expression], Expression]
 _Struct = TypeVar("_Struct", bound=msgspec.Struct)

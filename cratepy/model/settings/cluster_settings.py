@@ -10,8 +10,7 @@ from functools import partial
 from typing import Final
 
 from cratepy.limits import JOBS_LOG_MAX, TABLE_SHARDS_MAX
-from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES
-from cratepy.settings import (
+from cratepy.model.settings.declarations import (
     JOBS_LOG_EXPIRATION,
     JOBS_LOG_FILTER,
     JOBS_LOG_PERSISTENT_FILTER,
@@ -20,6 +19,7 @@ from cratepy.settings import (
     Setting,
     SettingScope,
 )
+from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES
 
 SHARDS_PER_SCHEMA: Final = "cluster.max_shards_per_schema"
 #: The name of a schema follows.

@@ -17,6 +17,7 @@ from cratepy.model.settings.cluster_settings import (
     EXTERNAL_URL,
     SHARDS_OF_SCHEMA,
 )
+from cratepy.model.settings.declarations import Setting
 from cratepy.model.settings.values import (
     boolean_value,
     integer_value,
@@ -26,7 +27,6 @@ from cratepy.model.settings.values import (
     text_value,
     time_ms,
 )
-from cratepy.settings import Setting
 
 #: Cluster settings whose names end in an arbitrary suffix.
 WILDCARD_CLUSTER_SETTINGS: Final = re.compile(

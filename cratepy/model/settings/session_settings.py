@@ -14,7 +14,7 @@ from typing import Final
 from cratepy import CRATEDB_VERSION, POSTGRES_VERSION
 from cratepy.limits import IDENTIFIER_BYTES_MAX
 from cratepy.model.settings.access_paths import CLOSED_PATHS, FORCE_OPTIMIZATIONS
-from cratepy.settings import Setting, SettingScope
+from cratepy.model.settings.declarations import Setting, SettingScope
 
 _declare: Final = partial(Setting, SettingScope.SESSION)
 _declare_without_effect: Final = partial(_declare, has_effect=False)

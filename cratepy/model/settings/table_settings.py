@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from cratepy.settings import Setting, SettingScope
+from cratepy.model.settings.declarations import Setting, SettingScope
 
 _declare: Final = partial(Setting, SettingScope.TABLE)
 _declare_without_effect: Final = partial(_declare, has_effect=False)

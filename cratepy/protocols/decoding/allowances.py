@@ -9,8 +9,8 @@ from contextlib import contextmanager
 
 from cratepy import limits
 from cratepy.errors import BodyTooLarge, TooManyRequests
-from cratepy.loop_priority import give_way
-from cratepy.work_budget import spend_work
+from cratepy.resources.work_budget import spend_work
+from cratepy.runtime.loop_priority import give_way
 
 
 class MemoryPool:

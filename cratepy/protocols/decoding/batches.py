@@ -17,7 +17,7 @@ from cratepy.errors import CrateError
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.decoding.decoded_rows import Rows
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: The generated column by which a table with a time column is partitioned.
 PARTITION_COLUMN: Final = "time_partition"

@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from cratepy.model.series_rows import SeriesRows
 from cratepy.protocols.decoding.series import fingerprint_column
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.fixed_width import view_numbers
 
 #: The series column that holds the id.

@@ -17,7 +17,7 @@ import pyarrow as pa
 import xxhash
 
 from cratepy.errors import BodyTooLarge
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy
 

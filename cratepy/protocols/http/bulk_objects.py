@@ -16,8 +16,8 @@ from typing import Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.decoders import make_json_decoder
 from cratepy.protocols.http import json_numbers
+from cratepy.support.decoders import make_json_decoder
 
 _ROWS_START: Final = re.compile(rb'"bulk_args"\s*:\s*\[\s*')
 _decode_prefix: Final = json.JSONDecoder().raw_decode

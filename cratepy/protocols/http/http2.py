@@ -24,7 +24,7 @@ from hpack import NeverIndexedHeaderTuple
 
 from cratepy import limits
 from cratepy.protocols.http.requests import Request
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _PREFACE_BYTES: Final = 24
 _FRAME_HEADER_BYTES: Final = 9

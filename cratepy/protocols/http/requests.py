@@ -25,7 +25,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.model.token_secrets import TOKEN_PREFIX
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _INFLATE_AUTO: Final = 47
 _INFLATE_RAW: Final = -15

@@ -19,7 +19,7 @@ from cratepy.errors import RequestError, SQLParseError
 from cratepy.functions.exact_values import has_large_integer
 from cratepy.protocols.http import json_numbers
 from cratepy.protocols.http.bulk_objects import parse_with_object_texts
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import (
     BIGINT,

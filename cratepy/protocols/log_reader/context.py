@@ -8,7 +8,7 @@ from typing import Final
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.decoding.allowances import Allowance
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
 from cratepy.types.time_zones import TimeZone
 

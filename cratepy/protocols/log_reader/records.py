@@ -12,14 +12,14 @@ from itertools import compress, count
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.loop_priority import give_way
 from cratepy.protocols.log_reader import usual_fields as usual
 from cratepy.protocols.log_reader.bodies import begins_with_fields, split_body
 from cratepy.protocols.log_reader.context import FieldNames, ReadContext
 from cratepy.protocols.log_reader.fields import Fields, flatten_all, take_field
 from cratepy.protocols.log_reader.line_heads import REPLICA_NUMBER, read_head
 from cratepy.protocols.log_reader.times import read_head_time_ns, restore_hidden_times, take_times
-from cratepy.records import dataclass
+from cratepy.runtime.loop_priority import give_way
+from cratepy.support.records import dataclass
 
 #: The memory of a field that is read from a body, apart from its text.
 _FIELD_BYTES: Final = 150

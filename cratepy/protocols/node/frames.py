@@ -23,7 +23,7 @@ import google_crc32c
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 PROTOCOL_VERSION: Final = 1
 _HEADER: Final = struct.Struct(">IBQI")

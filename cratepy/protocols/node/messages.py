@@ -11,8 +11,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.protocols.node.frames import PROTOCOL_VERSION, FrameError
+from cratepy.support.decoders import make_msgpack_decoder
 
 T = TypeVar("T")
 _REQUEST_HEAD: Final = struct.Struct(">IB")

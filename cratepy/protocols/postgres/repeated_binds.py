@@ -13,7 +13,7 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: Strings that are longer than this on average are copied faster one by one.
 _TEXT_BYTES: Final = 48

@@ -23,19 +23,19 @@ from typing import Final
 import trio
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
-from cratepy.clock import Clock
 from cratepy.errors import Unauthorized
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.passwords import Verifier, parse_verifier, verify_password
 from cratepy.model.catalog.roles import Role, find_role_id
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.postgres.scram import ScramServer
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.runtime.clock import Clock
 from cratepy.server.auth.host_based import DEFAULT_RULES, Client, Rule
 from cratepy.server.auth.refused_logins import RefusedLogins
 from cratepy.server.auth.tokens import TokenChecker
 from cratepy.statements.logins import Login, TokenIndex, admit, admit_by_secret
+from cratepy.support.records import dataclass
 
 Roles = Callable[[], Mapping[str, Role]]
 _NONCE_BYTES: Final = 18

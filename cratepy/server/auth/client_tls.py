@@ -13,11 +13,11 @@ from typing import Final
 
 import trio
 
-from cratepy.background import Task, TaskSupervisor
-from cratepy.config import NodeConfig
 from cratepy.errors import CrateError
-from cratepy.portability import private_file
-from cratepy.records import dataclass
+from cratepy.model.settings.node_settings import NodeConfig
+from cratepy.runtime.background import Task, TaskSupervisor
+from cratepy.runtime.portability import private_file
+from cratepy.support.records import dataclass
 
 log = logging.getLogger("cratepy.node")
 

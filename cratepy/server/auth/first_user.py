@@ -14,12 +14,12 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from cratepy.background import Task
 from cratepy.errors import BadRequest, RoleAlreadyExists
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.passwords import make_verifier
 from cratepy.model.catalog.roles import PERMISSIONS, Privilege, Role, Securable
 from cratepy.model.cluster.commands import CreateRole
+from cratepy.runtime.background import Task
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -15,9 +15,9 @@ import socket
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from cratepy.config import ConfigError
 from cratepy.model.catalog.names import SUPERUSER
-from cratepy.records import dataclass
+from cratepy.model.settings.node_settings import ConfigError
+from cratepy.support.records import dataclass
 
 #: The authentication methods. ``jwt`` always fails over the PostgreSQL protocol.
 _METHODS: Final = ("trust", "password", "cert", "jwt")

@@ -8,8 +8,8 @@ from __future__ import annotations
 import logging
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.model.masking import mask_tokens
+from cratepy.runtime.clock import Clock
 
 log = logging.getLogger("cratepy.node")
 

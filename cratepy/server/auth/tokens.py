@@ -18,11 +18,11 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.errors import Unauthorized
 from cratepy.model.catalog.roles import Role
 from cratepy.outbound.access_policy import ExternalAccessPolicy
-from cratepy.records import dataclass
+from cratepy.runtime.clock import Clock
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from jwt import PyJWK

@@ -24,10 +24,12 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cratepy import CRATEDB_VERSION, __version__, limits, machine, portability
-from cratepy.clock import SystemClock
-from cratepy.config import NodeConfig, load_config
+from cratepy import CRATEDB_VERSION, __version__, limits
 from cratepy.errors import CrateError
+from cratepy.model.settings.node_settings import NodeConfig, load_config
+from cratepy.resources import machine
+from cratepy.runtime import portability
+from cratepy.runtime.clock import SystemClock
 from cratepy.server.cli.import_order import import_packages_first
 from cratepy.server.cli.unused_imports import hide_pandas
 from cratepy.server.monitoring.logs import configure_logging, escape_unprintable

@@ -14,13 +14,13 @@ from collections.abc import Callable
 from dataclasses import replace
 
 from cratepy import __version__
-from cratepy.clock import Clock
 from cratepy.cluster.state import tools
 from cratepy.cluster.state.node_directory import DirectoryInUse, NodeDirectory
 from cratepy.cluster.state.state_log import StateDamaged, StateLog
 from cratepy.cluster.state.tools import ToolError
-from cratepy.config import NodeConfig, load_config
 from cratepy.errors import CrateError
+from cratepy.model.settings.node_settings import NodeConfig, load_config
+from cratepy.runtime.clock import Clock
 from cratepy.server.processes.layout import find_further_processes, get_process_path
 
 _Tool = Callable[["_ToolContext"], None]

@@ -13,8 +13,8 @@ from typing import Final, TypeVar
 import trio
 
 from cratepy import limits
+from cratepy.runtime.tasks import run_concurrently
 from cratepy.server.net.sockets import ClientSocket
-from cratepy.tasks import run_concurrently
 
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 _T = TypeVar("_T")

@@ -41,7 +41,6 @@ from cratepy.protocols.http.requests import (
 )
 from cratepy.protocols.http.service_info import root_body
 from cratepy.protocols.http.statements import SqlRequest, has_query_flag, parse_body
-from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.console.serving import console_reply, is_for_console
 from cratepy.server.http.agent_sessions import AgentSessions, open_session
@@ -61,6 +60,7 @@ from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.statements.session.saved_sessions import restore_session, save_session
 from cratepy.statements.session.session import Session, SessionServices
+from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.foreign_senders import recognize_path
 from cratepy.telemetry.ingest import influx
 from cratepy.telemetry.ingest.admission import Arrival

@@ -27,7 +27,6 @@ from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.statements import SqlRequest, restore_key_digits
-from cratepy.records import dataclass
 from cratepy.server.http import result_formats
 from cratepy.server.http.arguments import (
     BulkArguments,
@@ -41,6 +40,7 @@ from cratepy.server.http.result_formats import ArrowEncoder, CsvEncoder, JsonEnc
 from cratepy.server.net.slices import admit_rows, count_result_bytes, is_quick, rows_per_slice
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.statements.session.session import Session, SessionServices
+from cratepy.support.records import dataclass
 from cratepy.types.time_zones import UTC
 
 

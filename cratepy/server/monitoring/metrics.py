@@ -19,9 +19,7 @@ import psutil
 import pyarrow as pa
 import trio
 
-from cratepy import limits, machine
-from cratepy.background import Pause, Task
-from cratepy.caches import COUNTERS
+from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.siblings import ask_siblings
 from cratepy.execution.ingest_counts import restrict_counts
@@ -31,6 +29,9 @@ from cratepy.model.cluster.rule_states import show_groups
 from cratepy.model.cluster.table_health import table_health
 from cratepy.model.cluster.view_dependencies import list_materialized_views
 from cratepy.model.settings.access_paths import AccessPath
+from cratepy.resources import machine
+from cratepy.resources.caches import COUNTERS
+from cratepy.runtime.background import Pause, Task
 from cratepy.server.monitoring.background_metrics import collect_background_metrics
 from cratepy.server.monitoring.cold_metrics import collect_cold_metrics
 from cratepy.server.monitoring.rule_metrics import collect_rule_metrics, collect_rule_totals

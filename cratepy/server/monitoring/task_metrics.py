@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from cratepy.background import Task, TaskStatus
+from cratepy.runtime.background import Task, TaskStatus
 
 
 def collect_task_metrics(statuses: Mapping[Task, TaskStatus]) -> Iterator[Any]:

@@ -17,10 +17,10 @@ from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, TraceFlags
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.execution.job_metrics import CompletionEvent
 from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.plans import StatementContext
+from cratepy.runtime.clock import Clock
 
 #: The W3C Trace Context header. All-zero ids are invalid.
 _HEADER: Final = re.compile(r"00-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})")

@@ -13,10 +13,10 @@ from collections.abc import Iterator
 from ipaddress import ip_address
 
 from cratepy.cluster.transport.security import is_loopback
-from cratepy.config import NodeConfig, PortRange
 from cratepy.errors import CrateError
-from cratepy.records import dataclass
+from cratepy.model.settings.node_settings import NodeConfig, PortRange
 from cratepy.server.net.sockets import listen_on
+from cratepy.support.records import dataclass
 
 log = logging.getLogger("cratepy.node")
 

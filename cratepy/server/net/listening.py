@@ -17,15 +17,16 @@ from collections.abc import Callable, Sequence
 
 import trio
 
-from cratepy import limits, machine
+from cratepy import limits
 from cratepy.cluster.transport.acceptor import Acceptor
 from cratepy.cluster.transport.unauthenticated import UnauthenticatedConnections
 from cratepy.execution.ingest_counts import IngestCounts, IngestKey
-from cratepy.records import dataclass
+from cratepy.resources import machine
 from cratepy.server.auth.host_based import is_local
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket, make_poll, open_client
 from cratepy.statements.client_memory import ClientMemory
+from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.foreign_senders import recognize_stream
 
 

@@ -6,7 +6,8 @@ from collections.abc import Callable
 
 import trio
 
-from cratepy import limits, portability
+from cratepy import limits
+from cratepy.runtime import portability
 
 
 class _Watcher:

@@ -28,10 +28,12 @@ from typing import Final, Protocol
 
 import trio
 
-from cratepy import limits, machine, portability
+from cratepy import limits
 from cratepy.cluster.transport.peer_users import is_own_user
 from cratepy.cluster.transport.security import SecureChannel
 from cratepy.errors import TooManyRequests
+from cratepy.resources import machine
+from cratepy.runtime import portability
 from cratepy.server.net.portable_poll import PortablePoll
 from cratepy.statements.client_memory import ClientMemory, Holding, Pace
 

@@ -25,7 +25,6 @@ from cratepy.protocols.postgres.messages import (
     SSLRequest,
     StartupMessage,
 )
-from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientTls
 from cratepy.server.auth.host_based import Client
@@ -34,6 +33,7 @@ from cratepy.server.postgres.results import write_notices
 from cratepy.statements.logins import Login
 from cratepy.statements.session.session import Session, SessionServices
 from cratepy.statements.session.unrefreshed_writes import UnrefreshedWrites
+from cratepy.support.records import dataclass
 
 #: The first bytes of a TLS handshake record.
 _TLS_HELLO = b"\x16\x03"

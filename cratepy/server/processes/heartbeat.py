@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from cratepy import limits
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _NO_EVENT_LOOP: Final = 0
 

@@ -11,8 +11,9 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from cratepy import limits, portability
-from cratepy.config import ConfigError
+from cratepy import limits
+from cratepy.model.settings.node_settings import ConfigError
+from cratepy.runtime import portability
 
 _DIRECTORY: Final = "processes"
 #: A directory gets this suffix before it is deleted, so that no node ever starts on half of its files.

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from cratepy.config import NodeConfig, PortRange
 from cratepy.model.cluster.machines import MACHINE_ATTRIBUTE, SURPLUS_ATTRIBUTE
 from cratepy.model.cluster.state import format_address
+from cratepy.model.settings.node_settings import NodeConfig, PortRange
 from cratepy.server.processes.layout import get_process_path
 from cratepy.server.processes.supervisor import Assignment, FirstProcess
 

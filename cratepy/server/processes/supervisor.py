@@ -34,11 +34,11 @@ from pathlib import Path
 from typing import Final
 
 from cratepy import limits
-from cratepy.clock import Clock
-from cratepy.records import dataclass
+from cratepy.runtime.clock import Clock
 from cratepy.server.processes import layout
 from cratepy.server.processes.heartbeat import HangDetector, Heartbeat, read_scheduling
 from cratepy.server.processes.systemd import ServiceManager
+from cratepy.support.records import dataclass
 
 log = logging.getLogger("cratepy.supervisor")
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)

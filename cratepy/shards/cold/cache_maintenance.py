@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
 from cratepy.cluster.service import until_state
 from cratepy.model.catalog.cold_tier import CACHE_SIZE
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.model.cluster.watermarks import find_default_free_bytes, list_free_bytes
+from cratepy.runtime.background import Pause, Task
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.creation import other_than
 

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from cratepy.background import Pause, Task
-from cratepy.clock import Clock
 from cratepy.cluster.metadata.cold_moves import find_next_phase
 from cratepy.cluster.service import until_state
 from cratepy.errors import StoreUnavailable
 from cratepy.model.cluster.commands import AdvanceMoves
 from cratepy.model.cluster.state import TableState
 from cratepy.model.cluster.table_changes import TableFindings
+from cratepy.runtime.background import Pause, Task
+from cratepy.runtime.clock import Clock
 from cratepy.shards.cold.cache_maintenance import CacheMaintenance
 from cratepy.shards.cold.copy_checks import CopyChecks
 from cratepy.shards.cold.releases import ColdReleases

@@ -27,8 +27,6 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import Pause, Task
-from cratepy.clock import Clock
 from cratepy.cluster.metadata.cold_owners import read_check_interval_s
 from cratepy.cluster.metadata.cold_releases import find_repository
 from cratepy.cluster.service import until_state
@@ -38,12 +36,14 @@ from cratepy.model.catalog.cold_tier import ColdOwner, ColdTier
 from cratepy.model.cluster.commands import UpdateColdOwner
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_changes import TableFindings
-from cratepy.records import dataclass
+from cratepy.runtime.background import Pause, Task
+from cratepy.runtime.clock import Clock
 from cratepy.shards.snapshots.creation import other_than
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
 from cratepy.storage.repository import cold_files, owners
 from cratepy.storage.repository.object_store import ObjectStore
 from cratepy.storage.repository.owners import Roster, Stamp
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

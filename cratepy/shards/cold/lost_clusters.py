@@ -17,20 +17,20 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.metadata.cold_releases import find_repository
 from cratepy.cluster.metadata.snapshots import get_repository
 from cratepy.errors import RepositoryFailed, RepositoryInUse, RequestTimeout, ResourceUnknown
 from cratepy.model.catalog.cold_tier import ColdOwner
 from cratepy.model.cluster.commands import UpdateColdOwner
 from cratepy.model.cluster.state import ClusterState
-from cratepy.records import dataclass
+from cratepy.runtime.clock import Clock
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
 from cratepy.storage.repository import cold_files, owners
 from cratepy.storage.repository.claims import Claim
 from cratepy.storage.repository.cold_inventory import StoredPartition, describe_partition, list_freed_ids
 from cratepy.storage.repository.object_store import ObjectStore
 from cratepy.storage.repository.owners import Roster
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -10,13 +10,13 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from cratepy import limits
-from cratepy.background import Pause, Task
 from cratepy.cluster.metadata.cold_releases import find_repository
 from cratepy.cluster.service import until_state
 from cratepy.errors import RepositoryFailed
 from cratepy.model.catalog.cold_tier import ColdRelease
 from cratepy.model.cluster.commands import AdvanceMoves
 from cratepy.model.cluster.state import ClusterState
+from cratepy.runtime.background import Pause, Task
 from cratepy.shards.cold.copy_checks import CopyChecks
 from cratepy.shards.snapshots.cleanups import list_running_snapshots
 from cratepy.shards.snapshots.snapshot_service import SnapshotService

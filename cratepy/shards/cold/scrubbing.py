@@ -16,18 +16,18 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from cratepy import limits
-from cratepy.background import Pause, Task
-from cratepy.clock import Clock
 from cratepy.cluster.service import until_state
 from cratepy.model.catalog.cold_tier import SCRUB_INTERVAL, ColdTier
 from cratepy.model.cluster.commands import RecordColdFiles
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import TableFindings
-from cratepy.records import dataclass
+from cratepy.runtime.background import Pause, Task
+from cratepy.runtime.clock import Clock
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
 from cratepy.storage.manifest import decode_payload
 from cratepy.storage.repository import cold_files
 from cratepy.storage.repository.layout import data_names
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -19,7 +19,6 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import Pause, Task, describe_error
 from cratepy.cluster.metadata.cold_moves import is_shard_awaited
 from cratepy.cluster.metadata.snapshots import get_repository
 from cratepy.cluster.service import until_state
@@ -27,6 +26,7 @@ from cratepy.errors import CrateError, ShardFailed, StaleRouting
 from cratepy.model.cluster.commands import ReportShardMove
 from cratepy.model.cluster.state import TableState
 from cratepy.model.cluster.table_changes import TableFindings
+from cratepy.runtime.background import Pause, Task, describe_error
 from cratepy.shards.cold.copy_checks import CopyChecks
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.creation import other_than

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.clock import Clock
 from cratepy.storage.core.build_attempts import BuildProblem
 
 if TYPE_CHECKING:

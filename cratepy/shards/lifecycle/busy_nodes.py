@@ -13,7 +13,7 @@ from typing import Final
 
 import trio
 
-from cratepy import machine
+from cratepy.resources import machine
 
 #: The weight of the newest round in the moving average. A steady load is known after about 2 / weight rounds.
 _NEWEST_WEIGHT: Final = 0.1

@@ -15,6 +15,7 @@ from cratepy import limits
 from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.plan.statistics import ColumnStatistics
+from cratepy.resources.work_budget import leave_event_loop
 from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.chunks.sketches import distinct_count
@@ -26,7 +27,6 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import DATE
 from cratepy.types.temporal import TICKS_PER_DAY
-from cratepy.work_budget import leave_event_loop
 
 _T = TypeVar("_T")
 _FLAG_VALUES_MAX: Final = 4

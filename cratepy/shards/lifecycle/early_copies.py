@@ -16,7 +16,7 @@ from dataclasses import field
 
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import TableState
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,8 +14,8 @@ import gc
 import trio
 
 from cratepy import limits
-from cratepy.background import Task, TaskSupervisor
-from cratepy.clock import Clock
+from cratepy.runtime.background import Task, TaskSupervisor
+from cratepy.runtime.clock import Clock
 from cratepy.storage.store import ShardStore
 
 

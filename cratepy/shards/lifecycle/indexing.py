@@ -9,10 +9,10 @@ import logging
 
 import trio
 
-from cratepy.background import Pause, Task, TaskSupervisor
 from cratepy.errors import ColdUnavailable, ShardFailed
+from cratepy.runtime.background import Pause, Task, TaskSupervisor
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.storage.chunks.column_cache import ColumnCache
-from cratepy.tasks import run_in_thread
 
 logger = logging.getLogger(__name__)
 

@@ -25,13 +25,13 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task, describe_error
 from cratepy.errors import CrateError, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import Command, ShardFailed, ShardsStarted, StartedCopy
 from cratepy.model.cluster.partitions import full_definition, tables_with_shards
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import compare_tables
+from cratepy.runtime.background import Pause, Task, describe_error
 from cratepy.shards.lifecycle.early_copies import Assignment, EarlyCopies, OpenResult, find_assigned_primaries
 from cratepy.shards.lifecycle.open_queue import OpenQueue
 from cratepy.shards.lifecycle.workers import Workers

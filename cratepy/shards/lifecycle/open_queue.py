@@ -14,7 +14,7 @@ from typing import Generic, TypeVar
 import trio
 
 from cratepy import limits
-from cratepy.background import Task, TaskSupervisor
+from cratepy.runtime.background import Task, TaskSupervisor
 from cratepy.shards.lifecycle.workers import Workers
 
 T = TypeVar("T")

@@ -14,17 +14,17 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import Condition, CrateError
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.plan.statistics import ColumnStatistics
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.runtime.background import Pause, Task
 from cratepy.shards.lifecycle.column_statistics import estimate_column_statistics, has_rows
 
 if TYPE_CHECKING:
-    from cratepy.clock import Clock
     from cratepy.cluster.service import ClusterService
+    from cratepy.runtime.clock import Clock
     from cratepy.shards.lifecycle.row_counts import RowCounts
     from cratepy.shards.lifecycle.workers import Workers
     from cratepy.storage.shard import Shard

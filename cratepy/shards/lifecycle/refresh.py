@@ -38,15 +38,15 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task, TaskSupervisor
-from cratepy.clock import Clock
 from cratepy.errors import CopiesBehind, TooManyRequests
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.table_values import read_table_setting
-from cratepy.records import dataclass
+from cratepy.runtime.background import Pause, Task, TaskSupervisor
+from cratepy.runtime.clock import Clock
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.lifecycle.aging import PartitionAges
 from cratepy.shards.lifecycle.workers import Workers
-from cratepy.tasks import run_in_thread
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from cratepy import limits
-from cratepy.background import Pause, Task
 from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.model.cluster.partitions import tables_with_shards
+from cratepy.runtime.background import Pause, Task
 from cratepy.shards.lifecycle.busy_nodes import BusyNodes, LoadMeter
 
 if TYPE_CHECKING:

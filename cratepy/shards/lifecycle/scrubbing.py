@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task, TaskSupervisor
-from cratepy.clock import Clock
 from cratepy.errors import ShardFailed, StaleRouting
+from cratepy.runtime.background import Pause, Task, TaskSupervisor
+from cratepy.runtime.clock import Clock
 from cratepy.shards.lifecycle.refresh import describe_shard
 
 if TYPE_CHECKING:

@@ -14,7 +14,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CopiesBehind, StaleRouting
-from cratepy.future import Future
+from cratepy.runtime.future import Future
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

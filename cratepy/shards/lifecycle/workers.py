@@ -18,10 +18,11 @@ from typing import Final, TypeVar, TypeVarTuple, cast
 
 import trio
 
-from cratepy import limits, machine
-from cratepy.loop_priority import give_way
-from cratepy.scheduler import Lane, Scheduler
-from cratepy.tasks import run_in_thread
+from cratepy import limits
+from cratepy.resources import machine
+from cratepy.resources.scheduler import Lane, Scheduler
+from cratepy.runtime.loop_priority import give_way
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.types.memory_checks import NODE_MEMORY
 
 _R = TypeVar("_R")

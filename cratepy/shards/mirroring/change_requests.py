@@ -25,12 +25,12 @@ from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, Resize
 from cratepy.model.catalog.rewrites import apply_rewrite
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ShardCopy
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.primary.local_primary import may_decide_writes, primary_nowait
 from cratepy.shards.primary.write_requests import encode_rows
 from cratepy.storage.replica.change_feed import DOUBLE_SUBCOLUMNS, find_rows_in_range
 from cratepy.storage.translog.log_batches import HistoryTrimmed
-from cratepy.tasks import run_in_thread
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -12,8 +12,6 @@ from weakref import WeakValueDictionary
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
-from cratepy.clock import Clock
 from cratepy.cluster.service import lowest_protocol_level, until_state
 from cratepy.errors import CrateError
 from cratepy.model.catalog.mirrors import MirrorSource
@@ -21,6 +19,8 @@ from cratepy.model.cluster.commands import MirrorReport, ReportMirrors
 from cratepy.model.cluster.state import ClusterState, ShardRouting
 from cratepy.model.cluster.view_dependencies import find_rollups_above
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.background import Pause, Task
+from cratepy.runtime.clock import Clock
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.mirroring.shard_mirror import MirrorServices, ShardMirror
 from cratepy.shards.primary.durability import Durability

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from cratepy.clock import Clock
 from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.runtime.clock import Clock
 from cratepy.shards.mirroring.change_requests import ChangeRequests, ConvertRows, ReadChanges, ShardChanges
 from cratepy.shards.mirroring.local_mirrors import LocalMirrors
 from cratepy.shards.mirroring.publisher import Publisher

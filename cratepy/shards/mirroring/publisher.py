@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest, RelationUnknown
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
@@ -22,8 +21,9 @@ from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import full_definition, partitions_of
 from cratepy.model.cluster.publications import PublishedTables
 from cratepy.model.cluster.state import ClusterState
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.mirroring.change_requests import ChangeRequests, ReadChanges, ShardChanges
-from cratepy.tasks import run_in_thread
+from cratepy.support.decoders import make_json_decoder
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

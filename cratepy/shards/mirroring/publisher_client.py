@@ -11,13 +11,13 @@ import asyncpg
 import msgspec
 
 from cratepy import limits
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import MissingPrivilege, PublisherUnreachable, RemoteFailed, SubscriptionRefused
-from cratepy.loop_thread import LoopThread
 from cratepy.model.cluster.publications import PublishedTables, PublisherAddress
 from cratepy.outbound.database_client import DatabaseAddress, connect
+from cratepy.runtime.loop_thread import LoopThread
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.mirroring.publisher import ListTables
+from cratepy.support.decoders import make_msgpack_decoder
 
 _T = TypeVar("_T")
 _decode_tables: Final = make_msgpack_decoder(PublishedTables | None).decode

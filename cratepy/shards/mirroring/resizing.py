@@ -15,14 +15,14 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import Pause, Task
-from cratepy.clock import Clock
 from cratepy.cluster.metadata.resizes import describe_resize_wait, find_leader, find_resize_failure
 from cratepy.cluster.service import until_state
 from cratepy.model.catalog.mirrors import Resize
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import AdvanceResize
 from cratepy.model.cluster.state import ClusterState
+from cratepy.runtime.background import Pause, Task
+from cratepy.runtime.clock import Clock
 from cratepy.shards.primary.primary_routing import newer_than
 from cratepy.shards.primary.write_barrier import wait_for_earlier_writes
 

@@ -22,8 +22,6 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task, TaskSupervisor, describe_error
-from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest, CrateError, DiskFull, ResizeFailed, StaleRouting, error_to_wire
 from cratepy.model.catalog.expiry import Removal, TableExpiry
 from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, MirrorCheckpoint, MirrorSource
@@ -31,7 +29,8 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rewrites import ORIGIN
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import subcolumns_of
-from cratepy.records import dataclass
+from cratepy.runtime.background import Pause, Task, TaskSupervisor, describe_error
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.mirroring.moved_rows import duplicate_key_error, find_duplicate, find_ids_by_origin
 from cratepy.shards.primary.write_requests import decode_rows
@@ -41,7 +40,8 @@ from cratepy.storage.replica.change_feed import DOUBLE_SUBCOLUMNS
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import ID, VERSION
 from cratepy.storage.shard import Shard
-from cratepy.tasks import run_in_thread
+from cratepy.support.decoders import make_json_decoder
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DOUBLE, innermost

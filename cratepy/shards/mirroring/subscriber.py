@@ -12,8 +12,6 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task, describe_error
-from cratepy.clock import Clock
 from cratepy.cluster.metadata.replacements import has_replacements
 from cratepy.cluster.service import lowest_protocol_level, until_state
 from cratepy.errors import CrateError, SubscriptionUnknown
@@ -22,13 +20,15 @@ from cratepy.model.cluster.publications import Subscription, parse_publisher_add
 from cratepy.model.plan.plans import SubscribePlan
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.background import Pause, Task, describe_error
+from cratepy.runtime.clock import Clock
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.mirroring.publisher import ListTables
 from cratepy.shards.primary.primary_routing import newer_than
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
-    from cratepy.loop_thread import LoopThread
+    from cratepy.runtime.loop_thread import LoopThread
     from cratepy.shards.mirroring.publisher_client import PublisherClient
 
 logger = logging.getLogger(__name__)
@@ -165,7 +165,7 @@ class Subscriber:
     async def _new_client(self, subscription: Subscription) -> PublisherClient:
         # Most nodes never need asyncpg, and importing it would block the event loop for too long.
         await trio.to_thread.run_sync(importlib.import_module, "cratepy.shards.mirroring.publisher_client")
-        from cratepy.loop_thread import LoopThread
+        from cratepy.runtime.loop_thread import LoopThread
         from cratepy.shards.mirroring.publisher_client import PublisherClient
 
         self._loop = self._loop or LoopThread("subscriber-loop")

@@ -20,7 +20,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import Condition, CrateError, OutcomeUnknown, ShardFailed
-from cratepy.future import Future, OnDone, after_all
+from cratepy.runtime.future import Future, OnDone, after_all
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 

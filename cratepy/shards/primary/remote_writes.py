@@ -22,13 +22,12 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, StaleRouting, UnknownSeries, error_to_wire
-from cratepy.future import Future
 from cratepy.model.cluster.partitions import full_definition
 from cratepy.model.series_rows import SeriesRows
-from cratepy.records import dataclass
+from cratepy.runtime.clock import Clock
+from cratepy.runtime.future import Future
 from cratepy.shards.primary.local_primary import may_decide_writes, primary_nowait, wait_for_primary
 from cratepy.shards.primary.series_messages import EncodedSeries, decode_series_rows
 from cratepy.shards.primary.write_requests import (
@@ -48,6 +47,7 @@ from cratepy.storage.rows.tuple_rows import TupleRow, decode_tuple_row
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.storage.translog.series_references import decode_references
+from cratepy.support.records import dataclass
 
 logger = logging.getLogger(__name__)
 

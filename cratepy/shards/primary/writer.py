@@ -25,17 +25,17 @@ from cratepy.errors import (
     TooManyRequests,
     drop_tracebacks,
 )
-from cratepy.future import OnDone
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.series_rows import SeriesRows
+from cratepy.resources.work_budget import run_if_warm
+from cratepy.runtime.future import OnDone
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.primary.durability import Durability
 from cratepy.storage.operations import WriteBatch, WriteResult
 from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
-from cratepy.tasks import run_in_thread
-from cratepy.work_budget import run_if_warm
 
 #: The number of small writes, or of their bytes, between two checks of the write buffer's size.
 _CHECK_EVERY_WRITES: Final = 64

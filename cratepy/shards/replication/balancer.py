@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
 from cratepy.cluster.allocation.balance import next_moves
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import CopyMove, MoveCopies
 from cratepy.model.cluster.state import ClusterState, NodeInfo
+from cratepy.runtime.background import Pause, Task
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.primary_routing import newer_than
 

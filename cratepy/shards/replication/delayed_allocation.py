@@ -12,12 +12,12 @@ from collections import defaultdict
 from typing import TYPE_CHECKING
 
 from cratepy import limits
-from cratepy.background import Task
-from cratepy.clock import Clock
 from cratepy.cluster.allocation.shard_copies import is_waiting_for_node
 from cratepy.model.cluster.commands import AllocateDelayed
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import TableFindings
+from cratepy.runtime.background import Task
+from cratepy.runtime.clock import Clock
 from cratepy.shards.lifecycle.refresh import duration_ms
 
 if TYPE_CHECKING:

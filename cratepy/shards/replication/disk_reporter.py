@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from cratepy import limits
-from cratepy.background import Task
 from cratepy.model.cluster.commands import DiskFilled
 from cratepy.model.cluster.watermarks import LEVELS, levels_reached
+from cratepy.runtime.background import Task
 from cratepy.shards.lifecycle.workers import Workers
 
 if TYPE_CHECKING:

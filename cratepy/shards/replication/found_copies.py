@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
 from cratepy.cluster.allocation.shard_copies import lacks_primary
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import CopiesFound, FoundCopy
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
 from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.background import Pause, Task
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX
 

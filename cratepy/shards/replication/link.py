@@ -21,9 +21,10 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task, TaskSupervisor
 from cratepy.errors import Condition, CrateError
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.background import Pause, Task, TaskSupervisor
+from cratepy.runtime.tasks import run_in_turns
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.replication.group import ReplicationGroup
 from cratepy.shards.replication.recovery_throttle import RecoveryThrottle
@@ -46,7 +47,6 @@ from cratepy.storage.segment.segment import files_of
 from cratepy.storage.segment.word_filter_writing import holds_logs
 from cratepy.storage.translog.log_batches import HistoryTrimmed, LogBatch
 from cratepy.storage.translog.log_reader import LogReader
-from cratepy.tasks import run_in_turns
 
 if TYPE_CHECKING:
     import msgspec

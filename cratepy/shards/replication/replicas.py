@@ -18,13 +18,14 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.errors import CrateError, RequestTimeout, StaleRouting, UnknownSeries
-from cratepy.future import Future
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import full_definition
 from cratepy.model.cluster.state import ClusterState, ShardRouting
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import run_if_warm
+from cratepy.runtime.clock import Clock
+from cratepy.runtime.future import Future
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.readers import ShardReaders
@@ -46,8 +47,7 @@ from cratepy.storage.replica.follower import Diverged, OutOfOrder, PrimaryHistor
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
 from cratepy.storage.translog.log_batches import LogBatch
 from cratepy.storage.translog.records import uncompressed_record_size
-from cratepy.tasks import run_in_thread
-from cratepy.work_budget import run_if_warm
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.errors import CrateError

@@ -19,14 +19,13 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
-from cratepy.clock import Clock
 from cratepy.cluster.allocation.shard_copies import MOVED
 from cratepy.errors import CopiesBehind, CrateError, StaleRouting
 from cratepy.model.cluster.commands import CopyStale, StartedCopy
 from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, TableState
 from cratepy.model.cluster.table_changes import compare_tables
-from cratepy.records import dataclass
+from cratepy.runtime.background import Pause, Task
+from cratepy.runtime.clock import Clock
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability, primary_changed_error
 from cratepy.shards.readers import ShardReaders
@@ -40,6 +39,7 @@ from cratepy.shards.replication.recovery_throttle import RecoveryThrottle
 from cratepy.shards.replication.replicas import RecoveryProgress, ReplicaHost
 from cratepy.shards.replication.reports import CopyReports
 from cratepy.shards.replication.stale_copies import StaleCopyCleaner
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

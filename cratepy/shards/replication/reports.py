@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
 from cratepy.cluster.allocation.shard_copies import MOVED
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import Command, CopyStale, ShardFailed, ShardsStarted, StartedCopy
 from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.runtime.background import Pause, Task
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

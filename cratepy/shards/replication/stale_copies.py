@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
 from cratepy.model.cluster.state import ClusterState
+from cratepy.runtime.background import Pause, Task
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.readers import ShardReaders
 

@@ -17,15 +17,15 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
-from cratepy.clock import Clock
 from cratepy.errors import CrateError
 from cratepy.model.cluster.state import ClusterState
-from cratepy.records import dataclass
+from cratepy.runtime.background import Pause, Task
+from cratepy.runtime.clock import Clock
 from cratepy.shards.snapshots.identities import RepositoryIdentities
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.repository.claims import Claim
 from cratepy.storage.repository.cleaning import CleanupResult, clean, is_cleanup_due
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

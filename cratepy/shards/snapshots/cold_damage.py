@@ -19,13 +19,13 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import RepositoryFailed
 from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.model.cluster.commands import RecordColdFiles
 from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.background import Pause, Task
 from cratepy.shards.lifecycle.throttle import Throttle
 from cratepy.shards.snapshots.identities import RepositoryIdentities
 from cratepy.shards.snapshots.repositories import Repositories

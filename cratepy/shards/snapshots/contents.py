@@ -22,10 +22,10 @@ from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.partitions import ident_of
 from cratepy.model.cluster.snapshots import RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
-from cratepy.records import dataclass
 from cratepy.shards.snapshots.omissions import list_omissions
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.repository.layout import SnapshotContents
+from cratepy.support.records import dataclass
 
 replace = msgspec.structs.replace
 

@@ -18,8 +18,6 @@ from typing import TYPE_CHECKING, TypeVar
 import trio
 
 from cratepy import CRATEDB_VERSION, limits
-from cratepy.background import Pause, Task, describe_error
-from cratepy.clock import Clock
 from cratepy.cluster.service import until_state
 from cratepy.errors import (
     CrateError,
@@ -32,7 +30,8 @@ from cratepy.errors import (
 from cratepy.model.cluster.commands import EndSnapshot
 from cratepy.model.cluster.snapshots import RunningSnapshot, SnapshotState
 from cratepy.model.cluster.state import ClusterState
-from cratepy.records import dataclass
+from cratepy.runtime.background import Pause, Task, describe_error
+from cratepy.runtime.clock import Clock
 from cratepy.shards.snapshots.cleanups import RepositoryCleaner
 from cratepy.shards.snapshots.contents import SnapshotHistory, gather_contents
 from cratepy.shards.snapshots.identities import RepositoryIdentities
@@ -48,6 +47,7 @@ from cratepy.storage.repository.layout import (
     head_key,
 )
 from cratepy.storage.repository.object_store import ObjectMissing
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -23,8 +23,6 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import Pause, Task
-from cratepy.clock import Clock
 from cratepy.cluster.metadata.snapshots import get_repository
 from cratepy.cluster.service import until_state
 from cratepy.errors import CrateError, RepositoryFailed, VersionConflict
@@ -33,6 +31,8 @@ from cratepy.model.cluster.commands import PutRepository
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.background import Pause, Task
+from cratepy.runtime.clock import Clock
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.manifest import Manifest, decode_payload
 from cratepy.storage.repository import cold_files

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.metadata.snapshots import get_repository
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError, PeerUnavailable, RepositoryFailed, RequestTimeout, SnapshotUnknown
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.clock import Clock
 from cratepy.shards.snapshots.cold_damage import ColdDamage
 from cratepy.shards.snapshots.outages import OutageRetries
 from cratepy.shards.snapshots.repositories import Repositories

@@ -13,8 +13,8 @@ from typing import Final
 from urllib.parse import unquote, urlsplit
 
 from cratepy.errors import RepositoryFailed
-from cratepy.records import dataclass
 from cratepy.storage.io.filesystem import FileSystem
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

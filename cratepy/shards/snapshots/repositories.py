@@ -14,12 +14,13 @@ from weakref import WeakValueDictionary
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.metadata.snapshots import get_repository
 from cratepy.errors import CrateError, RepositoryFailed, SQLParseError, StoreUnavailable
 from cratepy.model.cluster.repositories import Repository, parse_repository_value
 from cratepy.model.masking import mask_secrets
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.runtime.clock import Clock
+from cratepy.runtime.tasks import run_in_turns
 from cratepy.shards.lifecycle.throttle import Throttle
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.storage.repository.directories import DirectoryStore
@@ -27,7 +28,6 @@ from cratepy.storage.repository.layout import SnapshotLibrary
 from cratepy.storage.repository.object_store import ObjectStore
 from cratepy.storage.repository.remote import RemoteStore
 from cratepy.storage.repository.transfer import Pace
-from cratepy.tasks import run_in_turns
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

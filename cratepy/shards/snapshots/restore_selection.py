@@ -29,11 +29,11 @@ from cratepy.model.plan.authorization import authorize_command, authorize_restor
 from cratepy.model.plan.plans import ChosenTable, Renaming, RestoreSnapshotPlan
 from cratepy.model.settings.cluster_settings import AUDIT_SETTINGS
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
 from cratepy.shards.snapshots.restored_owners import identify_owner, limit_owner, limit_view
 from cratepy.storage.manifest import Manifest, encode_payload
 from cratepy.storage.repository.layout import SnapshotContents
 from cratepy.storage.repository.transfer import shard_files
+from cratepy.support.records import dataclass
 from cratepy.types.casts import convert
 
 replace = msgspec.structs.replace

@@ -16,8 +16,6 @@ from typing import TYPE_CHECKING
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
-from cratepy.clock import Clock
 from cratepy.cluster.metadata.restores import find_unassigned_shard, restore_outcome
 from cratepy.cluster.service import until_state
 from cratepy.errors import RepositoryFailed, StaleRouting
@@ -26,6 +24,8 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import EndRestore
 from cratepy.model.cluster.snapshots import RunningRestore
 from cratepy.model.cluster.state import ClusterState
+from cratepy.runtime.background import Pause, Task
+from cratepy.runtime.clock import Clock
 from cratepy.shards.lifecycle.early_copies import Assignment
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.cold_damage import ColdDamage

@@ -17,10 +17,9 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.background import Task, describe_error
 from cratepy.errors import CrateError, RequestTimeout
 from cratepy.model.cluster.state import ClusterState
-from cratepy.records import dataclass
+from cratepy.runtime.background import Task, describe_error
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.cold_damage import ColdDamage
 from cratepy.shards.snapshots.identities import RepositoryIdentities
@@ -29,6 +28,7 @@ from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.repository.object_store import ObjectDamaged
 from cratepy.storage.repository.transfer import ShardFile, missing_files, open_file, send_file, shard_files
+from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING
 
 import trio
 
-from cratepy.background import Task
-from cratepy.clock import Clock
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.runtime.background import Task
+from cratepy.runtime.clock import Clock
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.snapshots.cleanups import RepositoryCleaner
 from cratepy.shards.snapshots.cold_damage import ColdDamage

@@ -12,7 +12,6 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.errors import (
     CrateError,
     PeerUnavailable,
@@ -22,6 +21,7 @@ from cratepy.errors import (
     StoreUnavailable,
 )
 from cratepy.model.cluster.repositories import Repository
+from cratepy.runtime.clock import Clock
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.repository.claims import CLAIMS
 from cratepy.storage.repository.object_store import ObjectMissing, ObjectStore

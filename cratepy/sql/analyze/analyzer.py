@@ -18,6 +18,7 @@ from cratepy.model.catalog.catalog_objects import user_types_in
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql, read_revision
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.resources.work_budget import leave_event_loop
 from cratepy.sql.analyze.admin import sessions, snapshots
 from cratepy.sql.analyze.admin.privileges import check_statement_privileges
 from cratepy.sql.analyze.admin.publications import analyze_replication_statement
@@ -54,7 +55,6 @@ from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import BYTEA, TEXT, DataType, array_of, with_micros
 from cratepy.types.registry import type_oid
-from cratepy.work_budget import leave_event_loop
 
 #: Parameters that the client sends as ``bytea`` are read as UTF-8 text if the statement fails to analyze with
 #: ``bytea``.

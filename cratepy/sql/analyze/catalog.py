@@ -13,7 +13,6 @@ from typing import Final, TypeVar
 import msgspec
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import (
     CrateError,
     NoTemporarySchema,
@@ -45,6 +44,7 @@ from cratepy.model.cluster.rollup_space import check_rollup_space
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_filled_view
 from cratepy.model.cluster.visibility import filter_visible
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.sql.analyze.similar_names import similar_names
 from cratepy.sql.analyze.view_binding import ViewBinding
 from cratepy.types.data_types import DataType

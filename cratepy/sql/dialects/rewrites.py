@@ -10,7 +10,7 @@ from sqlglot.errors import ErrorLevel
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
 from cratepy.functions.registry import is_aggregate
-from cratepy.work_budget import spend_steps
+from cratepy.resources.work_budget import spend_steps
 
 #: SQL templates in which ``:name`` is sqlglot's argument of that name. A call with more arguments is not rewritten.
 _TEMPLATES: Final[dict[type, str]] = {

@@ -18,10 +18,10 @@ from sqlglot.tokens import Token, TokenType
 
 from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex, UnsupportedFeature
+from cratepy.resources.work_budget import count_text
 from cratepy.sql.dialects.quoting import find_incompatible_escape, find_pasted_keyword, find_unquoted
 from cratepy.sql.dialects.rewrites import KEPT_CALLS, rewrite_tree
 from cratepy.sql.parse.parser import parse
-from cratepy.work_budget import count_text
 
 _TRANSLATED: Final = frozenset({"select", "with", "from", "values", "(", "insert", "update", "delete", "merge"})
 _DEFINITION: Final = re.compile(r"(create|drop)\s+(or\s+replace\s+|temp\w*\s+)*(table|view)\b", re.IGNORECASE)

@@ -19,8 +19,8 @@ from enum import Enum
 from typing import Any, Final, NamedTuple
 
 from cratepy import limits
-from cratepy.records import dataclass
 from cratepy.sql.parse.tokenizer import TokenError, tokenize
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
 from cratepy.types.temporal import FLOAT_SECONDS_MAX
 from cratepy.types.values import INTEGER_RANGES

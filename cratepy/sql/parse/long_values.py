@@ -15,13 +15,13 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.errors import ParsingError
+from cratepy.resources.work_budget import allow_for_values, count_text
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.dml import parse_insert, parse_insert_tail
 from cratepy.sql.parse.grammar.expressions import parse_expression
 from cratepy.sql.parse.literal_rows import CHECKED_LITERAL, LITERAL
 from cratepy.sql.parse.statement_tree import LongValues, ParsedStatement
 from cratepy.sql.parse.tokens import Cursor, syntax_error, tokenize_statements
-from cratepy.work_budget import allow_for_values, count_text
 
 _FLAGS: Final = re.ASCII | re.DOTALL | re.IGNORECASE
 #: A comment that contains another one is left to the grammar.

@@ -15,7 +15,7 @@ from __future__ import annotations
 from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooLong, UnsupportedFeature
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
-from cratepy.nested_comments import blank_nested_comments
+from cratepy.resources.work_budget import count_text
 from cratepy.sql.parse.grammar.statements import parse_statement
 from cratepy.sql.parse.literal_rows import scan_insert
 from cratepy.sql.parse.long_values import scan_long_insert
@@ -23,7 +23,7 @@ from cratepy.sql.parse.other_systems import explain_syntax_error
 from cratepy.sql.parse.statement_tree import ParsedStatement
 from cratepy.sql.parse.tokens import Cursor, tokenize_statements
 from cratepy.sql.parse.unsupported_syntax import name_unsupported_syntax
-from cratepy.work_budget import count_text
+from cratepy.support.nested_comments import blank_nested_comments
 
 
 def parse(text: str, paths: PlanningScope | None = None, *, chars_max: int | None = None) -> list[ParsedStatement]:

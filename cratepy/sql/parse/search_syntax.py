@@ -27,7 +27,7 @@ from typing import Any, Final
 from cratepy import limits
 from cratepy.errors import InvalidSearch
 from cratepy.functions.analysis.field_comparisons import NUMBER
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _BLANKS: Final = re.compile(r"\s*")
 _KEYWORD: Final = re.compile(r"""(?:AND|OR|NOT)(?![^\s()"])""")

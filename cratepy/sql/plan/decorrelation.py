@@ -24,8 +24,8 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.subquery_effects import find_failing_operators, split_outer_equality, varies_by_outer_row
-from cratepy.records import dataclass
 from cratepy.sql.plan.predicates import merge_predicates
+from cratepy.support.records import dataclass
 
 Ids = frozenset[int]
 

@@ -50,10 +50,10 @@ from cratepy.model.plan.walk import column_ids, expressions_of, map_keys, operat
 from cratepy.model.settings.access_paths import Declined
 from cratepy.plan_analysis.restrictions import AllOf, Restriction, Term, restrictions_of
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.records import dataclass
 from cratepy.sql.plan.distribute.placement import shard_sources
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.columns import prune_columns
+from cratepy.support.records import dataclass
 from cratepy.types import intervals
 from cratepy.types.data_types import INTERVAL, TEXT, DataType, TypeKind, innermost
 from cratepy.types.equal_values import is_reversible, may_equal_several

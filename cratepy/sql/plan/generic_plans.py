@@ -34,10 +34,10 @@ from cratepy.model.plan.relations import Aggregation, Item, KeyRead, Scan, ScanC
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.plan_analysis.volatility import is_foldable_function
+from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.plan.rules.constants import simplify_node
 from cratepy.types.arrow import is_text
 from cratepy.types.data_types import BOOLEAN, DOUBLE, TEXT, DataType, TypeKind, innermost
-from cratepy.work_budget import spend_steps
 
 #: The fields that do not change what a plan returns: names that only EXPLAIN shows, and estimates.
 _DISPLAYED_NAMES: Final = (Column, Item, ScanColumn, TextMatch)

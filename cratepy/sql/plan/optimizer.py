@@ -22,7 +22,6 @@ from cratepy.model.plan.relations import Relation, output_columns
 from cratepy.model.plan.walk import balance_chains, map_all_expressions, unused_ids
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
 from cratepy.plan_analysis.time_bounds import round_time_bounds
-from cratepy.records import dataclass
 from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
 from cratepy.sql.plan.order_readers import make_orders_explicit
 from cratepy.sql.plan.rules.aggregates import (
@@ -43,6 +42,7 @@ from cratepy.sql.plan.rules.subcolumns import take_leaves
 from cratepy.sql.plan.subqueries import Subqueries, Subquery, rewrite_subqueries
 from cratepy.sql.plan.subquery_placement import place_subqueries
 from cratepy.sql.plan.volatile_operands import isolate_volatile_operands
+from cratepy.support.records import dataclass
 
 Rule = Callable[[Relation], Relation]
 

@@ -53,8 +53,8 @@ from cratepy.model.plan.walk import (
 from cratepy.plan_analysis.row_order import ARRIVAL, ORDERED_AGGREGATES, OrderColumns, is_sorted
 from cratepy.plan_analysis.subquery_effects import has_one_row_at_most
 from cratepy.plan_analysis.volatility import is_volatile
+from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.plan.rules.limits import max_input_rows
-from cratepy.work_budget import spend_steps
 
 #: The window functions that depend on the positions of rows, whatever their frame.
 _POSITIONAL: Final = frozenset({"row_number", "lag", "lead", "ntile"})

@@ -50,7 +50,6 @@ from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
 from cratepy.plan_analysis.partition_pruning import filters_whole_partitions
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
 from cratepy.sql.analyzed_statements import (
     SEQ_NO_USAGE,
     SESSION_CALLS,
@@ -92,6 +91,7 @@ from cratepy.sql.plan.repeated_sums import share_repeated_sums
 from cratepy.sql.plan.rollups.reading import RollupCatalog, attach_reads, describe_reads, read_rollups
 from cratepy.sql.plan.rules.constants import Fold
 from cratepy.sql.plan.unique_columns import with_unique_columns
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import JSON, TEXT
 from cratepy.types.display_scales import with_display_scales
 

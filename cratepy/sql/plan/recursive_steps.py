@@ -53,8 +53,8 @@ from cratepy.model.plan.walk import (
     with_items,
 )
 from cratepy.plan_analysis.dependent_join import within_limit
-from cratepy.records import dataclass
 from cratepy.sql.plan.decorrelation import localize_outer_columns, pull_up_predicates
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN, TypeKind
 
 

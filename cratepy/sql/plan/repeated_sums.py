@@ -49,11 +49,11 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.records import dataclass
 from cratepy.sql.plan.materialized import Definition, list_in_reading_order
 from cratepy.sql.plan.repeatability import is_volatile_relation
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.sql.plan.unification import unify
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BOOLEAN, FLOAT_KINDS, TypeKind
 
 _SMALL_INTEGERS: Final = frozenset({TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER})

@@ -70,7 +70,6 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.plan_analysis.subquery_effects import find_failing_operators, has_one_row_at_most, varies_by_outer_row
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.records import dataclass
 from cratepy.sql.plan.decorrelation import (
     is_joinable,
     localize_outer_columns,
@@ -82,6 +81,7 @@ from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.recursive_steps import read_outer_rows_once
 from cratepy.sql.plan.repeatability import is_repeatable_relation, is_volatile_relation
 from cratepy.sql.plan.row_subqueries import compare_row, expand_row_subquery, is_row_operand
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TypeKind, array_of
 
 #: The comparisons that ANY and ALL support over an array.

@@ -50,8 +50,8 @@ from cratepy.model.plan.walk import (
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.subquery_effects import operator_may_fail, subquery_may_fail
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.records import dataclass
 from cratepy.sql.plan.repeatability import is_volatile_relation
+from cratepy.support.records import dataclass
 
 #: For each kind of join, the inputs that it never replaces by NULLs.
 _PRESERVED_SIDES: Final[dict[str, tuple[int, ...]]] = {"inner": (0, 1), "cross": (0, 1), "left": (0,), "right": (1,)}

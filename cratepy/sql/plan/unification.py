@@ -44,9 +44,9 @@ from cratepy.model.plan.walk import (
     subexpressions,
     transform,
 )
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import spend_steps
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import innermost
-from cratepy.work_budget import spend_steps
 
 _Scan = TypeVar("_Scan", bound=Scan | SystemScan)
 

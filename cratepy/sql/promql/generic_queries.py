@@ -11,14 +11,14 @@ from collections.abc import Iterator
 from typing import Final
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError
 from cratepy.functions.promql.aggregations import AGGREGATIONS
 from cratepy.functions.promql.matchers import list_values, matches_empty_string
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher, Node
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.sql.promql.parser import parse_query
 from cratepy.sql.promql.tokens import GROUPINGS, MATCH_OPERATORS, decode_string, split_tokens
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,7 +14,6 @@ from datetime import timedelta
 from typing import Any, Final, Literal
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import BadRequest, ParsingError, PromqlEvaluationError, UnsupportedFeature
 from cratepy.functions.promql.durations import DURATION_MS_MAX, VARIABLES, compute_duration
 from cratepy.model.plan.promql import (
@@ -39,8 +38,9 @@ from cratepy.model.plan.promql import (
     type_of,
 )
 from cratepy.protocols.promql.parameters import parse_units_ms
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.resources.work_budget import leave_event_loop, spend_steps
 from cratepy.sql.promql.tokens import ADDED_LABEL, NAME_PARAMETER, NAME_PREFIX, MaskedQuery, mask_literals
-from cratepy.work_budget import leave_event_loop, spend_steps
 
 #: The step of a subquery that gives none, which is Prometheus' default for ``evaluation_interval``.
 _DEFAULT_STEP_MS: Final = 60_000

@@ -36,9 +36,9 @@ from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.model.settings.cluster_settings import CLUSTER_SETTINGS, SCHEMA_ORDER
-from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.promql.otlp_sources import select_column
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
 
 _WRITING: Final[tuple[Permission, ...]] = ("INSERT", "DML", "DDL")

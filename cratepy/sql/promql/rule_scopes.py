@@ -11,12 +11,12 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cratepy.decoders import make_json_decoder
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.rules import METRICS_SCHEMA
 from cratepy.model.plan import promql
 from cratepy.model.plan.promql import FunctionCall, Node, Operation, Selector, SeriesAggregate, String
 from cratepy.sql.promql.precedence import list_names
+from cratepy.support.decoders import make_json_decoder
 
 #: The aggregations that return some of their series unchanged.
 _SELECTING: Final = ("topk", "bottomk", "limitk", "limit_ratio")

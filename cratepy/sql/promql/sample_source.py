@@ -7,7 +7,7 @@ from dataclasses import field
 from typing import Final
 
 from cratepy.model.catalog.names import RelationName, quoted_name
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: The columns of a native histogram.
 HISTOGRAM_FIELDS: Final = (

@@ -29,7 +29,6 @@ from cratepy.model.catalog.table_blocks import is_read_protected
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher, describe_omission
 from cratepy.model.plan.relations import METRIC_FIELDS
-from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.promql.line_sources import describe_fields, find_measurements
 from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, describe_otlp_metrics
@@ -41,6 +40,7 @@ from cratepy.sql.promql.precedence import (
     write_metric_query,
 )
 from cratepy.sql.promql.sample_source import HISTOGRAM_FIELDS, SampleSource
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import TEXT, DataType, TypeKind
 
 #: The schema in which agents create each of their tables unless they name another one.

@@ -19,9 +19,9 @@ from cratepy.errors import ParsingError, StatementTooComplex
 from cratepy.model.plan.promql import ANCHORED, NAME_LABEL, SMOOTHED, TRIM_OPERATORS
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.invalid_text import repair_utf8
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import spend_work
 from cratepy.sql.promql.duration_syntax import read_duration
-from cratepy.work_budget import spend_work
+from cratepy.support.records import dataclass
 
 _NUMBER: Final = r"(?:0[xX]\w+|(?:\d[\d_]*\.?[\d_]*|\.\d[\d_]*)(?:[eE][-+]?[\d_]+)?\w*)"
 _TOKEN: Final = re.compile(

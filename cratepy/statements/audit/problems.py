@@ -10,9 +10,9 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.clock import Clock
 
 AUDIT_PROBLEM: Final = "audit/problem"
 

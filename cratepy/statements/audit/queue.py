@@ -12,8 +12,8 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.model.plan.audit_events import AuditEvent
+from cratepy.runtime.clock import Clock
 from cratepy.statements.audit.entries import AuditEntry
 
 logger = logging.getLogger(__name__)

@@ -12,12 +12,12 @@ from enum import Enum, auto
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.errors import CrateError
 from cratepy.model.catalog.inferred_changes import InferredChange
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.masking import mask_error, mask_tokens, split_secrets
 from cratepy.model.plan.audit_events import AuditEvent
+from cratepy.runtime.clock import Clock
 from cratepy.statements.audit.entries import Actor, AuditEntry
 from cratepy.statements.audit.queue import AuditQueue
 from cratepy.statements.audit.repeats import Repeats

@@ -9,10 +9,10 @@ from typing import Final
 
 import msgspec
 
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.statements.audit.entries import AuditEntry
 from cratepy.statements.audit.queue import log_lost_change
 from cratepy.storage.io.filesystem import FileSystem
+from cratepy.support.decoders import make_msgpack_decoder
 
 logger = logging.getLogger(__name__)
 

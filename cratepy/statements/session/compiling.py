@@ -19,8 +19,6 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
-from cratepy.clock import Clock
 from cratepy.errors import CrateError, NotJoined, ParsingError, StatementTooComplex
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.state_reads import StateReads, StateRecorder, identify_state
@@ -28,15 +26,17 @@ from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import CompiledStatement, InsertPlan, QueryPlan
 from cratepy.model.settings.access_paths import AccessPath, Declined, PlanningScope, run_path_async, take_path
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
-from cratepy.records import dataclass
-from cratepy.scheduler import Lane, Scheduler
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.resources.scheduler import Lane, Scheduler
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget, allow_for_values, budget_for_compiling
+from cratepy.runtime.clock import Clock
 from cratepy.sql.parse.literal_slots import SplitText, split_text
 from cratepy.sql.parse.parser import statement_too_long
 from cratepy.sql.plan.rollups.reading import follow_refreshes
 from cratepy.sql.session_view import SessionView
 from cratepy.statements.session.plan_templates import SHARED_PLANS, PlanTemplates, Refusal, make_template
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
-from cratepy.work_budget import NeedsWorkerThread, WorkBudget, allow_for_values, budget_for_compiling
 
 _T = TypeVar("_T")
 #: The version and the master of the cluster state, and the version of the row estimates. Without a master a plan reads

@@ -16,8 +16,6 @@ from typing import Protocol
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, RequestTimeout, SQLParseError, VersionConflict
 from cratepy.execution.results import Result
@@ -31,7 +29,9 @@ from cratepy.model.cluster.view_dependencies import list_materialized_views
 from cratepy.model.plan.plans import DeclarePlan, Plan, QueryPlan
 from cratepy.model.plan.scanned_tables import find_scanned_tables
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
+from cratepy.runtime.background import Pause, Task
+from cratepy.runtime.clock import Clock
+from cratepy.support.records import dataclass
 
 
 class DumpSession(Protocol):

@@ -22,13 +22,13 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import NO_STATEMENT, CompiledStatement, DeletePlan, InsertPlan, QueryPlan, UpdatePlan
 from cratepy.model.settings.access_paths import TAKEN, AccessPath, Declined, close_paths
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.sql.parse.literal_slots import Kind, SplitText, has_real_comments, kind_of, replace_literals
 from cratepy.sql.plan.generic_plans import (
     Unsuitable,

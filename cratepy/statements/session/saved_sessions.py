@@ -16,7 +16,6 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.decoders import make_json_decoder
 from cratepy.errors import CrateError, RoleUnknown, SessionLost
 from cratepy.model.catalog.dump_hints import format_dumped_type
 from cratepy.model.catalog.names import quoted_name
@@ -28,6 +27,7 @@ from cratepy.statements.session.session import Session
 from cratepy.statements.session.session_roles import Identity
 from cratepy.statements.session.session_settings import SavedSettings
 from cratepy.statements.session.transaction_block import UNNAMED_TABLES
+from cratepy.support.decoders import make_json_decoder
 
 #: The text with which a client asks for a new session.
 NEW: Final = "new"

@@ -24,7 +24,6 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.clock import Clock, SystemClock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     CLIENT_DISCONNECTED,
@@ -102,8 +101,8 @@ from cratepy.model.settings.session_values import format_value
 from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.protocols.decoding.batches import FlatRows
 from cratepy.protocols.decoding.decoded_rows import Rows
-from cratepy.records import dataclass
-from cratepy.scheduler import CURRENT_USER, Scheduler
+from cratepy.resources.scheduler import CURRENT_USER, Scheduler
+from cratepy.runtime.clock import Clock, SystemClock
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.sql.analyze.catalog import list_schemas
 from cratepy.sql.parse.parser import is_valid_without_nested_comments
@@ -127,6 +126,7 @@ from cratepy.statements.session.splitting import split_statements
 from cratepy.statements.session.temporary_relations import TemporaryRelations
 from cratepy.statements.session.transaction_block import TransactionBlock
 from cratepy.statements.session.unrefreshed_writes import UnrefreshedWrites
+from cratepy.support.records import dataclass
 from cratepy.types import intervals
 from cratepy.types.data_types import INTERVAL, DataType
 

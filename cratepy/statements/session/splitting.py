@@ -12,7 +12,7 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
-from cratepy.nested_comments import blank_nested_comments, find_comment_end
+from cratepy.support.nested_comments import blank_nested_comments, find_comment_end
 
 _TOKEN: Final = re.compile(
     r"""(?<![\w$])[eE]'(?>[^'\\]++|\\.|'')*+'|'[^']*+'|"[^"]*+"|--[^\r\n]*|/\*|\$(?:[^\W\d]\w*)?\$|;"""

@@ -13,7 +13,6 @@ from __future__ import annotations
 from typing import Final
 
 from cratepy import limits
-from cratepy.background import Task
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import RelationUnknown, TemporaryRelationLost
 from cratepy.model.catalog.names import RelationName
@@ -29,6 +28,7 @@ from cratepy.model.cluster.commands import (
     SwapTables,
 )
 from cratepy.model.cluster.state import ClusterState
+from cratepy.runtime.background import Task
 from cratepy.statements.session.registry import SessionRegistry
 
 #: Stands for the oid of a relation that was removed before this node saw it in a cluster state.

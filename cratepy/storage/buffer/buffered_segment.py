@@ -17,7 +17,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy.model.catalog.subcolumns import Subcolumn
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.dictionary_arrays import concatenate
@@ -35,9 +35,9 @@ from cratepy.storage.segment.runs import locate_runs
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType
-from cratepy.work_budget import spend_bytes
 
 #: When a second sub-column of an object is read, all are extracted together if there are at most this many.
 _SIBLINGS_MAX: Final = 32

@@ -20,7 +20,7 @@ from typing import Final
 
 import numpy as np
 
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _ROW_BITS: Final = 28
 _ROW_MASK: Final = (1 << _ROW_BITS) - 1

@@ -8,8 +8,8 @@ from typing import Final
 import numpy as np
 from pyroaring import BitMap
 
-from cratepy.records import dataclass
 from cratepy.storage.buffer.write_buffer import FIRST_HEAD_ROW
+from cratepy.support.records import dataclass
 
 #: The low bits by which rows are ruled out before they are compared.
 _LOW_BITS: Final = (1 << 22) - 1

@@ -30,7 +30,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import spend_work
 from cratepy.storage.buffer.id_index import ROW_BYTES as INDEXED_ROW_BYTES
 from cratepy.storage.buffer.id_index import IdIndex
 from cratepy.storage.head.head_rows import HeadRows
@@ -52,9 +52,9 @@ from cratepy.storage.segment.blocks import (
     conform_to_schema,
 )
 from cratepy.storage.segment.wanted_keys import WantedIds, parse_key
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import from_numpy
-from cratepy.work_budget import spend_work
 
 #: The row number that stands for an id that the buffer does not know.
 UNKNOWN: Final = -1

@@ -16,7 +16,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 

@@ -11,9 +11,9 @@ from typing import Protocol, TypeVar
 import numpy as np
 import pyarrow as pa
 
-from cratepy.records import dataclass
 from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.rows.cells import CellReader
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
 
 _T = TypeVar("_T")

@@ -10,10 +10,10 @@ from __future__ import annotations
 import numpy as np
 import pyarrow as pa
 
-from cratepy.records import dataclass
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.storage.chunks.decoding import read_indices_and_values
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding, SectionReader
+from cratepy.support.records import dataclass
 from cratepy.types.fixed_width import from_numpy, is_fixed_width
 
 

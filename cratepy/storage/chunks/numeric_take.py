@@ -14,8 +14,8 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.records import dataclass
 from cratepy.storage.chunks.encoding import GROUP_ROWS, ColumnChunk, Encoding
+from cratepy.support.records import dataclass
 from cratepy.types.fixed_width import is_fixed_width
 
 #: The methods of computing a row's value. Each is paired with the byte width of a number or a dictionary index.

@@ -19,7 +19,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.loop_priority import give_way
+from cratepy.runtime.loop_priority import give_way
 
 #: The exponent of a run whose integers are the bits of its floats.
 _BITS: Final = 19

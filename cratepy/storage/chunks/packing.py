@@ -16,8 +16,6 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.decoders import make_msgpack_decoder
-from cratepy.records import dataclass
 from cratepy.storage.chunks.decoding import decode, read_indices_and_values
 from cratepy.storage.chunks.dictionary_arrays import is_dictionary
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding, SectionReader, string_sections, width_of
@@ -30,6 +28,8 @@ from cratepy.storage.chunks.packed_numbers import (
     pack_runs,
     unpack_numbers,
 )
+from cratepy.support.decoders import make_msgpack_decoder
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 

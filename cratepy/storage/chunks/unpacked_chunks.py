@@ -18,6 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.decoding import chunk_reader, is_read_in_place
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding, SectionReader
@@ -26,7 +27,6 @@ from cratepy.storage.chunks.string_ranges import ReadStrings, open_string_ranges
 from cratepy.storage.rows.cells import CellReader, bit_reader
 from cratepy.types.arrow import JSON_KINDS
 from cratepy.types.data_types import DataType
-from cratepy.work_budget import spend_bytes
 
 #: The memory of a cache entry and its reader, in addition to the chunk's bytes.
 _ENTRY_BYTES: Final = 2_048

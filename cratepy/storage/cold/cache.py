@@ -31,7 +31,8 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from cratepy import limits, machine
+from cratepy import limits
+from cratepy.resources import machine
 from cratepy.storage.cold.overflow import Overflow
 from cratepy.storage.cold.whole_files import DiskFile, MemoryFile, WholeFile
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem

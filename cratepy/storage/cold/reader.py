@@ -3,7 +3,7 @@
 No byte reaches a caller unchecked, whether it comes from the repository or from the cache. Whatever goes wrong, the
 error is ColdUnavailable, which says nothing about the data: the next attempt asks the repository again.
 
-A read that has to wait for the repository ends an attempt on the event loop (:mod:`cratepy.work_budget`).
+A read that has to wait for the repository ends an attempt on the event loop (:mod:`cratepy.resources.work_budget`).
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import ColdUnavailable, Condition, CrateError
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import TOO_SLOW, spend_bytes
 from cratepy.storage.cold.cache import CacheKey, DiskCache, Place
 from cratepy.storage.cold.request_pool import RequestPool
 from cratepy.storage.cold.whole_files import WholeFile
 from cratepy.storage.io.hashing import checksum_of
-from cratepy.work_budget import TOO_SLOW, spend_bytes
+from cratepy.support.records import dataclass
 
 logger = logging.getLogger(__name__)
 

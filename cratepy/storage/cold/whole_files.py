@@ -10,7 +10,7 @@ from typing import Protocol
 
 import pyarrow as pa
 
-from cratepy import portability
+from cratepy.runtime import portability
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 
 

@@ -22,10 +22,9 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
-from cratepy.clock import Clock
 from cratepy.model.catalog.rollups import ShardMark
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.runtime.clock import Clock
 from cratepy.storage.buffer.buffered_segment import LiveRange, SearchableSegment
 from cratepy.storage.buffer.segment_order import SegmentOrder
 from cratepy.storage.buffer.write_buffer import WriteBuffer
@@ -34,6 +33,7 @@ from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.blocks import SEQ_NO
 from cratepy.storage.segment.segment import LiveSegment, Segment
+from cratepy.support.records import dataclass
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.temporal import TICKS_PER_DAY
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, NULL_TIME, Span, Spans, between, cover, cover_times

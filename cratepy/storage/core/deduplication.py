@@ -11,9 +11,9 @@ from collections import OrderedDict
 from collections.abc import Sequence
 
 from cratepy import limits
-from cratepy.clock import Clock
-from cratepy.records import dataclass
+from cratepy.runtime.clock import Clock
 from cratepy.storage.operations import Refusal, WriteResult
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Final
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.errors import CopiesBehind, DiskFull, SegmentBuildFailed, ShardFailed
+from cratepy.runtime.clock import Clock
 from cratepy.storage.io.filesystem import is_disk_full
 
 #: The errors that defer maintenance. No data is lost, and the work is retried later.

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from cratepy.records import dataclass
 from cratepy.storage.manifest import SegmentEntry
 from cratepy.storage.operations import SegmentStats
 from cratepy.storage.segment.blocks import BEST_COMPRESSION
 from cratepy.storage.segment.segment import LiveSegment
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

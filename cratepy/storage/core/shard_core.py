@@ -19,10 +19,9 @@ from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.records import dataclass
+from cratepy.runtime.clock import Clock
 from cratepy.storage import recovery
 from cratepy.storage.buffer.publishing import BufferPublisher
 from cratepy.storage.buffer.write_buffer import WriteBuffer
@@ -48,6 +47,7 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.tombstones import Tombstones
 from cratepy.storage.translog.shard_log import ShardLog
+from cratepy.support.records import dataclass
 
 
 @dataclass(slots=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 from cratepy import limits
-from cratepy.clock import Clock
+from cratepy.runtime.clock import Clock
 
 
 class SearchVisibility:

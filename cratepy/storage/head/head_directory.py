@@ -17,7 +17,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model.catalog.subcolumns import Subcolumn
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.growing_columns import to_indexes
 from cratepy.storage.head.label_index import LabelPairs, ObjectLabels
@@ -37,11 +37,11 @@ from cratepy.storage.segment.series_directory import (
     TimeEntry,
 )
 from cratepy.storage.segment.shredding import shred
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import unpack_validity, view_numbers
-from cratepy.work_budget import spend_bytes
 
 _T = TypeVar("_T")
 #: The page of a label has the number of its object column in the high bits, and the code of its name in these.

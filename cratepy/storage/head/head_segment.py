@@ -14,6 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache, SegmentKey
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk
@@ -34,7 +35,6 @@ from cratepy.storage.segment.series_directory import SeriesDirectory
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.data_types import DataType
 from cratepy.types.fixed_width import is_fixed_width
-from cratepy.work_budget import spend_bytes
 
 #: Rough times in nanoseconds for encoding any column, and for each row of numbers and of other values.
 _ENCODING_NS: Final = 200_000

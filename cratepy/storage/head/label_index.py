@@ -19,11 +19,11 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.head.growing_columns import ArrowPieces, GrowingTable, with_room
 from cratepy.storage.segment.label_sets import split_labels
 from cratepy.storage.segment.series_directory import expand_ranges
 from cratepy.types.fixed_width import from_numpy, view_numbers
-from cratepy.work_budget import spend_bytes
 
 #: The series whose objects are split at once, which bounds the memory and the holds of the interpreter's lock.
 _SPLIT_SERIES_MAX: Final = 4_096

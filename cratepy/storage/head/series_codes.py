@@ -15,11 +15,11 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
+from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.growing_columns import with_room
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.types.fixed_width import view_numbers
-from cratepy.work_budget import spend_bytes
 
 #: The series that get their codes at once, which bounds the holds of the interpreter's lock.
 _CODED_SERIES_MAX: Final = 8_192

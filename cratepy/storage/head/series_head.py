@@ -25,6 +25,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model.series_rows import SeriesRows
+from cratepy.resources.work_budget import spend_work
 from cratepy.storage.chunks.column_cache import SegmentKey
 from cratepy.storage.head.growing_columns import GrowingTable, NumberColumn, to_indexes, with_room
 from cratepy.storage.head.label_index import LabelIndex
@@ -35,7 +36,6 @@ from cratepy.storage.segment.row_order import invert_order
 from cratepy.storage.segment.wanted_keys import Key, hash_keys, shape_of
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.string_arrays import string_offsets
-from cratepy.work_budget import spend_work
 
 EARLIEST_TIME: Final = -(2**63)
 #: The head knows the first and the last time of each page of this many rows.

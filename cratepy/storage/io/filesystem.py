@@ -20,7 +20,8 @@ from typing import Final, Protocol, TypeVar
 
 import pyarrow as pa
 
-from cratepy import limits, portability
+from cratepy import limits
+from cratepy.runtime import portability
 from cratepy.storage.io.background_files import begin_writeback, file_work
 
 T = TypeVar("T")

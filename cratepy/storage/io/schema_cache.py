@@ -8,7 +8,7 @@ from __future__ import annotations
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
+from cratepy.resources.caches import Cache, CacheName
 
 
 class SchemaCache:

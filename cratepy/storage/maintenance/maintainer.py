@@ -31,7 +31,6 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.errors import CopiesBehind, DiskFull, SegmentBuildFailed
-from cratepy.records import dataclass
 from cratepy.storage import recovery
 from cratepy.storage.buffer.buffered_segment import LiveRange
 from cratepy.storage.buffer.segment_order import SegmentOrder
@@ -49,6 +48,7 @@ from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.text.buffered_words import has_searchable_lines
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.tombstones import Tombstones
+from cratepy.support.records import dataclass
 from cratepy.types.time_spans import Spans
 
 #: A write of fewer rows may run on the event loop, so it avoids building a segment or flushing for as long as it can.

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from cratepy import limits
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: A segment with a larger fraction of deleted rows is rewritten on its own, which writes at most twice what it frees.
 _DEAD_FRACTION_MAX: Final = 1 / 3

@@ -17,7 +17,6 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model.catalog.schema import DIRECTORY_SEGMENT_FORMAT
-from cratepy.records import dataclass
 from cratepy.storage.chunks.column_cache import live_rows
 from cratepy.storage.chunks.dictionary_arrays import concatenate, expand, expanded_bytes
 from cratepy.storage.maintenance.merged_columns import carried_schema, read_columns
@@ -39,6 +38,7 @@ from cratepy.storage.segment.row_order import find_order
 from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.stored_blocks import EncodedBlock
+from cratepy.support.records import dataclass
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
 #: The rows from which a merge judges whether a key follows the order of writing.

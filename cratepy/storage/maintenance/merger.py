@@ -23,7 +23,6 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.errors import DiskFull, SegmentBuildFailed
-from cratepy.records import dataclass
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance import segment_files
@@ -45,6 +44,7 @@ from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.fields import text_fields
+from cratepy.support.records import dataclass
 
 #: The free space that a merge must leave is capped at this multiple of what it writes.
 _SPARE_TIMES: Final = 4

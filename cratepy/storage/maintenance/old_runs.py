@@ -13,12 +13,12 @@ from itertools import islice
 from typing import Final
 
 from cratepy import limits
-from cratepy.records import dataclass
 from cratepy.storage.maintenance.run_planning import count_mergeable, find_sort_key, find_time, ticks_per_ms
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.runs import Run
 from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.support.records import dataclass
 
 #: The newest time of a shard is the median of this many last blocks, so that a sender's wrong clock does not move it.
 _NEWEST_BLOCKS: Final = 8

@@ -15,11 +15,11 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.records import dataclass
 from cratepy.storage.chunks.dictionary_arrays import drop_unused_values, is_dictionary
 from cratepy.storage.maintenance.run_planning import RunPart, SourceBlock
 from cratepy.storage.segment.gathered_rows import GatheredRows
 from cratepy.storage.segment.row_order import find_order
+from cratepy.support.records import dataclass
 from cratepy.types.fixed_width import from_numpy
 
 _PIECES_PER_BLOCK: Final = 256

@@ -20,7 +20,6 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.records import dataclass
 from cratepy.storage.chunks.dictionary_arrays import is_dictionary
 from cratepy.storage.io.hashing import hash_array, splitmix64
 from cratepy.storage.segment.blocks import Layout
@@ -29,6 +28,7 @@ from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.series_keys import choose_time, drop_partitioning, is_time
 from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import stored_type
 from cratepy.types.fixed_width import is_fixed_width, view_numbers
 

@@ -28,6 +28,7 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from cratepy import limits
+from cratepy.resources.work_budget import spend_bytes, spend_work
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
@@ -36,7 +37,6 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import from_numpy, view_numbers
-from cratepy.work_budget import spend_bytes, spend_work
 
 #: An index is used only if at most one in this many rows matches.
 _SELECTIVE: Final = 64

@@ -13,13 +13,13 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.resources.work_budget import spend_work
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.series_codes import find_codes
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.read.series_selection import Options, ValueTest
 from cratepy.storage.segment.directory_pages import Page
 from cratepy.storage.segment.series_directory import JSON_TEXT, NO_NUMBERS, STRING, ColumnEntry
-from cratepy.work_budget import spend_work
 
 #: The rough time in nanoseconds for a test, and the memory of a cache entry.
 _TEST_NS: Final = 10_000

@@ -15,7 +15,6 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.records import dataclass
 from cratepy.storage.buffer.buffered_segment import LiveRange, SearchableSegment
 from cratepy.storage.buffer.write_buffer import UNKNOWN, BufferBlock, WriteBuffer
 from cratepy.storage.chunks.numeric_take import BlockPositions
@@ -40,6 +39,7 @@ from cratepy.storage.segment.segment import TAKE_ROWS_MIN, LiveSegment, Segment
 from cratepy.storage.segment.shredding import subcolumn_reader
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.segment.wanted_keys import WantedIds, parse_key
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TypeKind
 from cratepy.types.temporal import TICKS_PER_DAY

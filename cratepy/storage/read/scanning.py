@@ -6,7 +6,7 @@ affect a scan, because rows are immutable and the refresh fixed which of them ex
 Besides the stored sources, a scan provides ``_doc`` and ``_raw`` (built from all columns, which is slow: 0.3 µs per
 cell), ``_uid``, ``_docid`` and ``_score`` (always 1.0, as in CrateDB).
 
-Every read announces its cost (:mod:`cratepy.work_budget`), so that a short scan can be tried on the event
+Every read announces its cost (:mod:`cratepy.resources.work_budget`), so that a short scan can be tried on the event
 loop.
 """
 
@@ -24,6 +24,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.functions.exact_values import has_large_integer, holds_large_integers
+from cratepy.resources.work_budget import leave_event_loop, spend_bytes, spend_work
 from cratepy.storage.buffer.buffered_segment import BufferedBlock, SearchableSegment
 from cratepy.storage.chunks.column_cache import VIEW_BYTES, ColumnCache, live_rows, take_rows
 from cratepy.storage.chunks.dictionary_codes import Codes
@@ -45,7 +46,6 @@ from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.types.casts import has_time_form, to_json_value
 from cratepy.types.data_types import innermost
 from cratepy.types.fixed_width import is_fixed_width, to_numpy, view_numbers
-from cratepy.work_budget import leave_event_loop, spend_bytes, spend_work
 
 #: The number of documents held in memory as Python objects at a time.
 _DOCUMENTS_AT_ONCE: Final = 4_096

@@ -28,6 +28,7 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
+from cratepy.resources.work_budget import spend_work
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.blocks import Layout
@@ -39,7 +40,6 @@ from cratepy.storage.segment.series_directory import (
     Stretches,
     expand_ranges,
 )
-from cratepy.work_budget import spend_work
 
 #: The remaining series are tested by their codes, if several posting lists hold more than one series in this many.
 _CODED_SHARE: Final = 8

@@ -21,7 +21,6 @@ import numpy as np
 import pyarrow as pa
 from pyroaring import BitMap
 
-from cratepy.records import dataclass
 from cratepy.storage.chunks.statistics import BlockStatistics, combine_bounds, may_match
 from cratepy.storage.operations import Bounds, ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
@@ -30,6 +29,7 @@ from cratepy.storage.segment.row_order import find_order
 from cratepy.storage.segment.runs import Run
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.segment.time_slice import TimeSlice
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import stored_type
 from cratepy.types.fixed_width import from_numpy, is_fixed_width
 

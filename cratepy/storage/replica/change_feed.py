@@ -22,7 +22,6 @@ from cratepy.errors import StaleRouting
 from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, LogPoint
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.routing import routing_hashes
-from cratepy.records import dataclass
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.core.shard_core import ShardCore
@@ -33,6 +32,7 @@ from cratepy.storage.rows.missing_values import stored_field
 from cratepy.storage.segment.blocks import ID, VERSION, Layout, conform_to_schema
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.translog.log_batches import HistoryTrimmed
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import stored_type
 
 #: The schema metadata key under which a page lists, as JSON, the sub-columns that may have been widened to double

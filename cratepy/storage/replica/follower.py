@@ -17,7 +17,6 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import StaleRouting, UnknownSeries
-from cratepy.records import dataclass
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
@@ -26,6 +25,7 @@ from cratepy.storage.translog.log_batches import LogBatch, LogBatchDecoder, Logg
 from cratepy.storage.translog.log_reader import LogCursor
 from cratepy.storage.translog.records import uncompressed_size
 from cratepy.storage.write.writer import ShardWriter
+from cratepy.support.records import dataclass
 
 _READ_BYTES = 1 << 20
 

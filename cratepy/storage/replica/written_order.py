@@ -20,7 +20,6 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.records import dataclass
 from cratepy.storage.buffer.buffered_segment import BufferedBlock, LiveRange, SearchableSegment
 from cratepy.storage.chunks.column_cache import ColumnCache, live_rows
 from cratepy.storage.chunks.dictionary_arrays import expand, expanded_bytes
@@ -35,6 +34,7 @@ from cratepy.storage.segment.gathered_rows import GatheredRows
 from cratepy.storage.segment.runs import Run
 from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.support.records import dataclass
 from cratepy.types.fixed_width import view_numbers
 
 #: A window takes about this share of the column cache, so that those of several readers fit in it.

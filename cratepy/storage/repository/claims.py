@@ -15,8 +15,8 @@ from __future__ import annotations
 from typing import Final, Literal
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.errors import RepositoryFailed, StoreUnavailable
+from cratepy.runtime.clock import Clock
 from cratepy.storage.repository.object_store import ObjectStore
 
 CLAIMS: Final = "claims"

@@ -21,7 +21,6 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from cratepy import limits
-from cratepy.records import dataclass
 from cratepy.storage.repository import cold_files
 from cratepy.storage.repository.claims import CLAIMS, Claim
 from cratepy.storage.repository.layout import (
@@ -44,6 +43,7 @@ from cratepy.storage.repository.layout import (
 )
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, StoredObject
 from cratepy.storage.repository.transfer import FileReader
+from cratepy.support.records import dataclass
 
 _CRC: Final = "[0-9a-f]{8}"
 _FILE: Final = rf"{ID}/\d+/(?:{_CRC}(?:-{_CRC})*|tombstones)/[^/]+-(?P<size>\d+)-(?P<checksum>{_CRC})"

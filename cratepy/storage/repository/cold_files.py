@@ -26,7 +26,6 @@ import google_crc32c
 import msgspec
 
 from cratepy import limits
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import RepositoryFailed, StoreUnavailable
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.manifest import Manifest, encode_payload
@@ -52,6 +51,7 @@ from cratepy.storage.repository.object_store import (
     confirm_missing,
 )
 from cratepy.storage.repository.transfer import FileReader, Pace, ShardFile, open_file, send_file, shard_files
+from cratepy.support.decoders import make_msgpack_decoder
 
 HOLDS: Final = "holds"
 RELEASED: Final = "released"

@@ -9,10 +9,10 @@ import contextlib
 from collections.abc import Collection, Mapping
 
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.records import dataclass
 from cratepy.storage.repository.cold_files import Holding, find_cold_id
 from cratepy.storage.repository.layout import COLD, SnapshotLibrary
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -27,7 +27,6 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import CrateError, RepositoryFailed, StoreUnavailable
 from cratepy.model.catalog.catalog_objects import CatalogObject, RuleGroup
 from cratepy.model.catalog.full_text import AnalyzerDefinition
@@ -55,6 +54,7 @@ from cratepy.storage.repository.envelope import (
 )
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, confirm_missing
 from cratepy.storage.segment.segment import COLUMNS, IDS, META, segment_name
+from cratepy.support.decoders import make_msgpack_decoder
 
 HEADS: Final = "snapshots"
 CONTENTS: Final = "contents"

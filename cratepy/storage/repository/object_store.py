@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 
 from cratepy.errors import RepositoryFailed, StoreUnavailable
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 class ObjectMissing(Exception):

@@ -15,10 +15,10 @@ from typing import Final, NamedTuple
 import msgspec
 
 from cratepy import limits
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.storage.repository.envelope import decode_envelope, encode_envelope
 from cratepy.storage.repository.layout import ID
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, confirm_missing
+from cratepy.support.decoders import make_msgpack_decoder
 
 OWNERS: Final = "owners"
 

@@ -12,11 +12,11 @@ import google_crc32c
 import msgspec
 
 from cratepy.errors import ShardFailed
-from cratepy.records import dataclass
 from cratepy.storage.manifest import FileEntry, Manifest
 from cratepy.storage.repository.layout import damage_mark, data_names, shard_folder
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, confirm_missing
 from cratepy.storage.segment.segment import files_of
+from cratepy.support.records import dataclass
 
 Pace = Callable[[int], None]
 

@@ -15,8 +15,8 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.storage.rows.cells import CellReader, read_null
+from cratepy.support.decoders import make_msgpack_decoder
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.temporal import TICKS_PER_DAY
 

@@ -21,8 +21,8 @@ import numpy as np
 import xxhash
 
 from cratepy import limits
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.resources.work_budget import spend_work
 from cratepy.storage.io.hashing import splitmix64
 from cratepy.storage.io.lazy import LazyAttribute
 from cratepy.storage.operations import ColumnRange
@@ -30,8 +30,8 @@ from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.directory_pages import NumberList, Page, PagedList, PageFile
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.segment.word_filters import WordFilter, WordPlaces, hash_listed_words
+from cratepy.support.decoders import make_msgpack_decoder
 from cratepy.types.data_types import TEXT, TypeKind
-from cratepy.work_budget import spend_work
 
 #: What a filter has hashed: the strings or the integers of a column, or the scalars in the texts of an object column,
 #: or only the strings among those.

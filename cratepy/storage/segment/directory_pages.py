@@ -20,7 +20,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.decoders import make_msgpack_decoder
+from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.packed_numbers import (
     Planes,
@@ -34,8 +34,8 @@ from cratepy.storage.chunks.packing import BALANCED
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.segment.json_members import string_buffers
 from cratepy.storage.segment.sources import SegmentFile
+from cratepy.support.decoders import make_msgpack_decoder
 from cratepy.types.string_arrays import take_strings, view_strings
-from cratepy.work_budget import spend_bytes
 
 _MAGIC: Final = b"CRPYSDIR"
 _FORMAT: Final = 4

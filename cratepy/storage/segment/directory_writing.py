@@ -17,9 +17,8 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.loop_priority import give_way
 from cratepy.model.catalog.subcolumns import Subcolumn
-from cratepy.records import dataclass
+from cratepy.runtime.loop_priority import give_way
 from cratepy.storage.chunks.dictionary_arrays import expand
 from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.segment.blocks import Layout
@@ -33,6 +32,7 @@ from cratepy.storage.segment.series_directory import JSON_TEXT, STRING, ColumnEn
 from cratepy.storage.segment.series_keys import choose_time, drop_partitioning
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, TypeKind

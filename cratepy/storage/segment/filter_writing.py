@@ -17,7 +17,6 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model.catalog.subcolumns import get_key_column, split_path
-from cratepy.records import dataclass
 from cratepy.storage.chunks.dictionary_arrays import is_dictionary
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.io.hashing import hash_array
@@ -41,6 +40,7 @@ from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.segment.word_filter_writing import WORD_PRECISION, build_word_filters, holds_logs, sort_distinct
 from cratepy.storage.segment.word_filters import mask_word_bytes
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import view_numbers

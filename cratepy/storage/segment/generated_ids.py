@@ -17,9 +17,8 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.decoders import make_json_decoder
 from cratepy.model.cluster.digest_ids import DIGEST_COUNTER_MIN, DIGIT_PAIRS, join_ids, read_digest_times
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.chunks.derivation import Derivation, DerivedChunk, SourceBlock
 from cratepy.storage.chunks.encoding import (
     ALPHABET,
@@ -32,9 +31,10 @@ from cratepy.storage.chunks.encoding import (
 )
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.segment.blocks import ID, SEQ_NO
+from cratepy.support.decoders import make_json_decoder
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
 from cratepy.types.fixed_width import view_numbers
-from cratepy.work_budget import spend_bytes
 
 _PREFIX_CHARS: Final = KEY_CHARS - TAIL_CHARS
 _PREFIX_BYTES, _COUNTER_BYTES = 9, 6

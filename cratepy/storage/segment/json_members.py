@@ -15,7 +15,7 @@ import orjson
 import pyarrow as pa
 from numpy.lib.stride_tricks import sliding_window_view
 
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, view_numbers
 from cratepy.types.string_arrays import cut_strings, view_strings

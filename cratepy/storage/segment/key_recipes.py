@@ -8,11 +8,11 @@ from typing import Any, Final, TypeAlias
 import msgspec
 import pyarrow as pa
 
-from cratepy.decoders import make_json_decoder
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import find_key_column
 from cratepy.model.cluster.routing import clustered_position, composite_ids, key_array
 from cratepy.storage.chunks.dictionary_arrays import is_dictionary
+from cratepy.support.decoders import make_json_decoder
 from cratepy.types.arrow import JSON_KINDS, TEXT_KINDS, stored_type
 from cratepy.types.data_types import DataType, TypeKind
 

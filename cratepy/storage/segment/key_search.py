@@ -17,6 +17,7 @@ from typing import Any, Final, TypeAlias
 import numpy as np
 
 from cratepy.model.cluster.routing import key_text
+from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.io.hashing import hash_array, hash_id
@@ -30,7 +31,6 @@ from cratepy.storage.segment.series_index import SeriesIndex, build_series_index
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.segment.wanted_keys import Key, KeyBatch, KeyValues, hash_key, hash_keys, key_values, shape_of
 from cratepy.types.data_types import DataType
-from cratepy.work_budget import spend_bytes
 
 #: A lookup should not have to search more blocks, because each may need a hash index that takes milliseconds.
 SEARCHED_BLOCKS_MAX: Final = 4

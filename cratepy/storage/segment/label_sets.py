@@ -14,8 +14,8 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.records import dataclass
 from cratepy.storage.segment.json_members import string_buffers
+from cratepy.support.records import dataclass
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.string_arrays import take_strings, view_strings
 

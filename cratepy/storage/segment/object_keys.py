@@ -17,7 +17,7 @@ import pyarrow as pa
 from cratepy.functions.analysis.field_texts import INNER_SEPARATOR, SEPARATOR, is_within_field
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.subcolumns import Subcolumn, split_path
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
@@ -26,11 +26,11 @@ from cratepy.storage.segment.json_members import format_json
 from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX, rebuild_objects
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TEXT, DataType, innermost
 from cratepy.types.fixed_width import is_fixed_width, view_numbers
-from cratepy.work_budget import spend_bytes
 
 #: The overhead of a cache entry in addition to its buffers.
 _ENTRY_BYTES: Final = 512

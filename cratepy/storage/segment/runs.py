@@ -12,7 +12,7 @@ from collections.abc import Sequence
 
 import msgspec
 
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 class RunMeta(msgspec.Struct, frozen=True, array_like=True):

@@ -34,10 +34,8 @@ import numpy as np
 import pyarrow as pa
 from pyroaring import BitMap
 
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import ShardFailed
 from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, OLDEST_SEGMENT_FORMAT
-from cratepy.records import dataclass
 from cratepy.storage.chunks.column_cache import ColumnCache, SegmentKey
 from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.chunks.numeric_take import BlockPositions, NumberColumn
@@ -56,6 +54,8 @@ from cratepy.storage.segment.series_directory import SeriesDirectory
 from cratepy.storage.segment.sources import SegmentFile, SegmentSource
 from cratepy.storage.segment.stored_blocks import StoredBlock, StoredColumns
 from cratepy.storage.segment.wanted_keys import WantedIds
+from cratepy.support.decoders import make_msgpack_decoder
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import TEXT
 
 PREFIX: Final = "seg-"

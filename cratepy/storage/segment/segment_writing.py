@@ -17,8 +17,8 @@ import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.loop_priority import give_way
 from cratepy.model.catalog.schema import DIRECTORY_SEGMENT_FORMAT, OLDEST_SEGMENT_FORMAT
+from cratepy.runtime.loop_priority import give_way
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.chunks.encoding import ColumnChunk, encode

@@ -20,14 +20,14 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.decoders import make_msgpack_decoder
+from cratepy.resources.work_budget import spend_bytes, spend_work
 from cratepy.storage.io.lazy import LazyAttribute
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.directory_pages import NumberList, Page, PagedList, Pages, StringList
+from cratepy.support.decoders import make_msgpack_decoder
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, DataType
 from cratepy.types.fixed_width import from_numpy
-from cratepy.work_budget import spend_bytes, spend_work
 
 #: The type of a label that is not a string in all objects.
 JSON_TEXT: Final = "json"

@@ -16,7 +16,6 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import ShardFailed
-from cratepy.records import dataclass
 from cratepy.storage.chunks.column_cache import VIEW_BYTES, ColumnCache, take_rows, take_string_views
 from cratepy.storage.chunks.decoding import chunk_reader, decode, decode_views, read_dictionary_array
 from cratepy.storage.chunks.dictionary_arrays import expand, is_dictionary
@@ -28,6 +27,7 @@ from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.segment.derived_chunks import DERIVATIONS
 from cratepy.storage.segment.sources import SegmentFile
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, stored_type
 from cratepy.types.data_types import DataType

@@ -16,8 +16,8 @@ from cratepy import limits
 from cratepy.functions.analysis.analyzers import LOGS_ANALYZER
 from cratepy.functions.analysis.scalar_texts import list_json_scalars, list_texts
 from cratepy.functions.analysis.term_tests import holds_json
-from cratepy.loop_priority import give_way
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.runtime.loop_priority import give_way
 from cratepy.storage.chunks.dictionary_arrays import drop_unused_values, is_dictionary
 from cratepy.storage.segment.block_filters import STRING_KINDS
 from cratepy.storage.segment.blocks import Layout

@@ -18,12 +18,12 @@ import pyarrow as pa
 
 from cratepy.functions.analysis.scalar_texts import Texts, find_runs, make_texts
 from cratepy.functions.analysis.search_terms import ASCII_CASES
+from cratepy.resources.work_budget import spend_work
 from cratepy.storage.io.hashing import splitmix64
 from cratepy.storage.segment.directory_pages import NumberList, Page
 from cratepy.storage.segment.object_shapes import stored_subcolumns
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types import lazy_compute as pc
-from cratepy.work_budget import spend_work
 
 WORD_HASH_BITS: Final = 32
 #: The slices of a block in which a word may be if no filter knows better.

@@ -24,8 +24,8 @@ import tantivy
 
 from cratepy import limits
 from cratepy.functions.analysis.index_analyzers import Value, get_analyzer
-from cratepy.loop_priority import give_way
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.runtime.loop_priority import give_way
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
 from cratepy.storage.segment.segment import LiveSegment, Segment, segment_name

@@ -19,7 +19,7 @@ from cratepy.functions.analysis.budget import AnalysisTooCostly
 from cratepy.functions.analysis.index_analyzers import Analyzer, Value, get_analyzer
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _PATH_PART: Final = re.compile(r"\['((?:[^']|'')*)'\]")
 #: The maximum nesting depth of arrays that are searched for strings; deeper than any realistic document.

@@ -25,9 +25,9 @@ import msgspec
 import numpy as np
 from pyroaring import BitMap
 
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import ShardFailed
 from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.support.decoders import make_msgpack_decoder
 
 FORMAT: Final = 1
 META: Final = "text.meta"

@@ -13,10 +13,10 @@ import numpy as np
 import tantivy
 from pyroaring import BitMap
 
-from cratepy.records import dataclass
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.text.formats import TIE_FIELD
 from cratepy.storage.text.view import SearchableGroup
+from cratepy.support.records import dataclass
 
 _ASCENDING: Final = tantivy.Order.Asc
 

@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from cratepy import limits, machine
+from cratepy import limits
+from cratepy.resources import machine
 
 _PER_BYTE: Final = 4
 #: The interval at which a waiting build checks whether it should abort.

@@ -26,8 +26,6 @@ from typing import Any, Final, assert_never
 import tantivy
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
-from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest, StaleRouting
 from cratepy.functions.analysis.analyzers import find_analyzer
 from cratepy.functions.analysis.index_analyzers import TERM_BYTES_MAX, Analyzer, get_analyzer
@@ -50,7 +48,9 @@ from cratepy.model.catalog.full_text import (
     TermsQuery,
     TextQuery,
 )
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.support.decoders import make_json_decoder
+from cratepy.support.records import dataclass
 
 _MUST: Final = tantivy.Occur.Must
 _SHOULD: Final = tantivy.Occur.Should

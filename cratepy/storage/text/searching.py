@@ -13,7 +13,6 @@ import pyarrow as pa
 import tantivy
 
 from cratepy.model.catalog.full_text import MatchQuery
-from cratepy.records import dataclass
 from cratepy.storage.operations import SearchRequest
 from cratepy.storage.segment.blocks import Layout, make_batch
 from cratepy.storage.text.fetching import ColumnFetcher
@@ -23,6 +22,7 @@ from cratepy.storage.text.matches import Matches
 from cratepy.storage.text.queries import EVERYTHING, NOTHING, Always, BuiltQuery, QueryBuilder, is_self_contained
 from cratepy.storage.text.top_k import SCORE
 from cratepy.storage.text.view import SearchableGroup, TextView
+from cratepy.support.records import dataclass
 
 MATCH_PREFIX: Final = "_match_"
 _MUST: Final = tantivy.Occur.Must

@@ -28,9 +28,8 @@ from weakref import WeakMethod
 import tantivy
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.functions.analysis.index_analyzers import get_analyzer
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
 from cratepy.storage.segment.segment import LiveSegment, Segment
@@ -50,6 +49,7 @@ from cratepy.storage.text.formats import (
     encode_view_meta,
 )
 from cratepy.storage.text.scratch import view_directory
+from cratepy.support.records import dataclass
 
 _META_JSON: Final = "meta.json"
 

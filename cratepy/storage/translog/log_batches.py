@@ -18,7 +18,6 @@ import msgspec
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.records import dataclass
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.rows.tuple_rows import TupleRow, decode_tuple_row
@@ -39,6 +38,7 @@ from cratepy.storage.translog.records import (
 )
 from cratepy.storage.translog.series_records import SeriesDecoder
 from cratepy.storage.translog.series_references import decode_references
+from cratepy.support.records import dataclass
 
 #: Encodes the record that defines the series of a record of references. It reads labels, so it needs a worker thread.
 CompleteRecord = Callable[[], bytes]

@@ -23,11 +23,11 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 import pyarrow as pa
 
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.model.series_rows import SeriesRows
 from cratepy.storage.operations import Refusal
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.support.decoders import make_msgpack_decoder
 
 #: The rows of a record, or None for deletes. The ids of ``SeriesRows`` are ``SeriesIds``.
 LoggedRows: TypeAlias = pa.RecordBatch | TupleRow | SeriesRows | None

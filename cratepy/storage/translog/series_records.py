@@ -21,13 +21,13 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
-from cratepy.decoders import make_json_decoder
 from cratepy.model.series_rows import SeriesRows
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.storage.head.growing_columns import ArrowPieces, with_room
 from cratepy.storage.head.series_keys import SeriesIds, SeriesKey, find_series_schema
 from cratepy.storage.head.series_numbers import Numbering, SeriesNumbers
 from cratepy.storage.translog.records import compress_body, expand_body
+from cratepy.support.decoders import make_json_decoder
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
 _SIZES: Final = struct.Struct("<IIII")

@@ -13,9 +13,9 @@ from typing import Final
 
 import numpy as np
 
-from cratepy.records import dataclass
 from cratepy.storage.operations import Refusal, WriteBatch
 from cratepy.storage.read.lookup import RowHolder, RowLocation, RowLocations, row_version_info, seq_nos_of, versions_of
+from cratepy.support.records import dataclass
 
 _DUPLICATE, _CONFLICT, _MISSING = 1, 2, 3
 _REFUSALS: Final[tuple[Refusal, ...]] = ("duplicate", "duplicate", "conflict", "missing")

@@ -27,6 +27,7 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.table_blocks import check_not_cold
 from cratepy.model.series_rows import SeriesRows
+from cratepy.resources.work_budget import spend_work
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.head.series_head import PreparedRows, SeriesHead
@@ -46,7 +47,6 @@ from cratepy.storage.write.decisions import Decision, decide, decide_all_new, de
 from cratepy.storage.write.sealed_times import check_sealed_times
 from cratepy.storage.write.series_writes import find_head, find_uncertain_rows
 from cratepy.types.utf8 import find_invalid_utf8, is_utf8
-from cratepy.work_budget import spend_work
 
 #: A larger batch is split in two, so that each translog record stays below its size limit.
 _SPLIT_BYTES: Final = limits.TRANSLOG_RECORD_BYTES_MAX // 2

@@ -17,7 +17,6 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import describe_error
 from cratepy.errors import Condition, CrateError, RequestTimeout
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import RelationName
@@ -27,6 +26,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.rule_states import NO_RULE_STATE, Alert, GroupState, RuleState, read_identity
 from cratepy.model.masking import mask_prose
 from cratepy.model.plan.promql import NAME_LABEL
+from cratepy.runtime.background import describe_error
 from cratepy.statements.session.session import Session
 from cratepy.telemetry.alerts.completeness import is_disk_full, is_withheld, list_failed_recordings, names_any
 from cratepy.telemetry.alerts.final_results import FinalResults

@@ -19,13 +19,13 @@ from cratepy.model.plan.promql import list_selectors
 from cratepy.model.plan.relations import Aggregation, Scan, SeriesEvaluation, WindowCalculation
 from cratepy.protocols.decoding.decoded_rows import SERIES_ID
 from cratepy.protocols.log_reader.context import is_log_table
-from cratepy.records import dataclass
 from cratepy.sql.analyze.ddl.rules import list_aggregate_columns
 from cratepy.sql.analyze.view_binding import walk_syntax
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.promql.rule_scopes import RuleScope
 from cratepy.statements.session.session import Session
+from cratepy.support.records import dataclass
 from cratepy.telemetry.alerts.expansion import Expansion, expand_query
 from cratepy.telemetry.alerts.queries import compile_rule, list_operators, reads_more_than_tables
 from cratepy.telemetry.alerts.recorders import Recorder, Recorders

@@ -15,7 +15,6 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.errors import CircuitBreaking, RelationUnknown, RoleUnknown, UnsupportedFeature
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.results import Result
@@ -31,6 +30,7 @@ from cratepy.model.plan.promql import NAME_LABEL, list_selectors
 from cratepy.model.plan.relations import MaterializedScan, OutputColumn, Relation, SystemScan
 from cratepy.model.plan.walk import operators
 from cratepy.model.settings.session_settings import COMPATIBILITY, POSTGRES
+from cratepy.runtime.clock import Clock
 from cratepy.sql.analyze.query.promql_functions import RULE_OPTION
 from cratepy.sql.promql.parser import parse_query
 from cratepy.sql.promql.rule_scopes import RuleScope

@@ -17,7 +17,6 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import Pause
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, RemoteFailed, ResourceUnknown
 from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
@@ -25,8 +24,9 @@ from cratepy.model.catalog.rules import Rule
 from cratepy.model.cluster.rule_states import NO_GROUP_STATE, Alert, AlertEvent, Delivery, GroupState, read_identity
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.outbound.receivers import post
-from cratepy.records import dataclass
+from cratepy.runtime.background import Pause
 from cratepy.statements.session.session import SessionServices
+from cratepy.support.records import dataclass
 from cratepy.telemetry.alerts import notifier
 from cratepy.telemetry.alerts.built_in_alerts import describe_rule_problems, describe_silent_sender
 from cratepy.telemetry.alerts.evaluation import Evaluation, WrittenSeries

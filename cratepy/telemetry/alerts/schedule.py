@@ -12,14 +12,14 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import Pause, Task
-from cratepy.caches import keep_details_of_more_plans
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
 from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
 from cratepy.model.cluster.rule_states import index_receivers
 from cratepy.model.cluster.state import ClusterState
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.resources.caches import keep_details_of_more_plans
+from cratepy.runtime.background import Pause, Task
 from cratepy.statements.session.session import SessionServices
 from cratepy.telemetry.alerts.placement import choose_node
 from cratepy.telemetry.alerts.runner import GroupRunner, RuleResources

@@ -15,16 +15,16 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import Pause
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.errors import Condition, CrateError
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.settings.cluster_settings import SENDER_WAIT
 from cratepy.model.settings.values import time_ms
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.background import Pause
+from cratepy.runtime.clock import Clock
+from cratepy.support.decoders import make_msgpack_decoder
 from cratepy.telemetry.alerts.senders import Progress, Sender, Senders, assess_deferral
 from cratepy.telemetry.alerts.state_files import StateFiles
 from cratepy.telemetry.ingest.receipts import Deferral, Receipt, Receipts

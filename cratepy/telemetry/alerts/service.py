@@ -7,9 +7,9 @@ import math
 
 import trio
 
-from cratepy.background import Task
 from cratepy.cluster.service import ClusterService
 from cratepy.model.catalog.catalog_objects import RuleGroup
+from cratepy.runtime.background import Task
 from cratepy.server.statement_services import StatementServices
 from cratepy.telemetry.alerts.sender_watch import SenderWatch
 from cratepy.telemetry.alerts.state_files import StateFiles

@@ -14,9 +14,9 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from cratepy.decoders import make_msgpack_decoder
 from cratepy.model.cluster.rule_states import GroupState
 from cratepy.storage.io.filesystem import FileSystem
+from cratepy.support.decoders import make_msgpack_decoder
 
 logger = logging.getLogger(__name__)
 

@@ -15,11 +15,11 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import Pause
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import Condition, CrateError
 from cratepy.model.cluster.rule_states import NO_GROUP_STATE, GroupState
 from cratepy.model.cluster.state import ClusterState
+from cratepy.runtime.background import Pause
 from cratepy.telemetry.alerts.state_files import StateFiles
 
 PUT_STATE: Final = "rules/put"

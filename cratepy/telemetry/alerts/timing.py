@@ -13,7 +13,7 @@ from typing import NamedTuple
 from cratepy import limits
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.cluster.rule_states import NO_GROUP_STATE, NO_RULE_STATE, GroupState, RuleState
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.telemetry.alerts.placement import find_next_slot
 from cratepy.telemetry.alerts.profiles import Profile
 from cratepy.telemetry.alerts.senders import Progress

@@ -10,11 +10,11 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import Pause
 from cratepy.errors import CrateError
 from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
 from cratepy.model.cluster.rule_states import Alert
 from cratepy.outbound.receivers import send_alert
+from cratepy.runtime.background import Pause
 from cratepy.telemetry.alerts.built_in_alerts import describe_stop
 from cratepy.telemetry.alerts.runner import GroupRunner, RuleResources
 from cratepy.telemetry.alerts.sender_watch import has_majority

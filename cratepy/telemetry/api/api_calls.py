@@ -21,6 +21,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.protocols.decoding.batches import table_name
 from cratepy.protocols.promql.parameters import Parameters, invalid_parameter
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.promql.sources import Columns, check_may_read, list_readable
 from cratepy.statements.session.compiling import run_compiler
@@ -32,7 +33,6 @@ from cratepy.telemetry.ingest.endpoint import Reply
 from cratepy.telemetry.ingest.remote_read import describe_relation
 from cratepy.telemetry.ingest.tables import session_catalog
 from cratepy.types.data_types import DataType
-from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 
 _FORM: Final = "application/x-www-form-urlencoded"
 

@@ -34,8 +34,8 @@ from cratepy.protocols.decoding.batches import (
     table_name,
 )
 from cratepy.protocols.decoding.decoded_rows import DecodedSeries, Rows, divide_columns, expand_rows
-from cratepy.records import dataclass
-from cratepy.work_budget import is_on_event_loop, spend_work
+from cratepy.resources.work_budget import is_on_event_loop, spend_work
+from cratepy.support.records import dataclass
 
 #: The values of one record by column name. A column that is missing is NULL.
 Row = dict[str, Any]

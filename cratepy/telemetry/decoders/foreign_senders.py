@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,7 +14,7 @@ from cratepy import limits
 from cratepy.errors import UnsupportedFeature
 from cratepy.protocols.decoding.batches import FlatRows
 from cratepy.protocols.decoding.decoded_rows import Rows
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -29,7 +29,6 @@ import pyarrow as pa
 from xxhash import xxh3_128_digest
 
 from cratepy import limits
-from cratepy.caches import CacheName, CountedCache
 from cratepy.protocols.decoding.series import (
     IdentifiedKeys,
     KeyByKey,
@@ -39,9 +38,10 @@ from cratepy.protocols.decoding.series import (
     concatenate_series,
     take_items,
 )
-from cratepy.records import dataclass
+from cratepy.resources.caches import CacheName, CountedCache
+from cratepy.resources.work_budget import leave_event_loop
+from cratepy.support.records import dataclass
 from cratepy.types.string_arrays import string_offsets
-from cratepy.work_budget import leave_event_loop
 
 #: Decodes keys. It must be the same object in every call, because it is part of the scope.
 Identify = Callable[[Sequence[bytes]], IdentifiedKeys]

@@ -17,7 +17,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.protocols.decoding.allowances import too_large_for_memory
 from cratepy.protocols.decoding.batches import TableBatch
 from cratepy.protocols.decoding.decoded_rows import expand_rows, measure_held_bytes
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.row_sizes import WRITING, bound_bytes, measure_rows, sum_stored_bytes
 
 

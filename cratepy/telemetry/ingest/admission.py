@@ -17,7 +17,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import TooManyRequests
 from cratepy.protocols.http.requests import Request
-from cratepy.scheduler import Account, Lane
+from cratepy.resources.scheduler import Account, Lane
 
 
 class Arrival(NamedTuple):

@@ -20,7 +20,7 @@ from cratepy.model.catalog.schema import (
 )
 from cratepy.protocols.decoding.batches import FlatRows, OnDuplicate, TableBatch
 from cratepy.protocols.decoding.decoded_rows import DecodedSeries, Rows, expand_rows
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.row_sizes import bound_bytes, measure_rows
 from cratepy.telemetry.ingest.new_columns import select_columns, takes_all_columns
 

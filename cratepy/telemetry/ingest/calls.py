@@ -30,7 +30,8 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.batches import Batch, Outcome, TableBatch, TupleBatch, table_name
 from cratepy.protocols.http.requests import BodyRefused, Request
-from cratepy.scheduler import CURRENT_USER, Lane, Scheduler
+from cratepy.resources.scheduler import CURRENT_USER, Lane, Scheduler
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.statements.client_memory import ClientMemory
 from cratepy.statements.session.session import Session
 from cratepy.telemetry.decoders.compression import decompress
@@ -50,7 +51,6 @@ from cratepy.telemetry.ingest.tuples import TupleWriter
 from cratepy.telemetry.ingest.writer import write_batches
 from cratepy.types import lazy_compute
 from cratepy.types.memory_checks import share_of_memory
-from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 
 #: The memory for decoding a byte of text, a blank or control character, and each separator, as line protocol takes it.
 _TEXT_FACTOR, _BLANK_BYTES = 5, 35

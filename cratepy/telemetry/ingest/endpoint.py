@@ -24,8 +24,8 @@ from cratepy.errors import (
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import BodyRefused, Request, is_forged
-from cratepy.records import dataclass
 from cratepy.statements.session.session import Session
+from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.compression import body_too_large
 from cratepy.telemetry.ingest.admission import PROMPT, Arrival
 from cratepy.telemetry.ingest.calls import Call, IngestLoad

@@ -31,8 +31,8 @@ from cratepy.model.cluster.table_health import wanted_replicas
 from cratepy.model.cluster.view_dependencies import list_materialized_views
 from cratepy.protocols.decoding.batches import Batch, Outcome, TupleBatch
 from cratepy.protocols.decoding.decoded_rows import get_point_columns
-from cratepy.records import dataclass
 from cratepy.statements.session.session import Session
+from cratepy.support.records import dataclass
 from cratepy.telemetry.ingest.statuses import is_fault_of_rows
 from cratepy.telemetry.ingest.tables import find_table
 from cratepy.types.fixed_width import view_numbers

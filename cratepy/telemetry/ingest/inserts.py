@@ -8,10 +8,10 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.plans import CompiledStatement
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.statements.session.session import Session
 
 

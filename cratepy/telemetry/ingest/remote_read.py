@@ -23,9 +23,9 @@ from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.promql import LabelMatcher
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.batches import shorten
-from cratepy.records import dataclass
 from cratepy.sql.promql.sources import Columns, describe_series_table
 from cratepy.statements.session.session import Session
+from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.prometheus.remote_read import Query, ResponseBuilder, decode_read_request
 from cratepy.telemetry.ingest.tables import session_catalog
 from cratepy.types.data_types import TEXT, TIMESTAMPTZ_MICROS, DataType, array_of

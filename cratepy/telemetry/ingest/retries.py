@@ -28,8 +28,8 @@ from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.settings.cluster_settings import RECOGNIZE_RETRIES
 from cratepy.protocols.decoding.batches import Batch, RecordIds, SentRecords, TableBatch, TupleBatch
 from cratepy.protocols.decoding.decoded_rows import expand_rows
-from cratepy.records import dataclass
 from cratepy.statements.session.session import Session
+from cratepy.support.records import dataclass
 from cratepy.telemetry.ingest.tables import count_new_shards, session_catalog
 
 _NS_PER_US, _NS_PER_MS, _NS_PER_S = 10**3, 10**6, 10**9

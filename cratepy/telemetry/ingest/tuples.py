@@ -14,15 +14,15 @@ import orjson
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import CrateError
 from cratepy.execution.results import BatchResult
 from cratepy.execution.writes.batches.batch_rows import stores_unchanged
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.decoding.batches import PARTITION_COLUMN, Outcome, TableBatch, TupleBatch
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.statements.session.session import Session
+from cratepy.support.records import dataclass
 from cratepy.telemetry.ingest.inserts import Insert, InsertPlans
 from cratepy.telemetry.ingest.merges import list_fixed_columns
 from cratepy.telemetry.ingest.statuses import is_fault_of_rows

@@ -15,7 +15,6 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import Pause, Task
 from cratepy.cluster.service import ClusterService, until_state
 from cratepy.errors import CrateError, RelationUnknown
 from cratepy.model.catalog.roles import Access
@@ -28,6 +27,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.plans import CreateSnapshotPlan
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.background import Pause, Task
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
 from cratepy.statements.session.session import SessionServices
 from cratepy.upkeep.backups.inventory import Inventory

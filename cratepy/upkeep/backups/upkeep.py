@@ -14,7 +14,6 @@ from functools import partial
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import Pause
 from cratepy.cluster.service import ClusterService, until_state
 from cratepy.errors import CrateError, RepositoryFailed
 from cratepy.model.catalog.names import quoted_name
@@ -28,6 +27,7 @@ from cratepy.model.cluster.snapshot_policies import (
     select_expired,
 )
 from cratepy.model.cluster.state import ClusterState
+from cratepy.runtime.background import Pause
 from cratepy.shards.snapshots.cleanups import RepositoryCleaner
 from cratepy.statements.session.nested_statements import run_text
 from cratepy.statements.session.session import Session, SessionServices

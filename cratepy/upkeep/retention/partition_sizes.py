@@ -18,8 +18,8 @@ from cratepy.model.catalog.names import SUPERUSER, RelationName, quoted_name
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import OptimizePlan
-from cratepy.records import dataclass
 from cratepy.statements.session.session import Session, SessionServices
+from cratepy.support.records import dataclass
 
 #: Only ``sys.segments`` knows the deleted rows, and only ``sys.shards`` has uuids, which a swap of names leaves alone.
 #: A shard therefore counts with the smaller of the two sizes. Version 0.4.0 does not report ``fully_merged_docs``.

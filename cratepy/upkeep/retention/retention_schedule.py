@@ -27,7 +27,6 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.background import Pause, Task, describe_error
 from cratepy.cluster.metadata.cold_moves import find_obstacle
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, SQLParseError, UnsupportedFeature, VersionConflict, upgrade_needed
@@ -62,9 +61,10 @@ from cratepy.model.cluster.view_dependencies import find_awaited_rollups, find_l
 from cratepy.model.plan.plans import DeletePlan
 from cratepy.plan_analysis.partition_periods import group_by_period, partitions_before
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
+from cratepy.runtime.background import Pause, Task, describe_error
 from cratepy.sql.compiler import compile_partition_columns
 from cratepy.statements.session.session import Session, SessionServices
+from cratepy.support.records import dataclass
 from cratepy.types.temporal import MICROS, MILLIS
 from cratepy.upkeep.retention.partition_sizes import (
     ShardSizes,

@@ -27,10 +27,10 @@ from cratepy.model.cluster.commands import EndRefresh, ExpireRows
 from cratepy.model.cluster.rollup_sources import reads_directly
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_rollups_above
-from cratepy.records import dataclass
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.plan.rollups.group_parts import list_unmergeable
 from cratepy.statements.session.session import SessionServices
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT
 from cratepy.upkeep.views.expiry_waits import ExpiryWaits
 from cratepy.upkeep.views.incremental_refresh import ExpiringRows, IncrementalRefresh

@@ -37,12 +37,12 @@ from cratepy.model.plan.plans import NO_STATEMENT, CompiledStatement, InsertPlan
 from cratepy.model.plan.rollup_reads import IS_KEPT, IS_RECOMPUTED, IS_SELECTED, IS_STORED
 from cratepy.model.plan.scanned_tables import find_scanned_tables
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
 from cratepy.shards.primary.primary_routing import wait_until_opened
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.plan.rollups.definition import COUNT_ALL, Rollup, StoredValue, canonical_key
 from cratepy.sql.plan.rollups.group_parts import list_unmergeable, may_leave_out_parts
 from cratepy.statements.session.session import SessionServices
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
 from cratepy.types.time_spans import (
     ALL_TIMES,

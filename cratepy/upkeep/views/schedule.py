@@ -14,7 +14,6 @@ from functools import partial
 import trio
 
 from cratepy import limits
-from cratepy.background import Pause, Task
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import JobKilled
 from cratepy.model.catalog.names import SUPERUSER
@@ -23,8 +22,9 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.model.settings.session_values import duration_ms, read_user_settings
-from cratepy.records import dataclass
+from cratepy.runtime.background import Pause, Task
 from cratepy.statements.session.session import SessionServices
+from cratepy.support.records import dataclass
 from cratepy.upkeep.views.refresh import ViewRefresher, is_busy
 from cratepy.upkeep.views.supervision import Supervised, find_time_limit_s
 from cratepy.upkeep.views.turns import Turn, Waiting, choose_turn, has_long_turn

@@ -12,7 +12,7 @@ from cratepy import limits
 from cratepy.errors import CrateError, RelationUnknown, StatementTimeout
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_materialized_view
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(slots=True, kw_only=True)

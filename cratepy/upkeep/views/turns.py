@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 
 from cratepy import limits
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

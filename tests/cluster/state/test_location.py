@@ -8,9 +8,9 @@ from unittest import mock
 
 import pytest
 
-from cratepy import machine
 from cratepy.cluster.state.location import compare_locations
 from cratepy.cluster.state.node_directory import NodeDirectory
+from cratepy.resources import machine
 
 
 def _fingerprint(path: Path, *, version: str = "1.0.0", boot="first", cards=("card",), addresses=("10.0.0.1",)) -> str:

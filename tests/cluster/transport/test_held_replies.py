@@ -11,11 +11,11 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.clock import SystemClock
 from cratepy.cluster.transport.transport import Transport
 from cratepy.cluster.transport.wire import Wire
 from cratepy.errors import DiskFull, PeerUnavailable
-from cratepy.future import Future
+from cratepy.runtime.clock import SystemClock
+from cratepy.runtime.future import Future
 
 
 class Number(msgspec.Struct):

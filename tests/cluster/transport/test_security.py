@@ -14,7 +14,6 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.clock import SystemClock
 from cratepy.cluster.transport.cluster_secret import from_secret
 from cratepy.cluster.transport.security import (
     SecurityError,
@@ -23,6 +22,7 @@ from cratepy.cluster.transport.security import (
     is_loopback,
 )
 from cratepy.cluster.transport.transport import HandshakeRefused, Transport
+from cratepy.runtime.clock import SystemClock
 
 SECRET = "correct horse battery staple"
 

@@ -7,8 +7,8 @@ import struct
 import pytest
 import trio
 
-from cratepy import portability
 from cratepy.cluster.transport.network import TcpNetwork
+from cratepy.runtime import portability
 
 
 def test_a_connection_that_was_reset_before_it_was_accepted_fails_only_when_it_is_read(monkeypatch):

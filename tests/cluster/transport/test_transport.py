@@ -16,7 +16,6 @@ import trio
 import trio.testing
 
 from cratepy import limits
-from cratepy.clock import SystemClock
 from cratepy.cluster.transport import connections
 from cratepy.cluster.transport.transport import HandshakeRefused, Transport
 from cratepy.errors import (
@@ -27,6 +26,7 @@ from cratepy.errors import (
     RequestTimeout,
     StaleRouting,
 )
+from cratepy.runtime.clock import SystemClock
 from harness.processes import free_ports
 
 BATCH = pa.record_batch({"c1": pa.array([1, 2, 3]), "c2": pa.array(["x", None, "z" * 30], pa.string_view())})

@@ -14,7 +14,6 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.clock import SystemClock
 from cratepy.errors import NodeUnavailable, ShardUnavailable
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.distributed.delivered_rows import find_order
@@ -25,6 +24,7 @@ from cratepy.model.plan.expressions import SortKey
 from cratepy.model.plan.plans import Phase, QueryPlan
 from cratepy.model.plan.relations import ExchangeInput, OutputColumn, Project, Relation, Sort, output_columns
 from cratepy.model.plan.walk import identity_items, reference
+from cratepy.runtime.clock import SystemClock
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.data_types import BIGINT, TEXT
 from tests import effort

@@ -13,11 +13,11 @@ from cratepy import limits
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.pending_jobs import Unanswered
 from cratepy.execution.promql import samples, stages
+from cratepy.resources.work_budget import spend_bytes
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.statements.session.session import Session
 from cratepy.storage.head.series_codes import SeriesCodes
 from cratepy.types.data_types import TEXT
-from cratepy.work_budget import spend_bytes
 from tests.privileges.node import start_node
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.scripts import LocalNode, run_local_script

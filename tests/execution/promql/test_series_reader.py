@@ -17,10 +17,10 @@ from typing import Any, Final
 import pytest
 
 from cratepy import limits
-from cratepy.caches import COUNTERS, CacheName
 from cratepy.errors import MissingPrivilege
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.promql import samples, series_labels, series_reader
+from cratepy.resources.caches import COUNTERS, CacheName
 from cratepy.statements.session.session import Session
 from cratepy.storage.head.series_head import SeriesHead
 from tests import effort

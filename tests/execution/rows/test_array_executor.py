@@ -28,12 +28,12 @@ from cratepy.execution.rows.executor import rows_of_batch
 from cratepy.execution.scan.programs import leaves
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import OutputColumn, Relation, output_columns
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.sql.plan.optimizer import optimize
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.arrow import to_arrow
 from cratepy.types.data_types import TEXT, DataType, TypeKind, array_of
 from cratepy.types.registry import DEFINITIONS
-from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 from harness.prometheus import STALE
 from tests import effort
 from tests.sql.analyze.helpers import analysis, with_tables

@@ -8,7 +8,6 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy.clock import Clock
 from cratepy.errors import ShardFailed
 from cratepy.execution.scan.sources import LocalSources
 from cratepy.execution.scan.top_k import TopKSearch, as_top_k_plan, create_top_k_search
@@ -17,6 +16,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter, SortKey
 from cratepy.model.plan.plans import Phase, ShardSource, StatementContext
 from cratepy.model.plan.relations import Item, Limit, Project, Relation, Scan, ScanColumn, Sort, TextMatch, TopKLimit
+from cratepy.runtime.clock import Clock
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.storage.operations import SearchRequest
 from cratepy.types.arrow import arrow_type

@@ -34,7 +34,6 @@ from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.execution.writes.routing.pending import Outcome
 from cratepy.execution.writes.write_service import WriteService
-from cratepy.future import Future
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import CheckConstraint, ColumnDefinition, TableDefinition
 from cratepy.model.cluster.commands import AddColumns
@@ -44,6 +43,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
+from cratepy.runtime.future import Future
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
 from cratepy.storage.io.filesystem import AppendFile, FileSystem, RealFileSystem

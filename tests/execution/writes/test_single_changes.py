@@ -10,10 +10,10 @@ import trio
 
 from cratepy.errors import CrateError
 from cratepy.execution.writes.single_changes import SingleRowChanges
-from cratepy.future import Future
 from cratepy.model.plan.expressions import Column, Parameter
 from cratepy.model.plan.plans import ConflictAction, StatementContext
 from cratepy.model.plan.relations import Item
+from cratepy.runtime.future import Future
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import (
     BIGINT,

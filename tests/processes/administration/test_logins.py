@@ -22,7 +22,7 @@ import psycopg
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from harness.processes import START_TIMEOUT_S, Node, free_ports, polls, tail
 
 PASSWORD = "cörrect horse"

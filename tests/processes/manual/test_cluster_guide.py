@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cratepy.config import load_config
+from cratepy.model.settings.node_settings import load_config
 from harness.processes import Cluster, Node, polls
 from tests.processes.guides import blocks, run_shell, sql_blocks
 

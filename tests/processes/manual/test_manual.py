@@ -5,7 +5,7 @@ import re
 import psycopg
 import pytest
 
-from cratepy.config import load_config
+from cratepy.model.settings.node_settings import load_config
 from harness.processes import Cluster
 from tests.processes.guides import sql_blocks
 from tests.reference.pages import DIRECTORY

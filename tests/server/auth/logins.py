@@ -10,9 +10,9 @@ from typing import Any
 import jwt
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from cratepy.config import NodeConfig, load_config
 from cratepy.model.catalog.passwords import make_verifier
 from cratepy.model.catalog.roles import Role
+from cratepy.model.settings.node_settings import NodeConfig, load_config
 
 PASSWORD = "pä ss\u00a0wörd"
 ROLES = {

@@ -7,7 +7,7 @@ import itertools
 
 import pytest
 
-from cratepy.config import ConfigError, load_config
+from cratepy.model.settings.node_settings import ConfigError, load_config
 from cratepy.server.auth.host_based import DEFAULT_RULES, Client, Rule, get_exposure_warning, is_local, read_rules
 
 

@@ -23,12 +23,12 @@ import trio
 from cratepy import limits
 from cratepy.model.catalog.passwords import make_verifier
 from cratepy.model.catalog.roles import JwtIdentity, Role
-from cratepy.records import dataclass
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientCertificates
 from cratepy.server.auth.host_based import Rule
 from cratepy.server.http.listener import HttpServer
 from cratepy.server.postgres.listener import PostgresServer
+from cratepy.support.records import dataclass
 from tests.server.auth.logins import KEYS, Issuer, tls_config
 from tests.server.fakes import Fakes, serving
 

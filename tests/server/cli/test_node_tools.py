@@ -13,13 +13,13 @@ import pytest
 import trio
 
 from cratepy import __version__
-from cratepy.clock import SystemClock
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.node_directory import NodeDirectory
 from cratepy.cluster.state.state_log import StateDamaged
 from cratepy.cluster.state.tools import ToolError, recover_from_file
 from cratepy.model.cluster.commands import CreateTable, SetClusterSettings
+from cratepy.runtime.clock import SystemClock
 from cratepy.server.cli import main
 from tests.cluster.states import definition
 

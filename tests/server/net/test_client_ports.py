@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from cratepy.config import load_config
+from cratepy.model.settings.node_settings import load_config
 from cratepy.server.net import client_ports
 from cratepy.server.net.client_ports import StartError, open_client_ports
 

@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import machine
+from cratepy.resources import machine
 from cratepy.shards.lifecycle.busy_nodes import BusyNodes, LoadMeter, find_busy_nodes
 
 

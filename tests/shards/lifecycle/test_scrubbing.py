@@ -11,7 +11,7 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.clock import SystemClock
+from cratepy.runtime.clock import SystemClock
 from cratepy.shards.lifecycle.scrubbing import Scrubber, ScrubQueue
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore

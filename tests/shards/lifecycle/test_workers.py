@@ -7,7 +7,7 @@ import pytest
 import trio
 
 from cratepy import limits
-from cratepy.scheduler import CURRENT_USER
+from cratepy.resources.scheduler import CURRENT_USER
 from cratepy.shards.lifecycle.workers import Workers, offer_thread
 
 

@@ -12,7 +12,7 @@ import trio.testing
 
 from cratepy import limits
 from cratepy.errors import OutcomeUnknown, ShardFailed, TooManyRequests
-from cratepy.future import Future
+from cratepy.runtime.future import Future
 from cratepy.shards.primary.durability import Durability
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.shard import Shard

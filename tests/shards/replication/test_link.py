@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 import trio
 
-from cratepy.background import TaskSupervisor
 from cratepy.errors import PeerUnavailable
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.background import TaskSupervisor
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.replication.group import ReplicationGroup
 from cratepy.shards.replication.link import ReplicaLink

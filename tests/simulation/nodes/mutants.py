@@ -13,7 +13,7 @@ from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.writes.routing import node_writes
 from cratepy.execution.writes.routing.attempts import FailedAttempt
 from cratepy.execution.writes.updater import Updater
-from cratepy.future import Future
+from cratepy.runtime.future import Future
 from cratepy.shards.primary.remote_writes import RemoteWrites
 from cratepy.shards.replication.replica_messages import ReplicaId
 from cratepy.shards.replication.replicas import ReplicaHost

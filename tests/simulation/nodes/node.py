@@ -17,13 +17,13 @@ from typing import TYPE_CHECKING, Any, Final
 import trio
 
 from cratepy import limits
-from cratepy.background import Task, TaskSupervisor
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, first_cause
 from cratepy.execution.pending_jobs import Answer, Unanswered
 from cratepy.execution.rows.executor import rows_of_batch
 from cratepy.model.plan.plans import DeletePlan, InsertPlan, UpdatePlan
+from cratepy.runtime.background import Task, TaskSupervisor
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.statements.session.session import Session

@@ -11,11 +11,11 @@ from unittest import mock
 import trio
 
 from cratepy import limits
-from cratepy.clock import SystemClock
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.execution.multi_step import collect_rows
 from cratepy.model.cluster.state import ClusterState
+from cratepy.runtime.clock import SystemClock
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.statements.session.session import Session

@@ -19,10 +19,11 @@ import trio
 import trio.testing
 from trio._core import _run
 
-from cratepy import limits, machine
+from cratepy import limits
 from cratepy.cluster.coordination import leadership
 from cratepy.errors import Condition, CrateError
 from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.resources import machine
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.repository.directories import DirectoryStore
 from cratepy.storage.repository.object_store import StoredObject

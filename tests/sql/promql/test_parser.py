@@ -26,10 +26,10 @@ from cratepy.model.plan.promql import (
     operands_of,
     type_of,
 )
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.sql.promql.generic_queries import generalize_query
 from cratepy.sql.promql.parser import parse_query, parse_selector
 from cratepy.telemetry.api.api_calls import ApiCall
-from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 from tests import effort
 
 _A = LabelMatcher("__name__", "=", "a")

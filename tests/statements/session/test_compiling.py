@@ -10,9 +10,9 @@ import pytest
 import trio
 
 from cratepy.execution.engine.constants import fold
+from cratepy.resources.work_budget import CompilationCancelled, spend_steps
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
-from cratepy.work_budget import CompilationCancelled, spend_steps
 from tests.costs.constructs import NESTED_QUERIES
 from tests.server.fakes import Fakes
 from tests.sql.plan.building import state

@@ -19,8 +19,6 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cratepy.caches import COUNTERS, CacheName
-from cratepy.clock import SystemClock
 from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import CrateError, UnsupportedFeature
 from cratepy.execution.engine.constants import fold
@@ -33,6 +31,8 @@ from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.cluster.state_reads import StateRecorder, get_whole_state
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
+from cratepy.resources.caches import COUNTERS, CacheName
+from cratepy.runtime.clock import SystemClock
 from cratepy.server.postgres.portals import PreparedStatement
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.compiler import compile_text

@@ -12,7 +12,6 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from cratepy import limits
-from cratepy.clock import SystemClock
 from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import CrateError
 from cratepy.execution.engine.constants import fold
@@ -23,6 +22,7 @@ from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, Shard
 from cratepy.model.plan.plans import CompiledStatement, key_read
 from cratepy.model.plan.relations import KeyRead
 from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
+from cratepy.runtime.clock import SystemClock
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.parse.literal_slots import split_text
 from cratepy.sql.plan.generic_plans import fill_in

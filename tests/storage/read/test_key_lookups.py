@@ -8,9 +8,9 @@ from pathlib import Path
 import pyarrow as pa
 import pytest
 
-from cratepy.clock import SystemClock
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.runtime.clock import SystemClock
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore
 from cratepy.types.data_types import BIGINT, TEXT

@@ -9,8 +9,8 @@ from unittest import mock
 
 import pytest
 
-from cratepy.clock import SystemClock
 from cratepy.errors import RepositoryFailed, StoreUnavailable
+from cratepy.runtime.clock import SystemClock
 from cratepy.storage.repository.claims import Claim
 from cratepy.storage.repository.cleaning import CleanupResult, clean, is_cleanup_due
 from cratepy.storage.repository.directories import DirectoryStore

@@ -12,9 +12,9 @@ import msgspec
 import pytest
 
 from cratepy import limits
-from cratepy.caches import COUNTERS, CacheName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.routing import IdGenerator, composite_id
+from cratepy.resources.caches import COUNTERS, CacheName
 from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.segment import key_search, wanted_keys
 from cratepy.storage.segment.stored_blocks import StoredBlock

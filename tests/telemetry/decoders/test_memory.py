@@ -9,12 +9,13 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy import limits, machine
+from cratepy import limits
 from cratepy.errors import BodyTooLarge, CircuitBreaking, TooManyRequests
 from cratepy.limits import MIB
 from cratepy.model.catalog.names import RelationName
 from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
 from cratepy.protocols.decoding.batches import OnDuplicate, TableBatch, json_column
+from cratepy.resources import machine
 from cratepy.telemetry.decoders.arrow.streams import read_stream
 from cratepy.telemetry.decoders.compression import decompress
 from cratepy.telemetry.decoders.otlp.decoder import decode_export_request

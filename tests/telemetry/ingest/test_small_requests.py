@@ -13,13 +13,13 @@ import trio
 from cratepy import limits
 from cratepy.protocols.decoding.batches import TupleBatch
 from cratepy.protocols.http.requests import Request
+from cratepy.resources.work_budget import is_on_event_loop
 from cratepy.statements.session.session import Session
 from cratepy.telemetry.decoders.otlp.decoder import decode_export_request
 from cratepy.telemetry.decoders.shippers.json_lines import decode_json_lines
 from cratepy.telemetry.decoders.shippers.loki import decode_protobuf_push
 from cratepy.telemetry.decoders.shippers.parameters import Target, read_field_names
 from cratepy.telemetry.ingest.calls import Call, IngestLoad
-from cratepy.work_budget import is_on_event_loop
 from harness.prometheus import encode_fields
 from tests.server.fakes import Fakes
 

@@ -29,7 +29,7 @@ from cratepy.functions.kernel_utils import null_mask, to_numbers
 from cratepy.model.plan.expressions import Call, conjuncts
 from cratepy.model.plan.relations import Join, OutputColumn, output_columns
 from cratepy.model.plan.walk import column_ids
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, is_text
 

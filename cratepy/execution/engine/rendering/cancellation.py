@@ -50,7 +50,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import column_ids, count_nodes, operators, subexpressions
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TypeKind
 

@@ -91,7 +91,7 @@ from cratepy.model.plan.relations import Item, OutputColumn
 from cratepy.model.plan.walk import has_columns
 from cratepy.plan_analysis import can_raise
 from cratepy.plan_analysis.volatility import is_constant, is_volatile
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_type, is_text
 from cratepy.types.cast_rules import common_type
 from cratepy.types.casts import convert, try_convert

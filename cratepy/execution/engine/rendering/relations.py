@@ -80,7 +80,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import column_ids, identity_items, operators, reference, unused_ids
 from cratepy.plan_analysis.row_order import ARRIVAL
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
 
 _JOINS = {

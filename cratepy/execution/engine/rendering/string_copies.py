@@ -12,7 +12,7 @@ from typing import Final
 from cratepy.functions.size_prediction import COPYING_IN_ENGINE
 from cratepy.model.plan.expressions import Call, Cast, Expression
 from cratepy.plan_analysis.volatility import is_constant
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
 from cratepy.types.value_sizes import has_variable_size
 

@@ -51,8 +51,8 @@ from cratepy.execution.external.files.formats.parquet_sizes import choose_batch_
 from cratepy.execution.external.files.formats.parsed_block import Chunk
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.external.files.sources import SourceFile
-from cratepy.records import dataclass
 from cratepy.storage.operations import ColumnRange
+from cratepy.support.records import dataclass
 from cratepy.types.memory_checks import reserve_for_parsing
 from cratepy.types.temporal import (
     MICROS,

@@ -23,7 +23,7 @@ from urllib.parse import unquote, urlsplit
 import pyarrow as pa
 import trio
 
-from cratepy import limits, portability
+from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.node_directory import sync_directory
 from cratepy.errors import BadRequest, DiskFull, OutputFailed, UnsupportedFeature
@@ -40,7 +40,8 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.http.replies import JsonLines
 from cratepy.protocols.postgres.copy_output import LineOutput
-from cratepy.tasks import run_in_thread
+from cratepy.runtime import portability
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.types.arrow import from_arrow
 
 _GZIP_LEVEL: Final = 6

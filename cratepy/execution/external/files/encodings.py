@@ -17,7 +17,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import BadCopyFileFormat, CrateError, NotUtf8, SQLParseError
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: Longer byte-order marks come first, because that of UTF-32 begins like that of UTF-16.
 _MARKS: Final = (

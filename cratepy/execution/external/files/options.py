@@ -20,7 +20,7 @@ from cratepy.execution.external.files.encodings import codec_name
 from cratepy.execution.external.files.log_patterns import KNOWN_PATTERNS, expand_pattern, list_groups
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.external import BUCKET_OPTIONS
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.epoch_units import NANOS_PER_UNIT
 from cratepy.types.time_zones import TimeZone, parse_zone_setting

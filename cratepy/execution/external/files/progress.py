@@ -12,7 +12,7 @@ from dataclasses import field
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.file_reports import FileReport
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 
 @dataclass(slots=True)

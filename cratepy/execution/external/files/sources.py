@@ -29,7 +29,7 @@ from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.external.files.remote import BUCKET_SCHEMES, Bucket, WebFile
 from cratepy.model.masking import mask_secrets
 from cratepy.outbound.access_policy import ExternalAccessPolicy
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _WILDCARDS: Final = frozenset("*?[")
 #: Formats by file extension, after removing that of the compression. Any other extension means JSON, as in CrateDB.

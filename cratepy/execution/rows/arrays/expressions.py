@@ -60,10 +60,10 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.volatility import is_volatile
+from cratepy.resources.work_budget import leave_event_loop
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import BOOLEAN, DOUBLE, NUMERIC, TypeKind
 from cratepy.types.value_sizes import value_bytes
-from cratepy.work_budget import leave_event_loop
 
 #: A compiled expression that only has to be right in the rows of a mask.
 ComputeSome = Callable[[VectorBatch, np.ndarray], Vector]

@@ -53,9 +53,9 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import expressions_of, identity_items
 from cratepy.plan_analysis.time_buckets import as_time_bucket
+from cratepy.resources.work_budget import leave_event_loop
 from cratepy.types.arrow import arrow_type
 from cratepy.types.fixed_width import view_numbers
-from cratepy.work_budget import leave_event_loop
 
 #: A compiled operator. It takes the batches of its leaves from the iterator, from left to right.
 Produce = Callable[[Iterator[pa.RecordBatch], Execution], VectorBatch]

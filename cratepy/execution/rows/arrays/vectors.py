@@ -19,10 +19,10 @@ from cratepy.execution.batches import array_bytes, copied_bytes
 from cratepy.execution.engine.kernels import encode_values
 from cratepy.execution.rows.executor import VALUES_MAX, NeedsEngine
 from cratepy.model.plan.plans import StatementContext
+from cratepy.resources.work_budget import leave_event_loop
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.data_types import FLOAT_KINDS, INTEGER_KINDS, TIMESTAMP_KINDS, DataType, TypeKind
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, unpack_booleans, unpack_validity, view_numbers
-from cratepy.work_budget import leave_event_loop
 
 #: Kinds whose values are equal and ordered exactly as the integers that represent them.
 WHOLE_KINDS: Final = INTEGER_KINDS | TIMESTAMP_KINDS | {TypeKind.DATE}

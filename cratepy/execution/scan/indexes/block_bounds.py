@@ -11,8 +11,8 @@ from typing import Final
 
 from cratepy.execution.scan.indexes.interface import ScanRequest, SegmentRows, Segments, narrow_segments
 from cratepy.model.settings.access_paths import Declined
+from cratepy.resources.work_budget import spend_work
 from cratepy.storage.chunks.statistics import may_match
-from cratepy.work_budget import spend_work
 
 #: The rough time in nanoseconds for testing the bounds of a block.
 _BLOCK_NS: Final = 1_000

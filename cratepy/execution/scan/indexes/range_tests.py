@@ -12,6 +12,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.access_paths import AccessPath, is_closed, is_forced, take_path
+from cratepy.resources.work_budget import spend_work
 from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.column_index import POSTINGS_ROWS_MIN, find_in_postings, request_postings
@@ -19,7 +20,6 @@ from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.runs import find_run
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types import lazy_compute as pc
-from cratepy.work_budget import spend_work
 
 #: Up to this many values of an IN list are compared one by one, which is faster than a table lookup.
 _COMPARED_VALUES_MAX: Final = 16

@@ -28,10 +28,10 @@ from cratepy.execution.scan.programs import ScanProgram
 from cratepy.model.plan.expressions import Expression, operands
 from cratepy.model.plan.relations import ScanColumn
 from cratepy.model.plan.walk import column_ids, conjunction
+from cratepy.resources.work_budget import leave_event_loop, spend_work
 from cratepy.storage.read.series_selection import SeriesCondition, ValueTest
 from cratepy.storage.rows.cells import cast_stored_column
 from cratepy.types.arrow import arrow_type, is_text, stored_type
-from cratepy.work_budget import leave_event_loop, spend_work
 
 #: Rough times in nanoseconds for evaluating a condition, and for each of its values.
 _EVALUATION_NS: Final = 50_000

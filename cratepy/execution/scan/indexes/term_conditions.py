@@ -19,8 +19,8 @@ from cratepy.functions.analysis.search_terms import HAS_TERM
 from cratepy.functions.analysis.term_tests import can_match_values, get_term
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.walk import subexpressions
+from cratepy.resources.work_budget import leave_event_loop
 from cratepy.storage.read.term_search import TermFinder
-from cratepy.work_budget import leave_event_loop
 
 
 class TermTest(msgspec.Struct, frozen=True):

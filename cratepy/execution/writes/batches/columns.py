@@ -27,7 +27,7 @@ from cratepy.model.catalog.schema import Keys
 from cratepy.model.plan.parameter_columns import ObjectTexts
 from cratepy.protocols.decoding.batches import ANY_STRING, FlatRows
 from cratepy.protocols.http import json_numbers
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.fixed_width import view_numbers

@@ -39,7 +39,7 @@ from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
 from cratepy.protocols.decoding.batches import FlatRows
 from cratepy.protocols.decoding.decoded_rows import DecodedSeries, Rows, expand_rows
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType, is_undetermined
 
 

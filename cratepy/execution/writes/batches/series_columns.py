@@ -25,7 +25,7 @@ from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import Declined
 from cratepy.protocols.decoding.decoded_rows import SERIES_ID, DecodedSeries
 from cratepy.protocols.decoding.series import fingerprint_column
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import from_numpy
 

@@ -15,7 +15,6 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     NO_MASTER,
@@ -38,7 +37,7 @@ from cratepy.model.cluster.state import ClusterState, ShardRouting
 from cratepy.model.cluster.table_health import has_active_copies
 from cratepy.model.settings.table_values import read_table_setting
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
+from cratepy.runtime.clock import Clock
 from cratepy.shards.primary.local_primary import may_decide_writes
 from cratepy.shards.primary.primary_routing import newer_than
 from cratepy.shards.primary.write_requests import WRITE, ShardWrite, ShardWritten, encode_rows, make_done_reply
@@ -46,6 +45,7 @@ from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.support.records import dataclass
 
 WAIT_FOR_ACTIVE: Final = "write.wait_for_active_shards"
 #: The errors with which one attempt can end.

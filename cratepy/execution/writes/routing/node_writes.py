@@ -13,7 +13,6 @@ import msgspec
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, PeerUnavailable, UnknownSeries, error_from_wire
 from cratepy.execution.writes.routing.attempts import (
@@ -28,6 +27,7 @@ from cratepy.execution.writes.routing.attempts import (
 from cratepy.execution.writes.routing.reference_backoff import ReferenceBackoff
 from cratepy.execution.writes.routing.shard_batches import ShardBatch, encode_series, lacks_encoding
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.clock import Clock
 from cratepy.shards.primary.series_messages import refer_to_series
 from cratepy.shards.primary.write_requests import (
     WRITE_BATCHES,

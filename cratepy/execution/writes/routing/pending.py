@@ -15,11 +15,11 @@ from collections.abc import Awaitable, Callable
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout, StaleRouting
 from cratepy.execution.writes.routing.attempts import check_write_reply
 from cratepy.execution.writes.routing.shard_batches import ShardBatch
-from cratepy.future import Future
-from cratepy.records import dataclass
+from cratepy.runtime.future import Future
 from cratepy.shards.primary.write_requests import ShardWritten
 from cratepy.shards.primary.writer import PrimaryWriter, as_outcome_unknown
 from cratepy.storage.shard import Shard
+from cratepy.support.records import dataclass
 
 #: The result for the client: a row count or an error. None means that nothing was written and the general path must
 #: run.

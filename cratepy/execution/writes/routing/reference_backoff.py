@@ -7,8 +7,8 @@ once a head has been written, and all the time if the series do not fit into a h
 from __future__ import annotations
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.support.records import dataclass
 
 #: The uuid of a table or partition, and the number of a shard.
 _Shard = tuple[str, int]

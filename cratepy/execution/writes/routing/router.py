@@ -17,7 +17,6 @@ from functools import partial
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, RelationUnknown, StaleRouting
 from cratepy.execution.writes.routing.attempts import (
@@ -48,13 +47,14 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import KeepTable
 from cratepy.model.cluster.partitions import find_resize_successor, resolve_shard_key
 from cratepy.model.cluster.state import ClusterState
-from cratepy.records import dataclass
+from cratepy.runtime.clock import Clock
 from cratepy.shards.primary.local_primary import may_decide_writes
 from cratepy.shards.primary.write_requests import WRITE, ShardWritten, make_done_reply
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.operations import WriteBatch, WriteResult
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
+from cratepy.support.records import dataclass
 
 
 @dataclass(slots=True)

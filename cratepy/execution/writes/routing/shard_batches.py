@@ -17,13 +17,13 @@ from cratepy.model.cluster.partitions import resolve_shard_key
 from cratepy.model.cluster.routing import possible_shards, shards_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.series_rows import SeriesRows
-from cratepy.records import dataclass
 from cratepy.shards.primary.series_messages import EncodedReferences, EncodedSeries, encode_series_rows
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.row_routing import routing_texts
 from cratepy.storage.rows.ids import IdArray, ids_at
 from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.support.records import dataclass
 
 Kind = Literal["insert", "index", "delete"]
 #: If a shard gets less than this fraction (1/n) of the rows, each batch is copied instead of sliced.

@@ -16,8 +16,8 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import AddColumnsPlan, StatementContext
-from cratepy.records import dataclass
 from cratepy.storage.rows.missing_values import encode_missing_value
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import from_arrow
 
 

@@ -31,7 +31,7 @@ from cratepy.model.catalog.inferred_types import is_inferred_at, takes_raw_value
 from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SubqueryValue, strip_casts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import from_arrow
 from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import DataType, TypeKind, is_undetermined

@@ -13,7 +13,6 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.decoders import make_json_decoder, make_msgpack_decoder
 from cratepy.errors import ColumnValidation, UnsupportedFeature
 from cratepy.execution.column_values import to_storage_array
 from cratepy.execution.engine.engine import Engine
@@ -36,6 +35,7 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.plan.row_conversions import UNCAST_VALUE_ID, KeyChange, RowConversion, RowUpdate, TypeChange
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import ID, VERSION
+from cratepy.support.decoders import make_json_decoder, make_msgpack_decoder
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import from_arrow, with_elements
 from cratepy.types.casts import format_for_message

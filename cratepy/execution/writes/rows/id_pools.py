@@ -19,9 +19,9 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.routing import IdGenerator, shards_of_hashes
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.storage.rows.ids import IdArray
 
 #: Unused ids, and the routing hash of each.

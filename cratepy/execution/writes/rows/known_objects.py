@@ -18,13 +18,13 @@ import msgspec
 import numpy as np
 
 from cratepy import limits
-from cratepy.decoders import make_converter, make_json_decoder
 from cratepy.errors import CrateError
 from cratepy.execution.column_values import ValueConverter, convert_list
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
 from cratepy.model.catalog.inferred_types import declared_type, types_by_keys
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.model.plan.expressions import Cast, Expression, Parameter
+from cratepy.support.decoders import make_converter, make_json_decoder
 from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import JSON, JSONB, TEXT, VARCHAR, DataType, TypeKind, innermost
 from cratepy.types.input_casts import convert_raw

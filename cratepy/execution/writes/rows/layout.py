@@ -7,7 +7,6 @@ from collections.abc import Callable
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.execution.writes.rows.known_objects import KnownObjects, holds_objects
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, Subcolumn, get_key_column
@@ -15,11 +14,12 @@ from cratepy.model.cluster.partitions import partition_columns
 from cratepy.model.cluster.routing import clustered_position, routing_column, shard_router
 from cratepy.model.cluster.series_placement import SeriesPlacement, find_series_placement
 from cratepy.model.settings.access_paths import AccessPath, PathScope, may_try
-from cratepy.records import dataclass
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.storage.head.series_keys import SeriesKey, find_series_key
 from cratepy.storage.rows.missing_values import stored_field
 from cratepy.storage.segment.key_recipes import KeyRecipe, find_key_recipe
 from cratepy.storage.text.fields import costly_fields
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import TEXT, DataType
 
 

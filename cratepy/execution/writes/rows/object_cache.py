@@ -18,13 +18,13 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.caches import CacheName, CountedCache
 from cratepy.execution.writes.rows.known_objects import KnownObjects
 from cratepy.execution.writes.rows.row_block import encode_json, make_string_array
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.parameter_columns import ObjectTexts
 from cratepy.protocols.http.json_numbers import has_long_numbers
-from cratepy.records import dataclass
+from cratepy.resources.caches import CacheName, CountedCache
+from cratepy.support.records import dataclass
 
 #: The memory of an entry, apart from the characters of its two texts.
 _ENTRY_BYTES: Final = 140

@@ -33,7 +33,7 @@ from cratepy.model.catalog.kept_conflicts import keeps_conflicts
 from cratepy.model.catalog.names import check_key_name
 from cratepy.model.catalog.schema import Keys, too_many_columns
 from cratepy.model.settings.access_paths import AccessPath, note_path
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.canonical_strings import spell_non_finite
 from cratepy.types.cast_rules import stored_common_type
 from cratepy.types.casts import JSON_SCALAR_TYPES, cast_json_value, format_for_message, to_document_value

@@ -60,14 +60,14 @@ from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext, Up
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.storage.rows.missing_values import fill_missing, stored_field
 from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
+from cratepy.support.records import dataclass
 from cratepy.types.casts import convert
 from cratepy.types.data_types import BOOLEAN, DOUBLE, TEXT, UNDEFINED, DataType, Field, TypeKind
 from cratepy.types.input_casts import convert_parameter
 from cratepy.types.registry import definition_of
-from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 
 #: The Python types of raw values, which a column of inferred type accepts without a cast.
 _RAW_TYPES: Final = frozenset[type]({bool, int, float, decimal.Decimal, str, list, dict})

@@ -21,7 +21,7 @@ from cratepy.model.catalog.schema import Keys, allowed_columns, total_columns
 from cratepy.model.cluster.partitions import PartitionValues
 from cratepy.model.series_rows import SeriesRows
 from cratepy.model.settings.access_paths import PathScope, PlanningScope
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: The values of one target column: a list of SQL values, or an array in the execution or storage representation.
 TargetValues: TypeAlias = list[Any] | pa.Array

@@ -22,9 +22,9 @@ from cratepy.model.plan.expressions import Call, Column, Expression, Parameter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns, replace_subexpressions, subexpressions
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.types.arrow import arrow_type
 from cratepy.types.memory_checks import reserve
-from cratepy.work_budget import NeedsWorkerThread, WorkBudget
 
 _Result = TypeVar("_Result")
 _Arguments = TypeVarTuple("_Arguments")

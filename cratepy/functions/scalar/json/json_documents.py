@@ -7,8 +7,9 @@ from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from cratepy.abandonment import end_if_abandoned
 from cratepy.errors import BadRequest, ConversionError
+from cratepy.resources.work_budget import spend_steps, spend_work
+from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.types.canonical_strings import document_text, json_document, jsonb_text
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind
@@ -16,7 +17,6 @@ from cratepy.types.display_scales import pad_number
 from cratepy.types.postgres_output import output_text
 from cratepy.types.time_zones import TimeZone, offset_text
 from cratepy.types.user_type_values import parse_composite
-from cratepy.work_budget import spend_steps, spend_work
 
 #: The result of looking up a key or index that does not exist. It becomes SQL's NULL.
 MISSING: Final = object()

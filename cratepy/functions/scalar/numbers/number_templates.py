@@ -24,7 +24,7 @@ from cratepy.functions.kernel_utils import PartialResult, constant_value_of, nul
 from cratepy.functions.scalar.time.fields import ordinal_suffix
 from cratepy.functions.scalar.time.templates import LITERAL, check_template_length, literal_text, to_char_row
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import is_text
 from cratepy.types.casts import convert
 from cratepy.types.data_types import TIMESTAMPTZ, DataType, TypeKind

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.clock import SystemClock
 from cratepy.errors import SQLParseError
 from cratepy.functions.signatures import Declaration, Volatility, signatures
+from cratepy.runtime.clock import SystemClock
 
 _HASH_DIGITS: Final = 12
 _CLOCK: Final = SystemClock()

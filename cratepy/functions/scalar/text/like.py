@@ -15,16 +15,16 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.operators import all_of, any_of
 from cratepy.functions.scalar.text.pattern_sizes import ITEM_BYTES, estimate_cached_bytes
 from cratepy.functions.scalar.text.patterns import check_pattern_length, compile_any_length, match_with_limits
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.plan.expressions import Call, Column, Literal
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.resources.work_budget import leave_event_loop
 from cratepy.types.data_types import BOOLEAN, TEXT, DataType
 from cratepy.types.memory_checks import check_result
-from cratepy.work_budget import leave_event_loop
 
 _LIKE_TESTS_MAX: Final = 64
 _QUANTIFIED_LIKE: Final = re.compile("op_(?:any|all)_(not_)?(i?like)")

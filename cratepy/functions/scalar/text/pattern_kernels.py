@@ -21,7 +21,7 @@ from cratepy import limits
 from cratepy.functions.kernel_utils import PartialResult, as_large_string, constant_value_of, string_scalar, to_mask
 from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.string_kernels import replacement_fits_batch
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.memory_checks import batch_bytes_max
 

@@ -21,13 +21,13 @@ from typing import Final, TypeVar
 import regex
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.text.pattern_kernels import match_with_re2, regex_match_kernel, regex_search_kernel
 from cratepy.functions.scalar.text.pattern_sizes import compile_bounded, estimate_cached_bytes
 from cratepy.functions.scalar.text.regex_timeout import match_within
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.size_prediction import check_text_length
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.types.memory_checks import check_result
 
 _REPLACEMENT_CACHED_CHARS: Final = 1_024

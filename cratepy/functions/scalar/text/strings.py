@@ -10,7 +10,7 @@ from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.text.declaring import as_view, declare_string_function
 from cratepy.functions.scalar.text.string_kernels import make_pad_kernel, replace_kernel
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.work_budget import spend_work
+from cratepy.resources.work_budget import spend_work
 
 _WORD: Final = re.compile(r"[^\W_]+")
 _TRIMMED: Final = " "

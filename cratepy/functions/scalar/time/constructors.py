@@ -8,11 +8,11 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.clock import SystemClock
 from cratepy.errors import DatetimeOverflow
 from cratepy.functions.kernel_utils import PartialResult, null_mask, to_numbers
 from cratepy.functions.scalar.time.zones import map_by_zone
 from cratepy.functions.signatures import Declaration, Volatility, signatures
+from cratepy.runtime.clock import SystemClock
 from cratepy.types.canonical_strings import time_text
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.temporal import MICROS, days_from_civil

@@ -19,9 +19,9 @@ import pyarrow as pa
 from google.protobuf.message import DecodeError
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
+from cratepy.runtime.clock import Clock
 from cratepy.server.cli.commands.client import RequestFailed
 from cratepy.sql.promql.parser import parse_selector
 from cratepy.telemetry.decoders.compression import decompress

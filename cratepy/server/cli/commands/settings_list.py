@@ -5,11 +5,11 @@ from __future__ import annotations
 import textwrap
 from typing import Final
 
-from cratepy.config import NODE_SETTINGS
 from cratepy.model.settings.cluster_settings import CLUSTER_PREFIXES, CLUSTER_SETTINGS
+from cratepy.model.settings.declarations import Setting
+from cratepy.model.settings.node_settings import NODE_SETTINGS
 from cratepy.model.settings.session_settings import SETTINGS, SILENT_SETTINGS
 from cratepy.model.settings.table_settings import TABLE_PREFIXES, TABLE_SETTINGS
-from cratepy.settings import Setting
 
 COLUMNS: Final = ("scope", "name", "type", "default", "unit", "description")
 #: Longer lists of choices continue on further lines, because one of them would widen the column for all settings.

@@ -39,10 +39,10 @@ from cratepy.model.settings.cluster_settings import (
     TIME_AHEAD,
 )
 from cratepy.model.settings.cluster_values import parse_cluster_value
+from cratepy.model.settings.declarations import JOBS_LOG_FILTER, JOBS_LOG_PERSISTENT_FILTER
 from cratepy.model.settings.session_settings import COMPATIBILITY
 from cratepy.model.settings.values import text_value
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.settings import JOBS_LOG_FILTER, JOBS_LOG_PERSISTENT_FILTER
 from cratepy.sql.analyze.admin.job_filters import check_job_filter
 from cratepy.sql.analyze.admin.roles import check_role
 from cratepy.sql.analyze.admin.session_values import analyze_session_value

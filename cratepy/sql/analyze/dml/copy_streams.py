@@ -9,7 +9,6 @@ from __future__ import annotations
 from functools import reduce
 from typing import Any, Final
 
-from cratepy.decoders import make_converter
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
@@ -23,6 +22,7 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.dml.targets import target_names
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid, partition_values
 from cratepy.sql.parse import statement_tree, tree
+from cratepy.support.decoders import make_converter
 
 _ALL: Final = ("*",)
 

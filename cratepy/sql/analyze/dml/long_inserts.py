@@ -19,6 +19,7 @@ from cratepy.errors import CrateError
 from cratepy.model.catalog.inferred_types import takes_raw_values
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Expression, Literal
+from cratepy.resources.work_budget import allow_for_values
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.dml.literal_columns import convert_literal_columns, needs_analysis
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -31,7 +32,6 @@ from cratepy.sql.parse.tokens import decode_escapes
 from cratepy.types.data_types import BOOLEAN, DATETIME_KINDS, DOUBLE, NUMERIC, TEXT, DataType, TypeKind
 from cratepy.types.memory_checks import reserve
 from cratepy.types.values import INTEGER_RANGES
-from cratepy.work_budget import allow_for_values
 
 #: Analyzes a value, given its column's name and type, its syntax and the number of its row.
 AnalyzeValue = Callable[[str, DataType, tree.Node, int], Expression]

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from cratepy import limits
 from cratepy.errors import FunctionUnknown, SQLParseError, StatementTooComplex
 from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InList, Literal
+from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, find_common_type, is_untyped_string
 from cratepy.sql.analyze.expression.kept_objects import align_compared_objects
 from cratepy.sql.analyze.expression.key_numbers import as_json_number, note_key_number
@@ -44,7 +45,6 @@ from cratepy.types.data_types import (
     unbounded,
 )
 from cratepy.types.numeric_keys import LONG_NUMBER
-from cratepy.work_budget import spend_steps
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer

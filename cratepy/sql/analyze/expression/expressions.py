@@ -30,7 +30,7 @@ from cratepy.model.plan.expressions import (
 from cratepy.model.plan.relations import Item, Relation
 from cratepy.plan_analysis.time_bounds import round_time_bound
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.at_signs import analyze_with_at_sign
 from cratepy.sql.analyze.expression.casts import analyze_cast
@@ -102,6 +102,7 @@ from cratepy.sql.analyze.expression.whole_rows import expand_stars
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
+from cratepy.support.records import dataclass
 from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import (
     ANY_JSON,
@@ -119,7 +120,6 @@ from cratepy.types.data_types import (
     array_of,
     innermost,
 )
-from cratepy.work_budget import spend_steps
 
 #: Functions that treat the padding spaces of a ``character(n)`` as part of the string.
 _KEEPS_PADDING: Final = frozenset({"op_like", "op_ilike", "op_~", "op_~*", "_postgres_match", "octet_length"})

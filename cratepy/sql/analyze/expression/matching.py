@@ -44,7 +44,6 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import operators, subexpressions
 from cratepy.model.settings.values import text_value
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, compare, negate_if
 from cratepy.sql.analyze.expression.naming import format_syntax_node
@@ -61,6 +60,7 @@ from cratepy.sql.analyze.query.scope import (
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.subqueries import is_self_contained
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BOOLEAN, DOUBLE, GEO_SHAPE, INTEGER, TEXT, DataType, TypeKind, array_of, innermost
 
 _CLAUSE_ERRORS: Final = {

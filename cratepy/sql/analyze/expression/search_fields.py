@@ -11,13 +11,13 @@ from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.protocols.log_reader import usual_fields as usual
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import spend_steps, spend_work
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.subscripts import may_have_undeclared_keys
 from cratepy.sql.analyze.query.scope import Scope, Source, TableSource, matches_qualifier
 from cratepy.sql.parse import tree
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import UNDEFINED, DataType, TypeKind, innermost
-from cratepy.work_budget import spend_steps, spend_work
 
 BODY, SEVERITY_TEXT, SEVERITY_NUMBER = "body", "severity_text", "severity_number"
 #: The column of a table of logs that a field fills, by the name under which it is sent. The other names of a service

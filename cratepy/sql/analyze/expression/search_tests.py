@@ -21,6 +21,7 @@ from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Cast, Expressio
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.protocols.log_reader.usual_fields import name_level, number_severity
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.resources.work_budget import leave_event_loop, spend_steps
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -41,7 +42,6 @@ from cratepy.types.data_types import (
     TypeKind,
     innermost,
 )
-from cratepy.work_budget import leave_event_loop, spend_steps
 
 _TRUE: Final = Literal(True, BOOLEAN)
 #: The analyzers whose indexes can find exactly the words of a search.

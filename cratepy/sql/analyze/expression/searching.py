@@ -18,6 +18,7 @@ from cratepy.model.catalog.full_text import Formula
 from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter
 from cratepy.model.plan.walk import has_columns, subexpressions, transform
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.matching import add_index_lookup, find_index_analyzer, may_lack_row
@@ -30,7 +31,6 @@ from cratepy.types.data_types import (
     BOOLEAN,
     TypeKind,
 )
-from cratepy.work_budget import spend_steps
 
 _TRUE: Final = Literal(True, BOOLEAN)
 

@@ -47,7 +47,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import map_items, operators, output_ids, transform
 from cratepy.model.settings.session_settings import DUMP, RESTORE
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import leave_event_loop
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context, Stored
 from cratepy.sql.analyze.expression import stored_expressions
@@ -80,8 +80,8 @@ from cratepy.sql.analyze.view_binding import ViewBinding
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.plan.rules.barriers import add_barrier
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN, innermost
-from cratepy.work_budget import leave_event_loop
 
 RelationBuilder = Callable[[], Relation]
 

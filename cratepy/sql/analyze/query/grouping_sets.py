@@ -31,12 +31,12 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import identity_items, item_reference, reference
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
 from cratepy.plan_analysis.dependent_join import default_for_empty_group
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.distribute.aggregations import SplitAggregates, split_aggregates
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BOOLEAN, INTEGER, array_of
-from cratepy.work_budget import spend_steps
 
 WrittenSet = tuple[tree.Node, ...]
 #: The bits of a positive integer.

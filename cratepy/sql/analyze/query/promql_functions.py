@@ -39,7 +39,6 @@ from cratepy.model.plan.walk import conjunction
 from cratepy.model.settings.cluster_settings import REPLICA_LABEL
 from cratepy.plan_analysis.volatility import is_constant
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, compare
@@ -47,6 +46,7 @@ from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,

@@ -39,7 +39,6 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import column_ids, expressions_of, item_reference, outer_column_ids, with_output
 from cratepy.plan_analysis.dependent_join import within_limit
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply
@@ -56,6 +55,7 @@ from cratepy.sql.analyze.query.ties import limit_with_ties
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.decorrelation import localize_outer_columns
 from cratepy.sql.plan.subqueries import is_self_contained
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import (
     ANY_JSON,
     BIGINT,

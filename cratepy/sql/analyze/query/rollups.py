@@ -10,7 +10,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import ColumnUnknown, CrateError, RelationUnknown, SchemaUnknown, TypeMismatch, VersionConflict
 from cratepy.model.catalog.kept_conflicts import may_hold_conflicts
 from cratepy.model.catalog.rollup_history import stores_documents
@@ -25,6 +24,7 @@ from cratepy.model.plan.external import FilesWanted
 from cratepy.model.plan.relations import Scan
 from cratepy.model.plan.walk import expression_key, operators
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Fold, Stored
 from cratepy.sql.analyze.query.queries import analyze_query

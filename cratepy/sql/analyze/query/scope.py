@@ -34,13 +34,13 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import column_ids, identity_items, map_child_expressions
-from cratepy.records import dataclass
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.scales import has_derived_scale
 from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import tree
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, DataType, Field, object_of
 
 #: The name of a hidden column of every FROM item, which is true, or NULL in a row that an outer join fills in.

@@ -58,7 +58,7 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import default_to_any_json
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply
@@ -77,8 +77,8 @@ from cratepy.sql.analyze.query.output_names import means_input
 from cratepy.sql.analyze.query.queries import QueryRelation, ordinal, sort_key
 from cratepy.sql.analyze.query.scope import NameTrace, Scope, TableSource, WithBinding
 from cratepy.sql.parse import tree
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TypeKind
-from cratepy.work_budget import spend_steps
 
 _ALL_FUNCTION_KINDS = frozenset({"aggregate", "window", "set"})
 #: The types without an order that DISTINCT can compare all the same.

@@ -12,7 +12,6 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from cratepy.decoders import make_json_decoder
 from cratepy.errors import ParsingError, UnsupportedFeature
 from cratepy.model.catalog.dump_hints import read_hints
 from cratepy.model.catalog.full_text import subcolumn_path
@@ -30,6 +29,7 @@ from cratepy.sql.parse.grammar.unenforced import (
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tokens import QUOTED, STRING, Cursor, tokenize_statements
 from cratepy.sql.parse.tree import Node
+from cratepy.support.decoders import make_json_decoder
 from cratepy.types.data_types import UNDEFINED
 from cratepy.types.registry import TYPE_NAMES
 

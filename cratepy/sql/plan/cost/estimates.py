@@ -38,7 +38,7 @@ from cratepy.model.plan.relations import (
     children,
 )
 from cratepy.model.plan.statistics import Statistics, no_statistics
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: The assumed row count of a system table. Such tables are about as large as the schema or the cluster.
 SYSTEM_TABLE_ROWS: Final = 1_000

@@ -26,11 +26,11 @@ from cratepy.model.plan.expressions import Aggregate, Column, Expression
 from cratepy.model.plan.plans import TopGroups
 from cratepy.model.plan.relations import Aggregation, Item, Project
 from cratepy.model.settings.access_paths import AccessPath, is_forced, may_try, note_path
-from cratepy.records import dataclass
 from cratepy.sql.plan.cost.cardinality import SMALL_GROUP_ROWS, has_small_groups
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, add_computed_columns, extend_fragment
 from cratepy.sql.plan.distribute.locality import group_apart_from_nulls
 from cratepy.sql.plan.join_keys import is_partitionable
+from cratepy.support.records import dataclass
 
 #: If only the largest groups are needed, raw rows are sent only for groups with up to this many rows on average.
 _RAW_TOP_GROUP_ROWS_MAX: Final = 1.5

@@ -20,9 +20,9 @@ from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, KeySummar
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, Item, Project, Relation, output_columns
 from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, note_path
-from cratepy.records import dataclass
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.placement import Placement
+from cratepy.support.records import dataclass
 
 
 @dataclass(frozen=True, slots=True)

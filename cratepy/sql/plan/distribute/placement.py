@@ -18,7 +18,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.caches import Cache, CacheName
 from cratepy.errors import RelationUnknown
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.system_tables import PER_NODE_TABLES
@@ -30,6 +29,7 @@ from cratepy.model.plan.relations import Aggregation, Join, Relation, Scan, Seri
 from cratepy.model.plan.walk import column_ids, operators
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try, note_path, take_path
 from cratepy.plan_analysis.partition_pruning import remaining_partitions
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.sql.plan.cost.cardinality import is_lookup
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.routing_columns import find_series_routing

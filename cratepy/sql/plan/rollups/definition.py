@@ -39,10 +39,10 @@ from cratepy.model.plan.walk import (
 from cratepy.plan_analysis.bucket_boundaries import Bucketing, find_time_bucket
 from cratepy.plan_analysis.time_conversions import TimeScale
 from cratepy.plan_analysis.volatility import is_immutable
-from cratepy.records import dataclass
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.rollups.joins import RollupJoin, check_new_join, has_join, split_join
 from cratepy.sql.plan.rollups.not_incremental import NotIncremental
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import (
     BIGINT,
     DOUBLE,

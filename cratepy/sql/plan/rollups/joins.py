@@ -51,9 +51,9 @@ from cratepy.model.plan.walk import (
 from cratepy.plan_analysis.bucket_boundaries import find_time_bucket
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.volatility import is_immutable
-from cratepy.records import dataclass
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.rollups.not_incremental import NotIncremental
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
 
 

@@ -22,8 +22,8 @@ from cratepy.model.settings.access_paths import Declined
 from cratepy.plan_analysis.bucket_boundaries import find_time_bucket
 from cratepy.plan_analysis.restrictions import INEQUALITIES, AllOf, Term, analyze_condition, required_parts
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.records import dataclass
 from cratepy.sql.plan.rollups.definition import GroupedScan, Rollup, StoredValue, canonical_key
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import FLOAT_KINDS, TypeKind, innermost
 from cratepy.types.time_spans import EARLIEST, NULL_TIME
 

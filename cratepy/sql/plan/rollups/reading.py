@@ -69,7 +69,6 @@ from cratepy.model.settings.access_paths import AccessPath, Declined, PlanningSc
 from cratepy.model.settings.session_settings import VIEW_READS
 from cratepy.plan_analysis.restrictions import INEQUALITIES, Term, analyze_condition, required_parts
 from cratepy.plan_analysis.span_conditions import build_span_condition
-from cratepy.records import dataclass
 from cratepy.sql.plan.rollups.definition import (
     COUNT_ALL,
     GroupedScan,
@@ -84,6 +83,7 @@ from cratepy.sql.plan.rollups.stored_rows import StoredRows, build_counted_condi
 from cratepy.sql.plan.rollups.system_columns import compute_system_columns, has_system_columns
 from cratepy.sql.plan.rules.barriers import add_barrier, has_barrier, has_leaking_filter, without_barriers
 from cratepy.sql.plan.rules.constants import Fold, fold_constants
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, NULL_TIME, Spans, subtract, unite
 

@@ -23,7 +23,6 @@ from cratepy.model.plan.relations import Join, Project, Relation, children, outp
 from cratepy.model.plan.walk import column_ids, is_pass_through, output_ids, with_output
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.records import dataclass
 from cratepy.sql.plan.cost.cardinality import (
     DEFAULT_SELECTIVITY,
     combine_selectivities,
@@ -32,6 +31,7 @@ from cratepy.sql.plan.cost.cardinality import (
 )
 from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
 from cratepy.sql.plan.predicates import merge_predicates
+from cratepy.support.records import dataclass
 
 Members = frozenset[int]
 

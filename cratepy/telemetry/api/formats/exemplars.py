@@ -20,7 +20,7 @@ from cratepy.functions.promql.matchers import select_values
 from cratepy.functions.promql.otlp_names import print_attribute
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.protocols.promql.numbers import print_plainly, print_values
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.telemetry.api.formats.replies import ListReply
 from cratepy.telemetry.api.formats.sorted_rows import SortedRows, find_changes, join_groups, slice_rows
 

@@ -25,7 +25,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import BodyTooLarge
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 
 _NEWLINE, _SPACE, _COMMA, _EQUALS, _QUOTE, _BACKSLASH, _HASH = b'\n ,="\\#'

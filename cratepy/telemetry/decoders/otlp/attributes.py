@@ -14,10 +14,10 @@ from opentelemetry.proto.resource.v1.resource_pb2 import Resource
 
 from cratepy import limits
 from cratepy.protocols.decoding.series import KeyByKey, SeriesIdentity
+from cratepy.resources.work_budget import spend_work
 from cratepy.telemetry.decoders.fixed_tables import encode_json
 from cratepy.telemetry.decoders.series_cache import KnownSeries
 from cratepy.types.canonical_strings import spell_non_finite
-from cratepy.work_budget import spend_work
 
 #: With fewer data points, finding the bytes of their attributes costs more than converting them.
 _CACHED_POINTS_MIN: Final = 3

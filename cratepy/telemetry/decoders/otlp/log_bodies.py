@@ -12,9 +12,9 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.decoders import make_json_decoder
 from cratepy.protocols.log_reader.context import ReadContext
 from cratepy.protocols.log_reader.records import ReadRecords, read_records
+from cratepy.support.decoders import make_json_decoder
 from cratepy.telemetry.decoders.fixed_tables import JSON_FACTOR, Row, encode_json
 from cratepy.telemetry.decoders.otlp.tables import LOGS
 from cratepy.types import lazy_compute as pc

@@ -20,7 +20,7 @@ from cratepy.errors import BodyTooLarge
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.batches import ANY_STRING, FlatRows, count_nested_values, json_column
 from cratepy.protocols.decoding.series import take_items
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.fixed_tables import Row, build_arrays, encode_json
 from cratepy.telemetry.decoders.otlp.attributes import convert_value
 from cratepy.telemetry.decoders.otlp.tables import LOGS

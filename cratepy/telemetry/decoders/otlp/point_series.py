@@ -12,7 +12,7 @@ from typing import Final
 from cratepy import limits
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.series import KeyByKey, hash_series
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.fixed_tables import JSON_FACTOR, Row
 from cratepy.telemetry.decoders.otlp.attributes import EncodedAttributes, convert_point_attributes
 from cratepy.telemetry.decoders.series_cache import KnownSeries

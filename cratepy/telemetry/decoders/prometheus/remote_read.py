@@ -17,7 +17,7 @@ from cratepy.functions.promql.matchers import matches_missing_label
 from cratepy.model.plan.promql import LabelMatcher
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.batches import shorten
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.fixed_tables import MalformedRecord
 from cratepy.telemetry.decoders.prometheus.messages import (
     NAME_LABEL,

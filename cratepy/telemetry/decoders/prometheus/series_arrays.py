@@ -28,7 +28,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.series import IdentifiedKeys, SeriesBatch, concatenate_series, take_items
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.prometheus.messages import TIME_MS_MAX, WriteRequest, WriteRequestV2
 from cratepy.telemetry.decoders.prometheus.samples import Samples
 from cratepy.telemetry.decoders.prometheus.series_identities import LABELS_TAG, identify_labels, identify_symbols

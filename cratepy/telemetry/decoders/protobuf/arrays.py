@@ -16,7 +16,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.series import take_items
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _VARINT, _FIXED64, _LENGTH_DELIMITED, _FIXED32 = 0, 1, 2, 5
 _FIXED_SIZES: Final = {_FIXED64: 9, _FIXED32: 5}

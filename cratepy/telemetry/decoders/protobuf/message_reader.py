@@ -22,7 +22,8 @@ from cratepy.errors import BodyTooLarge
 from cratepy.protocols.decoding.allowances import Allowance, too_large_for_memory
 from cratepy.protocols.decoding.batches import shorten
 from cratepy.protocols.decoding.invalid_text import repair_json, repair_utf8
-from cratepy.records import dataclass
+from cratepy.resources.work_budget import leave_event_loop, spend_work
+from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.fixed_tables import MalformedRecord, OversizedRecord
 from cratepy.telemetry.decoders.protobuf.otlp_json import JSON_ERRORS, parse_json, split_json
 from cratepy.telemetry.decoders.protobuf.wire import (
@@ -32,7 +33,6 @@ from cratepy.telemetry.decoders.protobuf.wire import (
     repair_strings,
     walk_fields,
 )
-from cratepy.work_budget import leave_event_loop, spend_work
 
 #: The most memory that one byte of a chunk takes while it is parsed and converted.
 _CHUNK_FACTOR: Final = 192

@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 from google.protobuf import json_format
 
-from cratepy.decoders import make_json_decoder
+from cratepy.support.decoders import make_json_decoder
 
 #: What the functions of this module raise for a text that is not the expected message.
 JSON_ERRORS: Final = (json_format.ParseError, ValueError, OverflowError, RecursionError)

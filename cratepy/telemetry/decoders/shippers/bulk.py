@@ -15,11 +15,11 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest, CrateError, UnsupportedFeature
 from cratepy.protocols.decoding.batches import Batch, Outcome, shorten
 from cratepy.protocols.log_reader.context import FieldNames
-from cratepy.records import dataclass
+from cratepy.support.decoders import make_json_decoder
+from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.shippers.documents import DocumentReader
 from cratepy.telemetry.decoders.shippers.json_texts import prepare_text, split_lines
 from cratepy.telemetry.decoders.shippers.parameters import Target

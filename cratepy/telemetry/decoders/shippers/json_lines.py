@@ -7,9 +7,9 @@ from typing import Final
 
 import msgspec
 
-from cratepy.decoders import make_json_decoder
 from cratepy.protocols.decoding.batches import Batch, Outcome
 from cratepy.protocols.log_reader.context import FieldNames
+from cratepy.support.decoders import make_json_decoder
 from cratepy.telemetry.decoders.shippers.documents import DocumentReader
 from cratepy.telemetry.decoders.shippers.json_texts import PIECE_BYTES, prepare_text, split_lines
 from cratepy.telemetry.decoders.shippers.parameters import Target

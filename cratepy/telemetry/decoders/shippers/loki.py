@@ -12,7 +12,6 @@ from typing import Any, Final
 
 import msgspec
 
-from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadRequest
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.batches import Batch, Outcome, shorten
@@ -20,6 +19,7 @@ from cratepy.protocols.decoding.invalid_text import REPAIR_WARNING, repair_utf8
 from cratepy.protocols.log_reader.fields import Fields, flatten_all, put_field
 from cratepy.protocols.log_reader.records import read_records
 from cratepy.protocols.log_reader.times import read_times_ns
+from cratepy.support.decoders import make_json_decoder
 from cratepy.telemetry.decoders.fixed_tables import InvalidRecord, MalformedRecord
 from cratepy.telemetry.decoders.protobuf.message_classes import declare_messages
 from cratepy.telemetry.decoders.protobuf.message_reader import MessageReader, check_kind

@@ -8,7 +8,7 @@ from cratepy.errors import BadRequest
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.batches import shorten
 from cratepy.protocols.log_reader.context import FieldNames
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.epoch_units import NANOS_PER_UNIT
 
 

@@ -12,7 +12,7 @@ from unittest import mock
 import msgspec
 import pytest
 
-from cratepy import caches, limits
+from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker
 from cratepy.execution.writes.rows.known_objects import KnownObjects
@@ -22,6 +22,7 @@ from cratepy.execution.writes.rows.objects import fit_objects
 from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.model.plan.parameter_columns import ObjectTexts
 from cratepy.protocols.http import json_numbers
+from cratepy.resources import caches
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,

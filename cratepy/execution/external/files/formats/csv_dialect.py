@@ -19,7 +19,7 @@ from cratepy.execution.external.files.formats.csv_rewriting import CsvRewriter
 from cratepy.execution.external.files.log_patterns import LOG_LINE
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.protocols.log_reader.line_heads import REPLICA_NUMBER, read_head
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _DELIMITERS: Final = ",;\t|"
 #: Excel names the delimiter in a line above the header.

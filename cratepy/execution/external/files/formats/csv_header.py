@@ -27,7 +27,7 @@ from cratepy.execution.external.files.formats.csv_records import (
     offset_after_lines,
     parse_records,
 )
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 #: The size of the sample in which the header is normally found, and the number of records below it that are examined.
 HEADER_BYTES: Final = 64 * 1024

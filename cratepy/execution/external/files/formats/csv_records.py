@@ -21,7 +21,7 @@ import numpy as np
 from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, CrateError, Fault
 from cratepy.execution.external.files.encodings import count_line_ends
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _QUOTE: Final = ord('"')
 _LINE_END: Final = re.compile("\r\n|\n|\r")

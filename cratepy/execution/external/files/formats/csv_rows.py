@@ -31,7 +31,7 @@ from cratepy.execution.external.files.formats.parsed_block import (
 )
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.execution.writes.rows.layout import TableLayout
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, TypeKind

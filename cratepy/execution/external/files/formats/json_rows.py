@@ -17,7 +17,6 @@ import msgspec
 import pyarrow as pa
 import pyarrow.json as pajson
 
-from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadCopyFileFormat, CrateError
 from cratepy.execution.external.files.encodings import (
     count_line_ends,
@@ -40,7 +39,8 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
 from cratepy.model.catalog.inferred_types import is_inferred_at, types_by_keys
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
-from cratepy.records import dataclass
+from cratepy.support.decoders import make_json_decoder
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DOUBLE, UNDEFINED, DataType, TypeKind, innermost

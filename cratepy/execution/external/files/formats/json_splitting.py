@@ -15,11 +15,11 @@ from typing import Final
 import msgspec
 import numpy as np
 
-from cratepy.decoders import make_json_decoder
 from cratepy.errors import BadCopyFileFormat
 from cratepy.execution.external.files.encodings import ENDS_TOO_EARLY, count_line_ends
 from cratepy.execution.external.files.formats.csv_records import last_line_end
-from cratepy.records import dataclass
+from cratepy.support.decoders import make_json_decoder
+from cratepy.support.records import dataclass
 
 #: White space, the record separator of RFC 7464, Ctrl-Z, and the byte-order mark of a file that was appended.
 _SPACE: Final = re.compile(r"(?>[ \t\r\n\x1a\x1e]++|\xef\xbb\xbf)*+")

@@ -20,7 +20,7 @@ from cratepy.execution.external.files.options import CopyOptions
 from cratepy.protocols.log_reader.bodies import begins_with_fields
 from cratepy.protocols.log_reader.line_heads import read_head
 from cratepy.protocols.log_reader.time_notations import MONTHS
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 
 #: The lines of the stack traces of Java, Python, .NET, Node.js and Go.

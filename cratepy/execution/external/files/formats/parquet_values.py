@@ -11,7 +11,7 @@ from typing import Final
 
 import pyarrow as pa
 
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX
 from cratepy.types.data_types import TEXT, DataType, numeric

@@ -23,7 +23,7 @@ from cratepy.execution.external.files.formats.csv_header import Header
 from cratepy.execution.external.files.formats.line_records import LineFormat
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 from cratepy.types.data_types import INTEGER_KINDS, TIMESTAMP_KINDS, TypeKind
 from cratepy.types.fixed_width import view_numbers
 

@@ -11,11 +11,11 @@ from typing import Any, Final
 
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.records import dataclass
 from cratepy.server.cli.commands.client import RequestFailed
 from cratepy.server.cli.commands.postgres_import.column_types import ColumnType, TypeMapper
 from cratepy.server.cli.commands.postgres_import.omissions import list_omissions
 from cratepy.server.cli.commands.postgres_import.source import Source
+from cratepy.support.records import dataclass
 
 #: The schemas of extensions are left out. TimescaleDB has its chunks there, which are read through their hypertables.
 _SCHEMAS: Final = """

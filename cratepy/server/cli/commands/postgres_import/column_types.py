@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.records import dataclass
 from cratepy.server.cli.commands.postgres_import.source import Source
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX
 
 _TYPE: Final = """

@@ -12,9 +12,9 @@ from typing import TypeVar, TypeVarTuple, cast
 
 import trio
 
-from cratepy.abandonment import IS_ABANDONED
 from cratepy.errors import drop_tracebacks
-from cratepy.loop_priority import LoopPriority
+from cratepy.runtime.abandonment import IS_ABANDONED
+from cratepy.runtime.loop_priority import LoopPriority
 
 _T = TypeVar("_T")
 _Args = TypeVarTuple("_Args")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final
 
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 STATS_ENABLED: Final = "stats.enabled"
 JOBS_LOG_SIZE: Final = "stats.jobs_log_size"

@@ -1,4 +1,4 @@
-"""Checks that threads can use a type for the first time at once, and that no module bypasses ``cratepy.decoders``."""
+"""Checks that threads can use a type for the first time at once, and that no module bypasses ``cratepy.support.decoders``."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ import cratepy
 #: lets a second thread use the struct, and waits until that has finished or has been held back for a while.
 TWO_FIRST_USES: Final = """
 import sys, threading, msgspec
-from cratepy.decoders import make_converter, make_json_decoder, make_msgpack_decoder
+from cratepy.support.decoders import make_converter, make_json_decoder, make_msgpack_decoder
 
 class Pausing(type):
     def __getattr__(cls, name):

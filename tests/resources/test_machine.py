@@ -10,7 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from cratepy import limits, machine
+from cratepy import limits
+from cratepy.resources import machine
 
 MIB = limits.MIB
 MACHINE = machine.memory_bytes(Path("/nowhere"))

@@ -9,8 +9,7 @@ from functools import partial
 import pytest
 
 from cratepy import limits
-from cratepy.types.memory_checks import reserve
-from cratepy.work_budget import (
+from cratepy.resources.work_budget import (
     NeedsWorkerThread,
     WorkBudget,
     expect_work,
@@ -20,6 +19,7 @@ from cratepy.work_budget import (
     spend_steps,
     spend_work,
 )
+from cratepy.types.memory_checks import reserve
 
 THIRD = limits.INLINE_WORK_NS // 3
 #: Each takes a third of the budget.

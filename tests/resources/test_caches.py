@@ -9,8 +9,9 @@ from random import Random
 
 import pytest
 
-from cratepy import caches, limits
-from cratepy.caches import Cache, CacheCounters, CacheName
+from cratepy import limits
+from cratepy.resources import caches
+from cratepy.resources.caches import Cache, CacheCounters, CacheName
 
 NAME = CacheName.PASSWORDS
 
@@ -140,5 +141,5 @@ def test_threads_share_a_cache(counters: CacheCounters) -> None:
 
 
 def test_the_manual_explains_every_cache() -> None:
-    page = (Path(__file__).parents[1] / "docs/reference/monitoring.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/reference/monitoring.md").read_text()
     assert [name for name in CacheName if f"| `{name}` |" not in page] == []

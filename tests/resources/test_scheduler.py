@@ -9,7 +9,7 @@ import trio
 import trio.testing
 
 from cratepy import limits
-from cratepy.scheduler import CURRENT_USER, Lane
+from cratepy.resources.scheduler import CURRENT_USER, Lane
 
 
 def simulate(main):

@@ -1,4 +1,4 @@
-"""Tests that ``cratepy.records.dataclass`` behaves like the standard decorator."""
+"""Tests that ``cratepy.support.records.dataclass`` behaves like the standard decorator."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any, ClassVar
 
 import pytest
 
-from cratepy import records
+from cratepy.support import records
 
 Decorate = Callable[..., Any]
 

@@ -12,7 +12,7 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy.tasks import run_concurrently, run_in_thread, run_in_turns
+from cratepy.runtime.tasks import run_concurrently, run_in_thread, run_in_turns
 
 
 @pytest.mark.parametrize("tasks", [1, 3, 20])

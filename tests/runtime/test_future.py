@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from cratepy.future import Future, after_all
+from cratepy.runtime.future import Future, after_all
 
 
 def test_listeners_are_called_once_and_in_order_before_and_after_completion() -> None:

@@ -1,4 +1,4 @@
-"""Tests the calls of ``cratepy.portability`` that depend on how Python was built."""
+"""Tests the calls of ``cratepy.runtime.portability`` that depend on how Python was built."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from cratepy.portability import private_file
+from cratepy.runtime.portability import private_file
 
 
 @pytest.mark.linux

@@ -22,9 +22,9 @@ from typing import Final, TypeVar
 import trio
 
 from cratepy import limits
-from cratepy.clock import Clock
 from cratepy.errors import Condition, CrateError, drop_tracebacks, first_cause
-from cratepy.records import dataclass
+from cratepy.runtime.clock import Clock
+from cratepy.support.records import dataclass
 
 logger = logging.getLogger(__name__)
 

@@ -14,7 +14,7 @@ from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
 from cratepy import limits
-from cratepy.records import dataclass
+from cratepy.support.records import dataclass
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")

@@ -29,7 +29,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from cratepy import limits, portability
+from cratepy import limits
+from cratepy.runtime import portability
 
 _ROOT: Final = Path("/")
 #: A line of /proc/self/cgroup (cgroups(7)); version 2 names no controllers.

@@ -21,8 +21,8 @@ from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import CrateError, suggest_name
-from cratepy.records import dataclass
-from cratepy.settings import JOBS_LOG_SETTINGS, Setting, SettingScope
+from cratepy.model.settings.declarations import JOBS_LOG_SETTINGS, Setting, SettingScope
+from cratepy.support.records import dataclass
 
 
 class ConfigError(CrateError):

@@ -6,7 +6,7 @@ field types to the class and only then fills it, so that recursive types can ref
 pointer. That holds for every class that the type contains, so two different types can collide too.
 
 All first uses therefore happen here, under one lock. What these functions return is complete, and threads can share it
-without a lock. ``tests/test_decoders.py`` fails if another module passes a type to msgspec.
+without a lock. ``tests/support/test_decoders.py`` fails if another module passes a type to msgspec.
 """
 
 from __future__ import annotations
