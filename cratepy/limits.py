@@ -32,8 +32,8 @@ CAST_COLUMN_VALUES_MIN: Final = 48
 #: Expansions of WITH queries and views in one statement. Each can refer to others twice, so the count can grow
 #: exponentially.
 QUERY_EXPANSIONS_MAX: Final = 500
-#: The step budget for compiling a statement (``cratepy.resources.work_budget``): a base, an allowance for each character of
-#: the statement and its views, and a maximum. A step takes about three microseconds.
+#: The step budget for compiling a statement (``cratepy.resources.work_budget``): a base, an allowance for each
+#: character of the statement and its views, and a maximum. A step takes about three microseconds.
 COMPILE_BASE_STEPS: Final = 300_000
 COMPILE_STEPS_PER_CHAR: Final = 100
 COMPILE_STEPS_MAX: Final = 10_000_000

@@ -1,7 +1,7 @@
 """Describes what a plan reads and writes. Every way of running a statement takes its decisions from this description.
 
-A session admits a statement by it (``statements.session.admission``), and the fast path chooses by it where the work runs.
-It is made once for a plan, and kept on the plan beside the programs that its executions prepare
+A session admits a statement by it (``statements.session.admission``), and the fast path chooses by it where the work
+runs. It is made once for a plan, and kept on the plan beside the programs that its executions prepare
 (:mod:`cratepy.model.plan.derived`).
 """
 

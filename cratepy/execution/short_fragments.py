@@ -5,9 +5,9 @@ This is the one driver of short fragments, those of SQL and of PromQL alike, for
 A trip to a thread costs as much as a small query. Worse, a thread and the event loop hand the interpreter's lock back
 and forth at every call of NumPy or of the kernel, so that many clients together got fewer answers than one.
 
-Both places run the same function, which announces its work before it does it (:mod:`cratepy.resources.work_budget`). On a
-thread that work is only counted. If it was little, the program's next execution is tried on the event loop, where it is
-interrupted before it exceeds ``limits.INLINE_WORK_NS``, as cold blocks or a wider range of time may make it.
+Both places run the same function, which announces its work before it does it (:mod:`cratepy.resources.work_budget`). On
+a thread that work is only counted. If it was little, the program's next execution is tried on the event loop, where it
+is interrupted before it exceeds ``limits.INLINE_WORK_NS``, as cold blocks or a wider range of time may make it.
 Binding, and the imports of a first execution, therefore never hold the event loop.
 """
 

@@ -69,6 +69,7 @@ from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.statements.session.temporary_relations import sweep_temporary_tables
 from cratepy.telemetry.alerts.service import RuleService
+from cratepy.telemetry.alerts.state_files import StateFiles
 from cratepy.telemetry.api.routes import load_promql
 from cratepy.telemetry.ingest.calls import IngestLoad
 from cratepy.types import lazy_compute
@@ -451,7 +452,9 @@ class _Node:
         nursery.start_soon(RetentionSchedule(self._cluster, services, self._statements.views).run)
         nursery.start_soon(self._statements.dump_holds.run)
         nursery.start_soon(self._statements.backups.run)
-        nursery.start_soon(RuleService(self._cluster, self._statements, self._ingest_load).run)
+        rule_files = StateFiles(self._statements.files, self._statements.store.path)
+        rules = RuleService(self._cluster, services, self._ingest_load, self._statements.outside, rule_files)
+        nursery.start_soon(rules.run)
         nursery.start_soon(RefreshSchedule(self._cluster, self._statements.views, services).run)
         nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)
         await nursery.start(self._cluster.run)

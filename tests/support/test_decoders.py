@@ -1,4 +1,6 @@
-"""Checks that threads can use a type for the first time at once, and that no module bypasses ``cratepy.support.decoders``."""
+"""Checks that threads can use a type for the first time at once, and that no module bypasses
+``cratepy.support.decoders``.
+"""
 
 from __future__ import annotations
 

@@ -35,7 +35,9 @@ READY_BATCHES_MAX: Final = 4
 
 
 class StreamLoop(Protocol):
-    """The asyncio loop on which streams are read: a :class:`~cratepy.runtime.loop_thread.LoopThread`, or the simulation's."""
+    """The asyncio loop on which streams are read: a :class:`~cratepy.runtime.loop_thread.LoopThread`, or the
+    simulation's.
+    """
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> Callable[[], None]:
         """Start the coroutine on the loop, and return a function that cancels it."""

@@ -1,8 +1,8 @@
 """Lists the session settings that SET, SHOW, RESET and pg_settings know.
 
 ``SETTINGS`` are those that CrateDB lists in pg_settings and SHOW ALL. ``SILENT_SETTINGS`` are not listed: PostgreSQL
-settings that clients ask for by name, and our own. The session (``statements.session.session_settings``) keeps the values.
-A value that differs from the default is sent in ``StatementContext.settings``, where ``current_setting`` and
+settings that clients ask for by name, and our own. The session (``statements.session.session_settings``) keeps the
+values. A value that differs from the default is sent in ``StatementContext.settings``, where ``current_setting`` and
 pg_settings read it.
 """
 

@@ -22,7 +22,7 @@ from cratepy.server.auth.client_tls import ClientTls
 from cratepy.server.http.connection import LIVE_BODY, HttpConnection, HttpSettings
 from cratepy.server.net.listening import ClientListener
 from cratepy.server.net.sockets import ClientSocket
-from cratepy.statements.session.session import SessionServices, default_authenticator
+from cratepy.statements.session.session import SessionServices
 from cratepy.telemetry.ingest.calls import IngestLoad
 
 #: The first byte of a TLS handshake.
@@ -66,7 +66,9 @@ class HttpServer(ClientListener):
         )
         self.ingest_counts = self._settings.ingest_counts
         self._tls = tls
-        self._authenticator = authenticator or default_authenticator(services)
+        self._authenticator = authenticator or Authenticator(
+            roles=lambda: services.cluster.state.roles, clock=services.clock
+        )
 
     async def _serve_client(self, client: ClientSocket) -> None:
         """Serve one connection, which counts toward the limit of unauthenticated ones until it logs in."""

@@ -27,7 +27,24 @@ PRINTED_NAMES: Final = {
     "cratepy.psql": "psql",
     "cratepy.transport": "o.e.t.TransportService",
 }
+#: Operators filter their logs by the names of loggers, so a module that has moved is printed under its first name.
+_STABLE_PREFIXES: Final = {
+    "cratepy.runtime.": "cratepy.",
+    "cratepy.statements.": "cratepy.server.",
+    "cratepy.telemetry.alerts.": "cratepy.server.rules.",
+    "cratepy.telemetry.ingest.": "cratepy.server.ingest.",
+    "cratepy.upkeep.backups.": "cratepy.server.backups.",
+    "cratepy.upkeep.retention.": "cratepy.server.",
+    "cratepy.upkeep.views.": "cratepy.server.views.",
+}
 _LEVELS: Final = {"WARNING": "WARN", "CRITICAL": "FATAL"}
+
+
+def _find_stable_name(logger_name: str) -> str:
+    for prefix, stable_prefix in _STABLE_PREFIXES.items():
+        if logger_name.startswith(prefix):
+            return stable_prefix + logger_name.removeprefix(prefix)
+    return logger_name
 
 
 def escape_unprintable(text: str) -> str:
@@ -51,7 +68,7 @@ class NodeLogFormatter(logging.Formatter):
     def format(self, record: logging.LogRecord) -> str:
         stamp = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         level = _LEVELS.get(record.levelname, record.levelname)
-        name = PRINTED_NAMES.get(record.name, record.name)
+        name = PRINTED_NAMES.get(record.name) or _find_stable_name(record.name)
         message = escape_unprintable(record.getMessage())
         line = f"[{stamp},{int(record.msecs):03d}][{level:<5}][{name:<25}] [{self._node_name}] {message}"
         if record.exc_info:
@@ -66,7 +83,7 @@ class JsonLogFormatter(NodeLogFormatter):
         line: dict[str, Any] = {
             "time": datetime.datetime.fromtimestamp(record.created, datetime.UTC).isoformat(timespec="milliseconds"),
             "level": record.levelname,
-            "logger": record.name,
+            "logger": _find_stable_name(record.name),
             "node": self._node_name,
             "message": record.getMessage(),
         }

@@ -31,7 +31,7 @@ from cratepy.server.postgres.startup import (
     send_fatal_error,
     write_greeting,
 )
-from cratepy.statements.session.session import SessionServices, default_authenticator
+from cratepy.statements.session.session import SessionServices
 from cratepy.statements.session.signals import SessionSignal
 
 
@@ -49,7 +49,9 @@ class PostgresServer(ClientListener):
         super().__init__(services.client_memory, connections_max=connections_max)
         self._services = services
         self._tls = tls
-        self._authenticator = authenticator or default_authenticator(services)
+        self._authenticator = authenticator or Authenticator(
+            roles=lambda: services.cluster.state.roles, clock=services.clock
+        )
         # Nodes start from very different pids, so a pid that reaches the wrong node matches no session there.
         self._last_process_id = zlib.crc32(services.cluster.node_id.encode())
 

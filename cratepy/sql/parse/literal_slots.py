@@ -2,7 +2,8 @@
 
 Texts with the same *shape* differ only in their comments, and in literals of the same kinds that stand in conditions or
 in the rows of an INSERT. The shape takes microseconds to find, because it comes from regular expressions and not from
-the grammar. It is therefore only a proposal, which :mod:`cratepy.statements.session.plan_templates` checks by compiling.
+the grammar. It is therefore only a proposal, which :mod:`cratepy.statements.session.plan_templates` checks by
+compiling.
 
 Literals that follow each other with commas are one *list*. The items of IN and ``= ANY`` are a set, which does not
 change if the last one is repeated. Sets are filled up to a power of two in that way, so that few shapes cover all

@@ -103,7 +103,6 @@ from cratepy.protocols.decoding.batches import FlatRows
 from cratepy.protocols.decoding.decoded_rows import Rows
 from cratepy.resources.scheduler import CURRENT_USER, Scheduler
 from cratepy.runtime.clock import Clock, SystemClock
-from cratepy.server.auth.authentication import Authenticator
 from cratepy.sql.analyze.catalog import list_schemas
 from cratepy.sql.parse.parser import is_valid_without_nested_comments
 from cratepy.sql.session_view import SessionView
@@ -277,13 +276,6 @@ class SessionServices:
     client_memory: ClientMemory = field(default_factory=ClientMemory)
     scheduler: Scheduler = field(default_factory=Scheduler)
     audit: AuditRecorder = field(default_factory=lambda: AuditRecorder(SystemClock()))
-
-
-def default_authenticator(services: SessionServices) -> Authenticator:
-    """Return an authenticator with CrateDB's default rules: ``crate`` is trusted on this machine, and other users need
-    passwords.
-    """
-    return Authenticator(roles=lambda: services.cluster.state.roles, clock=services.clock)
 
 
 class Session:

@@ -9,8 +9,9 @@ import trio
 
 from cratepy.cluster.service import ClusterService
 from cratepy.model.catalog.catalog_objects import RuleGroup
+from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.runtime.background import Task
-from cratepy.server.statement_services import StatementServices
+from cratepy.statements.session.session import SessionServices
 from cratepy.telemetry.alerts.sender_watch import SenderWatch
 from cratepy.telemetry.alerts.state_files import StateFiles
 from cratepy.telemetry.alerts.store import StateStore
@@ -20,12 +21,18 @@ from cratepy.telemetry.ingest.calls import IngestLoad
 class RuleService:
     """The background work of rules on one node."""
 
-    def __init__(self, cluster: ClusterService, statements: StatementServices, load: IngestLoad) -> None:
+    def __init__(
+        self,
+        cluster: ClusterService,
+        services: SessionServices,
+        load: IngestLoad,
+        outside: ExternalAccessPolicy,
+        files: StateFiles,
+    ) -> None:
         self._cluster = cluster
-        self._services = statements.for_sessions
+        self._services = services
         self._load = load
-        self._outside = statements.outside
-        files = StateFiles(statements.files, statements.store.path)
+        self._outside = outside
         self._store = StateStore(cluster, self._services.rule_states, files)
         self._watch = SenderWatch(cluster, self._services.clock, load.receipts, files)
 

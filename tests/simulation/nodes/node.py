@@ -28,6 +28,7 @@ from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.statements.session.session import Session
 from cratepy.telemetry.alerts.service import RuleService
+from cratepy.telemetry.alerts.state_files import StateFiles
 from cratepy.telemetry.ingest.calls import IngestLoad
 from cratepy.types.data_types import DataType
 from tests.crash.disk import FIRST_DRAWN, KILLED, Image, SimulatedDisk
@@ -142,7 +143,15 @@ class Process:
                     nursery.start_soon(self.statements.row_counts.run)
                     nursery.start_soon(self.statements.statistics.run)
                     nursery.start_soon(self.statements.backups.run)
-                    nursery.start_soon(RuleService(self.cluster, self.statements, self.ingest_load).run)
+                    rule_files = StateFiles(self.statements.files, self.statements.store.path)
+                    rules = RuleService(
+                        self.cluster,
+                        self.statements.for_sessions,
+                        self.ingest_load,
+                        self.statements.outside,
+                        rule_files,
+                    )
+                    nursery.start_soon(rules.run)
                     self._start_further_services(nursery)
                     await nursery.start(self.cluster.run)
                     await self.cluster.wait_for(lambda state: state.version > 0, timeout_s=float("inf"))

@@ -1,7 +1,7 @@
 """Decodes all log records of a binary OTLP request at once with NumPy, without a Python object for each.
 
-The rows equal those of :mod:`cratepy.telemetry.decoders.otlp.decoder`, which decodes record by record. A request that has
-anything unusual is left to that module as a whole, so nothing here reports an error or repairs a text.
+The rows equal those of :mod:`cratepy.telemetry.decoders.otlp.decoder`, which decodes record by record. A request that
+has anything unusual is left to that module as a whole, so nothing here reports an error or repairs a text.
 """
 
 from __future__ import annotations

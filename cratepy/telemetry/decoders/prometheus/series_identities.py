@@ -1,8 +1,8 @@
 """Turns the labels of many series of a remote write into their metrics, JSON texts and ids, with array operations.
 
-The results equal those of :func:`cratepy.telemetry.decoders.prometheus.labels.identify_series`. Python handles only each
-distinct name, and each distinct value that JSON has to escape. That makes a series that is not cached cost only a few
-microseconds more than one that is.
+The results equal those of :func:`cratepy.telemetry.decoders.prometheus.labels.identify_series`. Python handles only
+each distinct name, and each distinct value that JSON has to escape. That makes a series that is not cached cost only a
+few microseconds more than one that is.
 
 The text that is hashed for a series' id is its metric as JSON, followed by its labels. Arrow joins it from *pieces*:
 the values, and what stands before each of them.
