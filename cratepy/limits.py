@@ -15,11 +15,12 @@ GIB: Final = 1024 * MIB
 # --- statements ------------------------------------------------------------------------------------------------------
 #: Setting ``statement_max_length``; CrateDB's default.
 STATEMENT_CHARS_MAX: Final = 262_144
-#: An INSERT … VALUES may be this long while that setting has its default. Its rows are read without a syntax tree.
+#: An INSERT … VALUES may be this long while ``statement_max_length`` has its default. Its rows are read without a
+#: syntax tree.
 INSERT_CHARS_MAX: Final = 20 * 2**20
-#: The values of such an INSERT that are scanned or converted by one call, during which no other thread runs.
+#: The values of a long INSERT that are scanned or converted by one call, during which no other thread runs.
 INSERT_CHUNK_VALUES: Final = 4_000
-#: The memory that it takes to write one of its values and one of its rows, apart from the characters.
+#: The memory that it takes to write one value and one row of a long INSERT, apart from the characters.
 INSERT_VALUE_BYTES: Final = 32
 INSERT_ROW_BYTES: Final = 200
 #: Nesting of expressions, subqueries and parentheses. Python's own stack is 1,000 frames deep; each level of nesting
@@ -90,7 +91,7 @@ PLAN_CACHE_TEXT_CHARS_MAX: Final = 16_384
 #: The time zones that stay loaded, at up to 30 KiB each, and the longest name or POSIX rule of one.
 TIME_ZONES_CACHED_MAX: Final = 1_024
 TIME_ZONE_NAME_CHARS_MAX: Final = 255
-#: The longest template of ``to_char`` and ``to_timestamp``, and the number of parsed templates that are kept.
+#: The longest template of ``to_char`` and ``to_timestamp``.
 TEMPLATE_CHARS_MAX: Final = 2_048
 #: The length of a date or time in a notation other than ISO 8601, which several regular expressions search.
 WRITTEN_TIME_CHARS_MAX: Final = 128
@@ -98,14 +99,16 @@ WRITTEN_TIME_CHARS_MAX: Final = 128
 DISPLAY_SCALE_MAX: Final = 1000
 #: The digits after the point by which a RANGE frame with an offset compares numerics that have no precision.
 RANGE_KEY_SCALE: Final = 18
+#: The parsed templates of ``to_char`` and ``to_timestamp`` that are kept.
 TEMPLATES_CACHED_MAX: Final = 64
 #: A longer pattern of ``to_char`` or ``date_format`` is applied row by row, where the sizes of results are checked.
 PATTERN_KERNEL_PARTS_MAX: Final = 128
 PATTERN_KERNEL_CHARS_MAX: Final = 512
 #: A regular expression that is a choice of at most this many strings selects rows like an IN list.
 PATTERN_VALUES_MAX: Final = 2_048
-#: A longer query, or one whose plan has more nodes, does not share its plan with queries that have other literals.
+#: A longer query does not share its plan with queries that have other literals.
 PLAN_TEMPLATE_CHARS_MAX: Final = 16_384
+#: A plan with more nodes is not shared with queries that have other literals.
 PLAN_TEMPLATE_NODES_MAX: Final = 4_096
 #: The literals of a longer INSERT are converted column by column, which is then faster than a template.
 INSERT_TEMPLATE_CHARS_MAX: Final = 2_048
@@ -138,7 +141,7 @@ ROUNDED_KEYS_PER_READ_MAX: Final = 100_000
 GET_INLINE_KEYS: Final = 128
 #: The estimated work, in nanoseconds, that one attempt may do on the event loop (``cratepy.resources.work_budget``).
 INLINE_WORK_NS: Final = 4_000_000
-#: The same for a lookup by key, of which one request can make many.
+#: The estimated work that a lookup by key may do on the event loop. One request can make many of them.
 INLINE_LOOKUP_WORK_NS: Final = 512 * KIB
 #: After this much work of fragments, the event loop serves its other tasks and sockets before the next fragment.
 INLINE_TURN_WORK_NS: Final = 8_000_000
@@ -197,10 +200,11 @@ HTTP_BODY_BYTES_MAX: Final = 100 * MIB
 HTTP_HEADER_BYTES_MAX: Final = 16 * KIB
 #: The parameters in the URL of a GET of Prometheus' API, in which a dashboard lists all values of a variable.
 HTTP_LONG_QUERY_BYTES_MAX: Final = 256 * KIB
-#: The calls that one HTTP/2 connection may have at once, and the memory that each is counted with beside its request.
+#: The calls that one HTTP/2 connection may have at once.
 HTTP2_STREAMS_MAX: Final = 32
+#: The memory that a call is counted with, beside its request.
 HTTP2_STREAM_BYTES: Final = 8 * KIB
-#: The closed streams that such a connection remembers, and the different settings that its client may send.
+#: The closed streams that a connection remembers, and the different settings that its client may send.
 HTTP2_CLOSED_STREAMS_MAX: Final = 128
 HTTP2_SETTINGS_MAX: Final = 64
 #: The credit of an HTTP/2 client, of which each frame takes 1, and what a second and an authenticated call add to it.
@@ -221,24 +225,28 @@ HTTP_INLINE_BODY_BYTES: Final = 64 * KIB
 HTTP_CALLBACK_BODY_BYTES: Final = 16_384
 #: From this size on, the objects of a bulk request are left as JSON texts until a statement needs their values.
 HTTP_OBJECT_TEXTS_BYTES_MIN: Final = 8 * KIB
-#: The beginning of such a request in which its first row must end; and the row shapes whose decoders are kept.
+#: The beginning of a large bulk request in which its first row must end; and the row shapes whose decoders are kept.
 HTTP_FIRST_ROW_BYTES_MAX: Final = 16 * KIB
 HTTP_ROW_DECODERS_MAX: Final = 64
 #: A PostgreSQL message before authentication, as in CrateDB.
 PG_STARTUP_BYTES_MAX: Final = 10_000
+#: The largest PostgreSQL message after authentication.
 PG_MESSAGE_BYTES_MAX: Final = 256 * MIB
 #: A message that is larger than the node's memory divided by this is refused, because decoding copies it twice.
 PG_MESSAGE_MEMORY_FRACTION: Final = 3
 #: The characters of its last statement that a session keeps for ``sys.sessions`` and ``pg_stat_activity``.
 LAST_STATEMENT_CHARS_MAX: Final = 16_384
-#: Named statements and portals of one session.
+#: The named statements of one session.
 PG_STATEMENTS_MAX: Final = 4_096
+#: The portals of one session.
 PG_PORTALS_MAX: Final = 4_096
 #: Bind/Execute pairs of one statement that are combined into one bulk write before a Sync.
 PG_BATCH_EXECUTES_MAX: Final = 10_000
-#: For COPY FROM STDIN: the bytes per read, the rows per write, and the size of the longest row.
+#: The bytes that COPY FROM STDIN reads at once.
 COPY_STREAM_BYTES: Final = MIB
+#: The rows that COPY FROM STDIN writes at once.
 COPY_STREAM_ROWS: Final = 10_000
+#: The longest row of COPY FROM STDIN.
 COPY_STREAM_ROW_BYTES_MAX: Final = 64 * MIB
 #: How long a query waits for the refresh that makes the session's own writes visible.
 SHOW_WRITES_WAIT_S: Final = 5.0
@@ -254,8 +262,9 @@ PARSED_SETTINGS_MAX: Final = 1_024
 REPORTED_SETTING_CHARS_MAX: Final = 7_000
 #: Setting ``statement_timeout``: the largest value.
 STATEMENT_TIMEOUT_MS_MAX: Final = 2**31 - 1
-#: Cursors of one session, and the rows a scrollable one may hold.
+#: The open cursors of one session.
 CURSORS_MAX: Final = 256
+#: The rows that a scrollable cursor may hold.
 CURSOR_ROWS_MAX: Final = 1_000_000
 #: A longer statement is compiled on a worker thread, because it would block the event loop for over a millisecond.
 COMPILE_INLINE_CHARS_MAX: Final = 1_024
@@ -268,7 +277,7 @@ ACCEPT_ERROR_TOLD_S: Final = 60.0
 DESCRIPTORS_KEPT: Final = 64
 #: How long the server keeps reading after it rejects a request, so that a client that is still sending sees the reply.
 CONNECTION_LINGER_S: Final = 1.0
-#: How long it goes on discarding a refused body that keeps arriving.
+#: How long the server goes on discarding a refused body that keeps arriving.
 REFUSED_BODY_LINGER_S: Final = 60.0
 #: How long closing a connection may take to cancel the client's running work.
 CONNECTION_CLOSE_TIMEOUT_S: Final = 5.0
@@ -330,6 +339,7 @@ CONNECTIONS_MAX: Final = 4_096
 CONNECTIONS_KEPT: Final = 8
 #: How long an HTTP client beyond the connection limit has to show that it only checks the node's liveness.
 LIVENESS_REQUEST_S: Final = 0.25
+#: The sessions that one user may have on a node.
 CONNECTIONS_PER_USER_MAX: Final = 3_072
 #: Unauthenticated client connections, per protocol. Beyond the smaller number, they must leave as many places free.
 STRANGERS_MAX: Final = 3_072
@@ -340,9 +350,10 @@ RESULT_ROW_BYTES_MAX: Final = 512 * MIB
 RESULT_CHUNK_BYTES: Final = 64 * KIB
 
 # --- rules and alerts ------------------------------------------------------------------------------------------------
-#: The rules and receivers of a schema, and the rules and the encoded size of a group. They are in the cluster state.
+#: The rules and the receivers of a schema. They are in the cluster state.
 SCHEMA_RULES_MAX: Final = 5_000
 SCHEMA_RECEIVERS_MAX: Final = 16
+#: The rules and the encoded size of a group. They are in the cluster state.
 GROUP_RULES_MAX: Final = 1_000
 RULE_GROUP_BYTES_MAX: Final = 1 * MIB
 #: The schemas or receivers that one option lists.
@@ -353,8 +364,9 @@ RULE_DURATION_MS_MAX: Final = 366 * 86_400_000
 RULE_ALERTS_MAX: Final = 5_000
 RULE_SERIES_MAX: Final = 100_000
 RULE_RESULT_BYTES_MAX: Final = 32 * MIB
-#: The active alerts of a group, and likewise its resolved ones. Every node has them in memory, and the history too.
+#: The active alerts of a group, and likewise its resolved ones. Every node has them in memory.
 GROUP_ALERT_BYTES_MAX: Final = 4 * MIB
+#: The history of a group's alerts. Every node has it in memory.
 GROUP_HISTORY_BYTES_MAX: Final = 128 * KIB
 #: A group that has read more tables shows its alerts only to users who may read all that its owner may.
 GROUP_TABLES_MAX: Final = 256
@@ -370,11 +382,13 @@ RULE_WRITE_SERIES_MAX: Final = 10_000
 #: The queries in the templates of one rule, and how deeply they may depend on each other.
 RULE_TEMPLATE_QUERIES_MAX: Final = 256
 RULE_TEMPLATE_ROUNDS_MAX: Final = 8
-#: The time for a query, and for writing a group's series.
+#: The time that the query of a rule may take.
 RULE_QUERY_TIMEOUT_S: Final = 120
+#: The time for writing a group's series.
 RULE_WRITE_TIMEOUT_S: Final = 15.0
-#: A rule whose result is this late has seen an outage. Agents then get RULE_HOLD_MS to catch up before alerts end.
+#: A rule whose result is this late has seen an outage.
 RULE_GAP_MS: Final = 60_000
+#: After an outage, agents get this long to catch up before alerts end.
 RULE_HOLD_MS: Final = 60_000
 #: The failures in a row after which a rule shows in sys.checks.
 RULE_FAILURES_REPORTED: Final = 2
@@ -392,23 +406,27 @@ RULE_TARDY_MS: Final = 5_000
 RULE_MOVE_MS: Final = 5_000
 #: The recorded metrics that are traced back from one rule, to find out which labels they have.
 RULE_CHAIN_METRICS_MAX: Final = 32
-#: How often a node checks that it evaluates rules. It says so after this long without a master, or in one evaluation.
+#: How often a node checks that it evaluates rules, and how long it goes without a master before it reports that.
 RULE_WATCHDOG_S: Final = 5.0
 RULES_STOPPED_S: Final = 30.0
+#: An evaluation that lasts this long is reported as stuck.
 RULES_STUCK_S: Final = 300.0
-#: The receipts for agents' requests that wait on a node, the series that each names, and the length of its address.
+#: The receipts for agents' requests that wait on a node, and the series that each names.
 RECEIPTS_MAX: Final = 8_192
 RECEIPT_SERIES: Final = 16
+#: The length of the address in a receipt.
 SENDER_ADDRESS_CHARS_MAX: Final = 64
-#: How often nodes exchange their receipts, and save what they know about senders.
+#: How often nodes exchange their receipts.
 SENDER_EXCHANGE_S: Final = 1.0
+#: How often a node saves what it knows about senders.
 SENDERS_SAVED_MS: Final = 10_000
 #: The senders of one user, the series and connections by which one is recognized, and the requests that set its pace.
 USER_SENDERS_MAX: Final = 4_096
 SENDER_LINKS_MAX: Final = 384
 SENDER_HISTORY: Final = 16
-#: An agent becomes a sender with a sample that is at most this old, and is waited for after so many more requests.
+#: An agent becomes a sender with a sample that is at most this old.
 SENDER_CURRENT_MS: Final = 60_000
+#: Rules wait for a new sender once it has made this many more requests.
 SENDER_REPEATS_MIN: Final = 3
 #: Each of Prometheus' queues holds a sample for up to five seconds, and pauses for up to five more before a retry.
 SENDER_BATCH_MS: Final = 5_000
@@ -419,16 +437,18 @@ SENDER_LAG_MS: Final = 30_000
 SENDER_PAUSE_MS: Final = 90_000
 #: A sender that is this much later than usual raises an alert.
 SENDER_SILENT_MS: Final = 60_000
-#: The default of ``alerts.max_sender_wait``. A sender is missed for at most so many times as long as it has sent.
+#: The default of ``alerts.max_sender_wait``.
 SENDER_WAIT_MS: Final = 10 * 60_000
+#: A sender is missed for at most this many times as long as it has sent.
 SENDER_PATIENCE_FACTOR: Final = 10
 #: How long a silent sender is remembered.
 SENDER_KEPT_MS_MIN: Final = 15 * 60_000
 SENDER_KEPT_MS_MAX: Final = 86_400_000
 #: Rules do not wait for the slowest one in so many senders of a table.
 FLEET_SENDERS: Final = 20
-#: The waits for another node's state of a group, and for all nodes and the disk to have a new one.
+#: The wait for another node's state of a group.
 RULE_STATE_TIMEOUT_S: Final = 5.0
+#: The wait for all nodes and the disk to have a new state of a group.
 RULE_COMMIT_WAIT_S: Final = 1.0
 #: The first and the longest wait before a takeover, a delivery or the saving of a state is tried again.
 RULE_RETRY_FIRST_S: Final = 1.0
@@ -439,15 +459,18 @@ ALERT_VALID_RESENDS: Final = 4
 RESOLVED_ALERT_RESENT_MS: Final = 15 * 60_000
 #: A node without a master stops resending after an hour, because the others may have resolved the alerts.
 ALERT_RESENDS_WITHOUT_MASTER_MAX: Final = 60
-#: The alerts in one request, a node's concurrent requests to one receiver, and the wait for each step of one.
+#: The alerts in one request to a receiver.
 ALERT_BATCH_MAX: Final = 256
+#: A node's concurrent requests to one receiver.
 RECEIVER_REQUESTS_MAX: Final = 2
+#: The wait for each step of a request to a receiver.
 RECEIVER_TIMEOUT_S: Final = 10.0
 
 # --- transport -------------------------------------------------------------------------------------------------------
 TRANSPORT_FRAME_BYTES_MAX: Final = 128 * MIB
 #: A frame before the handshake is done.
 TRANSPORT_HANDSHAKE_BYTES_MAX: Final = 4 * KIB
+#: The time for connecting to another node, and for the handshake with it.
 TRANSPORT_CONNECT_TIMEOUT_S: Final = 3.0
 TRANSPORT_HANDSHAKE_TIMEOUT_S: Final = 10.0
 #: Handshakes that a node starts concurrently. If many share the processors, all of them time out and restart.
@@ -532,9 +555,9 @@ KERNEL_BATCH_MEMORY_FRACTION: Final = 8
 KERNEL_ARGUMENT_COPIES: Final = 8
 #: Batches of wide rows that are in flight at the same time. Together they stay within the limit for one batch.
 WIDE_BATCHES_HELD: Final = 8
-#: The largest value that a function or cast may produce, which is more than a request can hold. On a small node the
-#: limit is the memory divided by the fraction.
+#: The largest value that a function or cast may produce, which is more than a request can hold.
 VALUE_BYTES_MAX: Final = 128 * MIB
+#: On a small node, the largest value is the memory divided by this.
 VALUE_MEMORY_FRACTION: Final = 16
 #: Smaller values and smaller result batches are produced without checking the node's memory.
 LARGE_VALUE_BYTES: Final = 16 * KIB
@@ -546,6 +569,7 @@ WIDE_ROW_BYTES: Final = 2 * KIB
 RESULT_COPIES: Final = 3
 #: The copies that the engine makes of a constant while it plans a fragment, outside its pools.
 ENGINE_CONSTANT_COPIES: Final = 9
+#: The share of the node's memory that large values may reserve together.
 LARGE_VALUES_MEMORY_SHARE: Final = 0.9
 #: The process's memory is measured again, in about 20 µs, after this many bytes were reserved for large values.
 MEMORY_MEASURE_BYTES: Final = 16 * MIB
@@ -555,8 +579,9 @@ PADDED_CHARS_MAX: Final = 50_000
 ARRAY_SET_INDEX_MAX: Final = 1_000_000
 #: A join side estimated below this many rows is broadcast instead of partitioned.
 BROADCAST_ROWS_MAX: Final = 50_000
-#: The longest password, and the hash iterations of a password verifier, which take about ten milliseconds.
+#: The longest password.
 PASSWORD_CHARS_MAX: Final = 1_024
+#: The hash iterations of a password verifier, which take about ten milliseconds.
 PASSWORD_ITERATIONS: Final = 15_000
 #: Passwords that are checked concurrently. Further checks wait.
 PASSWORD_CHECKS_MAX: Final = 2
@@ -564,10 +589,11 @@ PASSWORD_CHECKS_MAX: Final = 2
 TLS_HANDSHAKE_S: Final = 10.0
 #: How often a query tests whether a client that had closed its side of the connection beforehand still listens.
 CLOSED_CLIENT_PROBE_S: Final = 0.5
-#: The longest token, the largest reply from a token issuer, the timeout for that reply, and the pause before the issuer
-#: is queried again.
+#: The longest JSON Web Token.
 TOKEN_CHARS_MAX: Final = 16_384
+#: The largest reply from a token issuer.
 ISSUER_BYTES_MAX: Final = MIB
+#: The timeout for the reply of a token issuer, and the pause before the issuer is queried again.
 ISSUER_WAIT_S: Final = 5.0
 ISSUER_PAUSE_S: Final = 10.0
 #: The delay after a wrong password, which doubles with each failure up to the maximum, and the time after which
@@ -575,8 +601,9 @@ ISSUER_PAUSE_S: Final = 10.0
 LOGIN_DELAY_FIRST_S: Final = 0.05
 LOGIN_DELAY_MAX_S: Final = 3.0
 LOGIN_FAILURES_FORGOTTEN_S: Final = 600.0
-#: Rejected logins that are logged per minute, and the logged length of the error message.
+#: The rejected logins that are logged per minute.
 REFUSED_LOGINS_TOLD_MAX: Final = 30
+#: The length to which a client's text or an error message is cut in the log.
 LOG_TEXT_CHARS_MAX: Final = 300
 #: Users and addresses whose login failures are remembered, and verified passwords that are cached.
 LOGIN_FAILURES_MAX: Final = 10_000
@@ -632,8 +659,9 @@ ROUTING_RETRIES_MAX: Final = 10
 #: How long a statement with stale routing waits for a newer cluster state. This is longer than it takes to detect and
 #: replace an unresponsive master on a machine with a busy disk.
 ROUTING_WAIT_S: Final = 10.0
-#: Finished statements and phases kept for sys.jobs_log and sys.operations_log; CrateDB's ``stats.jobs_log_size``.
+#: The finished statements that ``sys.jobs_log`` keeps. This is the default of CrateDB's ``stats.jobs_log_size``.
 JOBS_LOG_SIZE: Final = 10_000
+#: The finished phases that ``sys.operations_log`` keeps.
 OPERATIONS_LOG_MAX: Final = 10_000
 #: The entries of sys.jobs_log on one node, whatever its settings are.
 JOBS_LOG_MAX: Final = 100_000
@@ -650,9 +678,11 @@ AUDIT_QUEUE_MAX: Final = 20_000
 AUDIT_QUEUE_CHARS_MAX: Final = 16 * MIB
 #: The queue divided by this is kept for the users who hold less than half as much, so that a flood leaves them room.
 AUDIT_QUEUE_RESERVE_FRACTION: Final = 10
-#: The entries that one INSERT writes, the pause in which the next ones gather, and the pause after a failure.
+#: The entries of the audit log that one INSERT writes.
 AUDIT_BATCH_MAX: Final = 500
+#: The characters of the entries that one INSERT writes.
 AUDIT_BATCH_CHARS_MAX: Final = MIB
+#: The pause in which the next entries gather, the pause after a failure, and the time that one INSERT may take.
 AUDIT_WRITE_INTERVAL_S: Final = 0.2
 AUDIT_RETRY_S: Final = 1.0
 AUDIT_WRITE_TIMEOUT_S: Final = 15.0
@@ -667,12 +697,14 @@ AUDIT_TEXT_CHARS_MAX: Final = 4_000
 #: The period in which repeated events are only counted, and the longer one for logins over HTTP and gRPC.
 AUDIT_PERIOD_S: Final = 60.0
 AUDIT_HTTP_LOGIN_PERIOD_S: Final = 600.0
-#: The different events of one type that get their own rows in a period: of one client, and of all on a node.
+#: The different events of one type and one client that get their own rows in a period.
 AUDIT_KINDS_PER_CLIENT_MAX: Final = 60
+#: The different events of one type that get their own rows in a period, for all clients of a node together.
 AUDIT_KINDS_MAX: Final = 2_000
 AUDIT_FAILED_LOGIN_KINDS_MAX: Final = 300
-#: How often a node ends periods and reports its problem with the audit log, and how long the others remember that.
+#: How often a node ends periods and reports its problem with the audit log.
 AUDIT_WATCH_S: Final = 1.0
+#: How long a node remembers the problem that another has reported.
 AUDIT_PROBLEM_KEPT_S: Final = 30.0
 #: sys.checks fails once writes to the audit log have failed for this long, and for this long after a loss.
 AUDIT_STALLED_S: Final = 5.0
@@ -687,12 +719,14 @@ SHARD_OPENERS_MAX: Final = 8
 WIDE_RESULT_BYTES: Final = 8 * MIB
 WIDE_RESULT_ROW_BYTES: Final = 256
 RESULT_BATCH_BYTES: Final = 3 * MIB // 2
-#: The engine's threads that filter or compute such a result. Each holds two batches.
+#: The engine's threads that filter or compute a result with wide rows. Each holds two batches.
 WIDE_RESULT_THREADS_MAX: Final = 8
-#: Its scans go back to whole blocks and the caches once they have read this many times the bytes of the result so far.
+#: The scans for a wide result go back to whole blocks and the caches once they have read this many times the bytes of
+#: the result so far.
 WIDE_RESULT_SELECTIVITY: Final = 8
-#: Batches that a query produces ahead of a slow client. No queue on their way takes another after one of this size.
+#: The batches that a query produces ahead of a slow client.
 RESULT_BATCHES_AHEAD: Final = 2
+#: No queue on the way to a client takes another batch after one of this size.
 RESULT_BYTES_AHEAD: Final = MIB
 #: A result from several nodes is buffered until it is complete or exceeds this age or size, so that the query can be
 #: retried transparently if a node is lost.
@@ -721,15 +755,17 @@ SMALL_FRAGMENT_ROWS_MAX: Final = 131_072
 ARRAY_EXECUTOR_ROWS_MAX: Final = 65_536
 #: The most rows that a join or a gap filling of the array executor makes on the event loop.
 ARRAY_EXECUTOR_INLINE_ROWS_MAX: Final = 8_192
-#: It cannot be cancelled, so it computes at most this many values with NumPy, and the second number one by one.
+#: The array executor cannot be cancelled, so it computes at most this many values with NumPy.
 ARRAY_EXECUTOR_VALUES_MAX: Final = 8_388_608
+#: The array executor cannot be cancelled, so it computes at most this many values one by one.
 ARRAY_EXECUTOR_PYTHON_VALUES_MAX: Final = 4_096
 #: The strings or lists of one column that it copies or repeats. The engine accounts for larger ones.
 ARRAY_EXECUTOR_BYTES_MAX: Final = 8 * MIB
-#: The nodes of all expressions of a plan that it compiles, and the depth of one expression or of the operators.
+#: The nodes of all expressions of a plan that the array executor compiles.
 ARRAY_EXECUTOR_NODES_MAX: Final = 1_024
+#: The depth of one expression, or of the operators, in a plan that the array executor compiles.
 ARRAY_EXECUTOR_DEPTH_MAX: Final = 32
-#: The compiled plans that it keeps.
+#: The compiled plans that the array executor keeps.
 ARRAY_PROGRAMS_MAX: Final = 512
 
 #: Segments with fewer rows have no vector index and are searched by brute force.
@@ -772,8 +808,9 @@ TEXT_COPY_BYTES: Final = 4 * MIB
 TEXT_VIEWS_MAX: Final = 256
 #: Tokens in one MATCH. More are refused.
 MATCH_TOKENS_MAX: Final = 1_024
-#: The characters, the terms and the levels of parentheses in the text of ``search``. More are refused.
+#: A longer text of ``search`` is refused.
 SEARCH_CHARS_MAX: Final = 2_000
+#: The terms and the levels of parentheses in the text of ``search``. More are refused.
 SEARCH_TERMS_MAX: Final = 100
 SEARCH_DEPTH_MAX: Final = 16
 #: The characters of a text that ``highlight`` looks at, and the analyzed queries that it remembers.
@@ -819,15 +856,16 @@ UPDATE_BYTES: Final = 16 * MIB
 UPDATE_FIRST_ROWS: Final = 1024
 #: Batches up to this many rows are written on the event loop; larger ones on a worker thread.
 WRITE_INLINE_ROWS: Final = 16
-#: The same for the rows of one message from another node, which arrive complete.
+#: Up to this many rows of one message from another node, which arrive complete, are written on the event loop.
 WRITE_REMOTE_INLINE_ROWS: Final = 250
 #: The most batches that a shard is sent with labels after it has refused references, and the most such shards.
 REFERENCE_PAUSE_BATCHES_MAX: Final = 31
 REFERENCE_PAUSES_MAX: Final = 1_024
-#: The rows, and the values, of an INSERT that is written as tuples on the event loop, at 15 to 30 µs a row.
+#: The rows of an INSERT that is written as tuples on the event loop, at 15 to 30 µs a row.
 FEW_ROWS_MAX: Final = 64
+#: The values of an INSERT that is written as tuples on the event loop.
 FEW_ROWS_VALUES_MAX: Final = 1_024
-#: Up to this many of them travel to other nodes one by one, which is cheaper than making a block of them.
+#: Up to this many tuples travel to other nodes one by one, which is cheaper than making a block of them.
 FEW_ROWS_SENT_SINGLY_MAX: Final = 8
 #: The warnings about converted values that one statement gives.
 WRITE_WARNINGS_MAX: Final = 20
@@ -946,8 +984,9 @@ USER_QUOTA_MAX: Final = 1_000_000_000
 ROW_RATE_BURST_S: Final = 10.0
 #: How long after its last row a series counts for ``max_active_series``.
 SERIES_ACTIVE_S: Final = 1_200.0
-#: The requests that may wait for their turn, and the seconds that one may wait in all.
+#: The requests that may wait for their turn.
 INGEST_WAITING_MAX: Final = 10_000
+#: How long an agent's request may wait in all.
 INGEST_WAIT_S: Final = 20.0
 #: The node's memory is divided by these for the decoded data of requests, and for writing that.
 INGEST_DECODED_MEMORY_FRACTION: Final = 3
@@ -965,17 +1004,20 @@ INGEST_DECODE_THREADS_MAX: Final = 2
 INGEST_TRIAL_MARGIN: Final = 32
 #: The pairs of a user and a table for which a node remembers whether their writes need a trial.
 INGEST_FORECAST_TABLES_MAX: Final = 4_096
-#: The tables of one request, and those of them that are written at the same time.
+#: The tables of one request.
 INGEST_TABLES_MAX: Final = 1_000
+#: The tables of an agent's request that are written at the same time.
 INGEST_CONCURRENT_TABLES_MAX: Final = 8
-#: Over all tables of one request: the columns, rows times columns, and the bytes of the rows as they are stored.
+#: The columns of all tables of one request.
 INGEST_COLUMNS_MAX: Final = 20_000
+#: Over all tables of one request: the rows times the columns, and the bytes of the rows as they are stored.
 INGEST_CELLS_MAX: Final = 64_000_000
 INGEST_EXPANDED_BYTES_MAX: Final = 1024 * MIB
 #: The node's memory is divided by this for the lines times the tags that become columns of a declared table.
 INGEST_TAG_CELLS_MEMORY_FRACTION: Final = 64
-#: The rows and bytes that one statement writes.
+#: The rows of an agent that one statement writes.
 INGEST_BLOCK_ROWS: Final = 65_536
+#: The bytes that one statement writes.
 INGEST_BLOCK_BYTES: Final = 16 * MIB
 #: The refused rows that a reply names, and the characters of each message.
 INGEST_ERRORS_MAX: Final = 20
@@ -985,8 +1027,9 @@ INGEST_COUNTERS_MAX: Final = 5_000
 #: The log names a reason for refused rows again after this time, and has at most this many such lines in a minute.
 INGEST_LOG_REPEAT_S: Final = 600
 INGEST_LOG_LINES_PER_MINUTE: Final = 20
-#: Line protocol: the lines of one request, and its separators of one kind, each of which takes about 100 bytes.
+#: The lines of one request in line protocol.
 INGEST_LINES_MAX: Final = 500_000
+#: The separators of one kind in a request, each of which takes about 100 bytes.
 INGEST_SEPARATORS_MAX: Final = 4_000_000
 #: The batches into which the lines of one measurement are split if they disagree about the types of fields.
 INGEST_TYPE_VARIANTS_MAX: Final = 16
@@ -1001,15 +1044,17 @@ INGEST_SERIES_CACHE_BYTES_MAX: Final = 512 * MIB
 SERIES_CACHE_MISSES_PER_ENTRY_MAX: Final = 4
 #: The encoded labels of a series whose identity is cached.
 INGEST_SERIES_KEY_BYTES_MAX: Final = 8 * KIB
-#: A body that is decoded on the event loop: its bytes, and its lines, tags and fields, tables and columns.
+#: The largest body of an agent that is decoded on the event loop.
 INGEST_INLINE_BODY_BYTES: Final = 16 * KIB
+#: The lines, and the tags and fields, of a body that is decoded on the event loop.
 INGEST_FEW_LINES_MAX: Final = 100
 INGEST_FEW_VALUES_MAX: Final = 1_000
+#: The tables and the columns of a body that is decoded on the event loop.
 INGEST_FEW_TABLES_MAX: Final = 16
 INGEST_FEW_COLUMNS_MAX: Final = 300
-#: The largest body of log records whose decoder is tried on the event loop, and the work that it announces for each
-#: byte of memory that it takes.
+#: The largest body of log records whose decoder is tried on the event loop.
 INGEST_INLINE_LOGS_BYTES: Final = 24 * KIB
+#: The work that a decoder announces for each byte of memory that it takes.
 INGEST_BUILT_BYTE_NS: Final = 4
 #: The memory of a decoded request of remote write or OTLP whose few records may be written as tuples.
 INGEST_TUPLES_BYTES_MAX: Final = 512 * KIB
@@ -1031,10 +1076,11 @@ INGEST_PARSE_CHUNK_BYTES: Final = 64 * KIB
 INGEST_MESSAGE_FIELDS_MAX: Final = 2_000_000
 #: The records of a request that are refused alone for their memory. Finding that out can take a second for each.
 INGEST_OVERSIZED_RECORDS_MAX: Final = 3
-#: The nesting of a log record that a shipper sends as JSON, and the dotted name of an object that is still flattened.
+#: The nesting of a log record that a shipper sends as JSON.
 LOG_RECORD_DEPTH_MAX: Final = 64
+#: The longest dotted name of an object that is still flattened.
 LOG_FLAT_PREFIX_CHARS_MAX: Final = 128
-#: The bytes of such records that are parsed and converted together, if the node has the memory.
+#: The bytes of a shipper's records that are parsed and converted together, if the node has the memory.
 LOG_PARSE_CHUNK_BYTES: Final = 256 * KIB
 #: The beginning of a plain line in which its time and its level are looked for.
 LOG_HEAD_CHARS_MAX: Final = 256
@@ -1047,8 +1093,9 @@ LOG_BODY_CHUNK_RECORDS: Final = 256
 FILTER_PATH_CHARS_MAX: Final = 512
 #: How far the time in the body of a shipper's record may be ahead of its arrival, and still become the record's time.
 LOG_BODY_TIME_AHEAD_S: Final = 5
-#: Elasticsearch's ``_bulk``: the line of an action, and the items of a reply that is encoded on the event loop.
+#: The longest line of an action.
 BULK_ACTION_BYTES_MAX: Final = 64 * KIB
+#: The items of a reply to ``_bulk`` that is encoded on the event loop.
 BULK_INLINE_ITEMS_MAX: Final = 10_000
 #: The bytes at the start of a client's connection that are kept, to recognize a protocol that is not served.
 CLIENT_FIRST_BYTES: Final = 16
@@ -1056,31 +1103,38 @@ CLIENT_FIRST_BYTES: Final = 16
 PROTOBUF_DEPTH_MAX: Final = 100
 #: The chunks of a body in Snappy's framing format. A full chunk holds 64 KiB.
 INGEST_SNAPPY_CHUNKS_MAX: Final = 100_000
-#: Prometheus' remote read: the decompressed request, and its matchers, each of which may take a statement.
+#: The largest request of remote read, after decompression.
 REMOTE_READ_REQUEST_BYTES_MAX: Final = MIB
+#: The matchers of a request, each of which may take a statement.
 REMOTE_READ_MATCHERS_MAX: Final = 256
 #: The distinct values of a label that are tested against a regular expression.
 REMOTE_READ_VALUES_MAX: Final = 200_000
 #: The conditions that narrow the search for a label's values, unless it finds too many with them.
 REMOTE_READ_NARROWING_MAX: Final = 8
-#: The response is one message, for which a sample takes about 100 bytes while it is built.
+#: The response to a remote read is one message, for which a sample takes about 100 bytes while it is built.
 REMOTE_READ_SAMPLES_MAX: Final = 5_000_000
+#: The series of a response and the bytes of their labels. The response is one message, which is built in memory.
 REMOTE_READ_SERIES_MAX: Final = 200_000
 REMOTE_READ_LABEL_BYTES_MAX: Final = 64 * MIB
 #: The responses that a node builds at the same time. Further requests wait.
 REMOTE_READS_MAX: Final = 4
-#: Prometheus' HTTP API: the bytes of a form, the parameters of a request, and the selectors of a list of labels.
+#: The largest form in the body of a request.
 PROMQL_API_FORM_BYTES_MAX: Final = MIB
+#: The parameters of a request.
 PROMQL_API_PARAMETERS_MAX: Final = 1_000
+#: The selectors of a request for a list of labels.
 PROMQL_API_SELECTORS_MAX: Final = 100
 #: The steps of a range query after its first. This is Prometheus' limit.
 PROMQL_API_POINTS_MAX: Final = 11_000
-#: The points that are printed on the event loop, and at once on a thread. A series counts as some points itself.
+#: The points that Prometheus' API prints on the event loop.
 PROMQL_API_INLINE_POINTS: Final = 4_000
+#: The points that are printed at once on a thread.
 PROMQL_API_SLICE_POINTS: Final = 50_000
+#: Printing the labels of a series counts as this many points.
 PROMQL_API_SERIES_POINTS: Final = 16
-#: The bytes of the rows of a list that are converted at once, and the rows if Python converts each of them.
+#: The bytes of the rows of a list that Prometheus' API converts at once.
 PROMQL_API_SLICE_BYTES: Final = MIB
+#: The rows of a list that are converted at once, if Python converts each of them.
 PROMQL_API_SLICE_PYTHON_ROWS: Final = 512
 #: The memory that every request of the API reserves for its statements and for one slice.
 PROMQL_API_CALL_BYTES: Final = 2 * MIB
@@ -1089,8 +1143,9 @@ UNSIZED_REPLY_MEMORY_BYTES: Final = 64 * MIB
 UNSIZED_REPLIES_MIN: Final = 8
 #: A reply that has found no memory waits for at least its pool divided by this, and is then built again.
 REBUILT_REPLY_MEMORY_FRACTION: Final = 4
-#: The bytes of a form that is parsed, and of a reply that is compressed, on the event loop.
+#: The largest form that is parsed on the event loop.
 PROMQL_API_INLINE_FORM_BYTES: Final = 4 * KIB
+#: The largest reply of Prometheus' API that is compressed on the event loop.
 PROMQL_API_INLINE_REPLY_BYTES: Final = 96 * KIB
 #: A shorter reply is not compressed.
 PROMQL_API_GZIP_BYTES_MIN: Final = KIB
@@ -1108,8 +1163,9 @@ PROMETHEUS_IMPORT_WRITE_BYTES: Final = 512 * KIB
 #: It sends a request so often, with pauses that double from one second.
 PROMETHEUS_IMPORT_ATTEMPTS_MAX: Final = 8
 PROMETHEUS_IMPORT_TIMEOUT_S: Final = 300.0
-#: The rows that ``cratepy import-postgres`` copies and compares at a time, and how often it reports on a long batch.
+#: The rows that ``cratepy import-postgres`` copies and compares at a time.
 POSTGRES_IMPORT_BATCH_ROWS: Final = 250_000
+#: How often the progress of a long batch is reported.
 POSTGRES_IMPORT_PROGRESS_S: Final = 10.0
 
 # --- storage ---------------------------------------------------------------------------------------------------------
@@ -1117,6 +1173,7 @@ POSTGRES_IMPORT_PROGRESS_S: Final = 10.0
 WRITE_BUFFER_BYTES_MAX: Final = 512 * MIB
 #: Setting ``translog.flush_threshold_size``; CrateDB's default.
 TRANSLOG_FLUSH_BYTES: Final = 512 * MIB
+#: The largest record of a translog.
 TRANSLOG_RECORD_BYTES_MAX: Final = 256 * MIB
 #: After the first table exists, the modules that only data processing needs are loaded once the node has been idle for
 #: the first duration, and at the latest after the second. Loading them blocks everything else for a tenth of a second.
@@ -1125,11 +1182,13 @@ LOAD_AFTER_QUIET_S: Final = 1.0
 LOAD_AFTER_TABLE_MAX_S: Final = 15.0
 #: Readable client sockets that are served before the event loop handles other work.
 CLIENT_EVENTS_PER_TURN: Final = 16
-#: The same for new connections beside large writes. Those need many turns, which a crowd must not make long.
+#: The new connections that are served in one turn of the event loop beside large writes. Those need many turns, which a
+#: crowd must not make long.
 NEW_CLIENTS_PER_TURN: Final = 2
-#: The connections that are accepted in one turn, those that may wait to be served, and how long they keep their order.
+#: The connections that are accepted in one turn, and those that may wait to be served.
 ACCEPTS_PER_TURN: Final = 64
 ACCEPTED_MAX: Final = 1_024
+#: How long accepted connections that wait to be served keep their order.
 ACCEPTED_IN_ORDER_S: Final = 0.1
 #: After that time, the newest connections are served first, but one in so many is the oldest.
 ACCEPTED_OLDEST_EVERY: Final = 4
@@ -1146,8 +1205,9 @@ GAP_FILL_ROWS_MAX: Final = 2_000_000
 HISTOGRAM_BUCKETS_MAX: Final = 100_000
 #: How long a small scan waits for one that another thread is running, before it runs beside it.
 INTERPRETER_TURN_S: Final = 0.02
-#: How long work keeps a compute thread before it offers that to others, and how long it then waits at most.
+#: How long work keeps a compute thread before it offers that to others.
 TURN_S: Final = 0.02
+#: How long work waits at most after it has offered its compute thread to others.
 TURN_PAUSE_S_MAX: Final = 1.0
 #: A longer turn counts as this long, so that its user is not last in line for as long again.
 TURN_CHARGED_S_MAX: Final = 1.0
@@ -1211,8 +1271,9 @@ BALANCE_TIME_SHARE: Final = 0.5
 #: How long a relocating primary may block writes, and how long it waits for writes in flight before the handover.
 HANDOVER_S: Final = 2.0
 HANDOVER_DRAIN_S: Final = 0.5
+#: How often the handover of a primary checks whether it can go on.
 HANDOVER_POLL_S: Final = 0.002
-#: How often a node checks its disk usage, and how often it checks for shard copies that are no longer needed.
+#: How often a node checks its disk usage.
 DISK_WATCH_S: Final = 2.0
 #: Before a node reports a higher watermark, it waits this long for the cold caches of other processes to give their
 #: space back. It waits again while the free space grows, up to this many times.
@@ -1220,6 +1281,7 @@ DISK_YIELD_WAIT_S: Final = 0.75
 DISK_YIELD_WAITS_MAX: Final = 10
 #: After a node has joined a cluster with cold partitions, it waits this long for the processes that are still starting.
 DISK_YIELD_START_S: Final = 15.0
+#: How often a node checks for shard copies that are no longer needed.
 LEFTOVERS_WATCH_S: Final = 1.0
 #: The shortest pause between two checks whether a shard has lost its primary, so that this node searches its disk.
 FOUND_COPIES_WATCH_S: Final = 0.5
@@ -1269,8 +1331,9 @@ MANIFEST_BYTES_MAX: Final = 64 * MIB
 SHARD_BUFFER_BYTES_MAX: Final = 128 * MIB
 #: The least buffer that a shard gets, however many shards there are.
 SHARD_BUFFER_BYTES_MIN: Final = 1 * MIB
-#: A refresh builds a segment if the buffer has more rows than this, or if it was first refreshed this long ago.
+#: A refresh builds a segment if the buffer has more rows than this.
 REFRESHED_BUFFER_ROWS_MAX: Final = 262_144
+#: A refresh builds a segment if the buffer was first refreshed this long ago.
 REFRESHED_BUFFER_AGE_S: Final = 300.0
 #: Buffered lines of logs that are enough for a segment wait this long for more, which gives a bulk load large segments.
 UNINDEXED_LINES_S: Final = 5.0
@@ -1279,9 +1342,9 @@ UNINDEXED_LINES_S: Final = 5.0
 HEAD_ROWS_MIN: Final = 524_288
 HEAD_ROWS_MAX: Final = 6_291_456
 HEAD_AGE_S: Final = 7_200.0
-#: The quota of a write buffer with a head, however few there are. The head is full at this share of its quota, so that
-#: it is written in the background before a writer has to wait for that.
+#: The quota of a write buffer with a head, however few such buffers there are.
 HEAD_BYTES_MAX: Final = 256 * MIB
+#: A head is full at this share of its quota, so that it is written in the background before a writer has to wait.
 HEAD_FULL_SHARE: Final = 0.8
 #: The share of its quota that one batch may add to a head as NULLs, in columns that the rows before it lack. A batch
 #: that would add more is buffered as ordinary rows.
@@ -1324,8 +1387,9 @@ MERGED_RUNS_MAX: Final = 64
 #: The numbers, or the strings, in a page of a segment's directory of series. A page is the least that is read.
 DIRECTORY_PAGE_NUMBERS: Final = 4_096
 DIRECTORY_PAGE_STRINGS: Final = 512
-#: A directory leaves out a column whose distinct values are larger, and an object column with more labels.
+#: A directory leaves out a column whose distinct values are larger.
 DIRECTORY_VALUE_BYTES_MAX: Final = 256 * MIB
+#: A directory of series leaves out an object column with more labels.
 DIRECTORY_LABELS_MAX: Final = 4_096
 #: A segment gets a directory if its stretches have this many rows on average, or the second number if it has labels.
 DIRECTORY_ROWS_MIN: Final = 16
@@ -1346,7 +1410,7 @@ FILTER_ROWS_PER_PROBE: Final = 256
 WORD_FILTER_SLICE_ROWS: Final = 8_192
 #: A filter of words takes no further block once it has this many entries. Building it takes 20 bytes for each.
 WORD_FILTER_ENTRIES_MAX: Final = 4_000_000
-#: The words of one term that are looked up in such a filter. In a cold partition, each may cost a request.
+#: The words of one term that are looked up in a filter of words. In a cold partition, each may cost a request.
 WORD_FILTER_PROBES_MAX: Final = 4
 #: The rows that a scan tests for one term of a search before it lets the statement be cancelled.
 TERM_TEST_ROWS_MAX: Final = 2_000_000
@@ -1378,12 +1442,13 @@ MAINTENANCE_RETRY_S: Final = 5.0
 #: The wait after an error in building a segment. It doubles with each further error, up to the maximum.
 BUILD_RETRY_FIRST_S: Final = 1.0
 BUILD_RETRY_S_MAX: Final = 60.0
-#: The copies with such errors that a node reports to the others.
+#: The copies that cannot build a segment, and that a node reports to the others.
 BUILD_PROBLEMS_REPORTED_MAX: Final = 1_000
 #: How often a node repeats that report, and how long the others keep one that is not repeated.
 BUILD_PROBLEMS_REPEAT_S: Final = 2.0
 BUILD_PROBLEMS_KEPT_S: Final = 15.0
-#: Bytes of rows that a replica buffers after such an error before it fails. Normally its primary stops writes earlier.
+#: The bytes of rows that a replica buffers after an error in building a segment, before it fails. Normally its primary
+#: stops writes earlier.
 STUCK_REPLICA_BYTES_MAX: Final = 512 * MIB
 #: Segments with up to this many rows are built one at a time across all shards. Each build holds the GIL for a few
 #: milliseconds, and the more threads compete for it, the longer the event loop waits.
@@ -1396,8 +1461,9 @@ FILE_SIZES_FRESH_S: Final = 1.0
 #: How often a shard copy is scrubbed, and the delay between opening it and its first scrub.
 SCRUB_INTERVAL_S: Final = 24 * 3_600.0
 SCRUB_FIRST_S: Final = 600.0
-#: The read rate of a node's scrubbing, and the size of one read.
+#: The read rate of a node's scrubbing.
 SCRUB_BYTES_PER_S: Final = 20 * MIB
+#: The size of one read of a scrub.
 SCRUB_CHUNK_BYTES: Final = 1 * MIB
 #: If a translog fsync takes this long while others wait, another thread starts syncing; and the most such threads.
 COMMIT_PATIENCE_S: Final = 0.005
@@ -1447,9 +1513,9 @@ REPOSITORY_CLAIM_LOOK_S: Final = 1.0
 #: Shards of a snapshot that are uploaded concurrently, and the attempts for one shard across nodes.
 SNAPSHOT_SHARDS_IN_FLIGHT: Final = 16
 SNAPSHOT_SHARD_ATTEMPTS: Final = 5
-#: How long a node may hold the master's status request for a shard, and how long a snapshot waits for a missing
-#: primary.
+#: How long a node may hold the master's request for the status of a shard's snapshot.
 SNAPSHOT_WORD_S: Final = 10.0
+#: How long a snapshot waits for a missing primary.
 SNAPSHOT_PRIMARY_WAIT_S: Final = 30.0
 #: How long nodes may take to say whether they can use a new repository.
 REPOSITORY_VERIFY_S: Final = 60.0
@@ -1460,7 +1526,7 @@ RESTORE_LOOK_S: Final = 5.0
 SNAPSHOT_RETRY_S: Final = 1.0
 #: How long one step of a snapshot, restore or verification waits for a repository that is unavailable.
 REPOSITORY_OUTAGE_S: Final = 900.0
-#: The shortest and the longest pause between two attempts at such a step.
+#: The shortest and the longest pause between two attempts to reach a repository during its outage.
 REPOSITORY_OUTAGE_PAUSE_MIN_S: Final = 0.5
 REPOSITORY_OUTAGE_PAUSE_MAX_S: Final = 10.0
 #: The shortest and the longest pause before a postponed cleanup is tried again. The master also looks for cleanups that
@@ -1473,8 +1539,9 @@ UNRELEASED_CLAIMS_MAX: Final = 16
 VERIFICATION_FAILURES_MAX: Final = 100
 #: The results that a node keeps in memory because their repositories cannot be written to.
 VERIFICATIONS_REMEMBERED: Final = 1_000
-#: The snapshot policies of a cluster, and the length of a policy's name, which is part of its snapshots' names.
+#: The snapshot policies of a cluster.
 SNAPSHOT_POLICIES_MAX: Final = 100
+#: The length of a policy's name, which is part of its snapshots' names.
 SNAPSHOT_POLICY_NAME_CHARS_MAX: Final = 64
 #: The delay before a policy repeats failed work. It doubles with every further failure, up to the maximum.
 SNAPSHOT_POLICY_RETRY_FIRST_MS: Final = 10_000
@@ -1501,8 +1568,9 @@ REPOSITORY_ADOPTION_RETRY_S: Final = 10.0
 SUBSCRIPTION_LAG_WARNING_MS: Final = 60_000
 #: How long a failed snapshot is reported if no other follows it.
 SNAPSHOT_FAILURE_WARNING_MS: Final = 24 * 3_600_000
-#: The default of ``cluster.backups.warn_after``, and how often the master looks whether the cluster has data.
+#: The default of ``cluster.backups.warn_after``.
 NO_BACKUP_WARNING_MS: Final = 2 * 24 * 3_600_000
+#: How often the master looks whether the cluster has data.
 DATA_AGE_LOOK_S: Final = 60.0
 
 # --- cluster ---------------------------------------------------------------------------------------------------------
@@ -1538,12 +1606,14 @@ DISCOVERY_PEERS_MAX: Final = 1_000
 #: The nodes that every node stays connected to, and how long a node without a master waits before it doubles them.
 DISCOVERY_CONTACTS: Final = 5
 DISCOVERY_WIDEN_S: Final = 3.0
-#: The timeout of a seed provider, and the first and the longest delay before a failed external provider is retried.
+#: The timeout of a seed provider.
 SEED_PROVIDER_TIMEOUT_S: Final = 5.0
+#: The first and the longest delay before a failed external provider is retried.
 SEED_RETRY_FIRST_S: Final = 1.0
 SEED_RETRY_MAX_S: Final = 15.0
-#: How long a response from EC2, which rate-limits requests, is cached; and how many of its pages are read.
+#: How long a response from EC2, which rate-limits requests, is cached.
 SEED_EC2_FRESH_S: Final = 10.0
+#: The pages of a response that are read.
 SEED_EC2_PAGES_MAX: Final = 20
 #: Events waiting for the coordination core of a node; more means that it is stuck.
 COORDINATION_QUEUE_MAX: Final = 20_000
@@ -1625,6 +1695,7 @@ UNFILLED_TABLE_RETRY_S: Final = 0.2
 
 #: Longer patterns are refused. Compiling takes a microsecond or more per character and cannot be interrupted.
 REGEX_PATTERN_CHARS_MAX: Final = 32_768
+#: Longer patterns are refused, because compiling one cannot be interrupted.
 LIKE_PATTERN_CHARS_MAX: Final = MIB
 #: Items of a regular expression when its counted repetitions are written out, as the compiler does: 300 bytes each.
 REGEX_EXPANDED_ITEMS_MAX: Final = 100_000
@@ -1658,9 +1729,9 @@ CHANGE_PAGE_ROWS: Final = 65_536
 CHANGE_PAGE_BYTES: Final = 4 * MIB
 #: Pages that the mirrors of a node fetch and write at the same time, for resizes and for each subscription.
 MIRROR_PAGES_IN_FLIGHT: Final = 4
-#: How often a mirror that has caught up polls for changes. The interval grows if a node's mirrors would exceed the
-#: rate.
+#: How often a mirror that has caught up polls for changes.
 MIRROR_POLL_S: Final = 0.25
+#: The mirrors of a node poll less often if together they would exceed this rate.
 MIRROR_POLLS_PER_S: Final = 100
 #: The first and the longest delay after a mirror's error. A mirror retries for as long as it exists.
 MIRROR_RETRY_FIRST_S: Final = 0.02
@@ -1669,6 +1740,7 @@ MIRROR_RETRY_MAX_S: Final = 2.0
 MIRROR_CHECKPOINT_S: Final = 5.0
 #: How long a resize may seal a table. Writes then resume for at least as long before the next attempt.
 RESIZE_SEAL_S: Final = 5.0
+#: How often a resize may try to seal its table.
 RESIZE_SEALS_MAX: Final = 20
 #: How often a change of the schema asks a node whether its earlier writes to the table have ended.
 EARLIER_WRITES_POLL_S: Final = 0.02
@@ -1688,16 +1760,19 @@ KEY_UPDATE_BYTES_MAX: Final = 1 * MIB
 RESIZE_TERM_GAP: Final = 1_000
 #: The number of resizes after which a running statement or a reconnecting subscriber can still find its table.
 FORMER_IDENTITIES_KEPT: Final = 32
-#: How often a subscriber's master polls for new tables, partitions and columns; and the connect and request timeouts.
+#: How often a subscriber's master polls for new tables, partitions and columns.
 PUBLISHER_WATCH_S: Final = 1.0
+#: The time for connecting to a publisher, and for one request to it.
 PUBLISHER_CONNECT_S: Final = 10.0
 PUBLISHER_REQUEST_S: Final = 60.0
 
-#: The default of ``cluster.cold.cache_size``. The cache also takes at most one part in this many of its disk.
+#: The default of ``cluster.cold.cache_size``.
 COLD_CACHE_BYTES: Final = 10 * 1024 * MIB
+#: The cache takes at most one part in this many of its disk.
 COLD_CACHE_DISK_PARTS: Final = 10
-#: How often the cache yields to the watermarks, and after how many such sweeps an unused entry counts as idle.
+#: How often the cache yields to the watermarks.
 COLD_SWEEP_S: Final = 0.5
+#: An entry counts as idle once it has been unused for this many sweeps of the cache.
 COLD_IDLE_SWEEPS: Final = 20
 #: The memory for ranges of cold files that the disk has no room for. It is also at most one part in this many of all.
 COLD_RANGES_MEMORY_BYTES_MAX: Final = 64 * MIB
@@ -1719,8 +1794,9 @@ COLD_GAP_PARTS: Final = 4
 COLD_READ_AHEAD_BYTES_MAX: Final = 32 * MIB
 #: How often a range is requested while its bytes do not match their checksum.
 COLD_READ_ATTEMPTS: Final = 3
-#: A read fails when its repository has answered nothing for this long. Later ones wait briefly, until it answers.
+#: A read of a cold partition fails when its repository has answered nothing for this long.
 COLD_SILENCE_S: Final = 20.0
+#: Once a repository has fallen silent, reads wait only this long, until it answers again.
 COLD_STALLED_WAIT_S: Final = 0.5
 #: The compute threads that may be added in place of those that wait for a repository.
 COLD_WAITING_THREADS_MAX: Final = 64
@@ -1781,8 +1857,9 @@ RETENTION_LOG_ENTRIES_MAX: Final = 20
 
 #: How often a node looks for materialized views that are due, and for refreshes that were interrupted.
 VIEW_WATCH_S: Final = 0.5
-#: The scheduled refreshes that run in the cluster at the same time in short turns, and the length of such a turn.
+#: The scheduled refreshes that run in the cluster at the same time in short turns.
 VIEW_SHORT_TURNS_MAX: Final = 2
+#: The length of a short turn of a scheduled refresh.
 VIEW_SHORT_TURN_MS: Final = 5_000
 #: The longer ones that run at the same time, in all and for the views of one owner.
 VIEW_LONG_TURNS_MAX: Final = 4
@@ -1824,6 +1901,7 @@ JSONB_PLAIN_EXPONENT_MAX: Final = 400
 #: What a statement keeps in memory between two of its steps: the rows that a MERGE changes, the RETURNING of a WITH.
 STEP_ROWS_MAX: Final = 100_000
 STEP_BYTES_MAX: Final = 16 * MIB
+#: The savepoints of one transaction block.
 SAVEPOINTS_MAX: Final = 100_000
 #: How often a node looks for temporary tables whose session has ended.
 TEMPORARY_SWEEP_S: Final = 1.0
@@ -1850,10 +1928,12 @@ COMPOSITE_ATTRIBUTES_MAX: Final = 1_600
 COMPOSITE_DEPTH_MAX: Final = 6
 #: The time for a function's process to import its libraries. It has a low priority, so a busy machine delays it a lot.
 FUNCTION_START_S: Final = 120.0
-#: For a user-defined function: the time for one batch, the memory of its process, and the size of its result.
+#: The time that a user-defined function may take for one batch, and the memory of its process.
 FUNCTION_CALL_S: Final = 10.0
 FUNCTION_MEMORY_BYTES: Final = 512 * MIB
+#: The largest result of a user-defined function for one batch.
 FUNCTION_RESULT_BYTES_MAX: Final = 64 * MIB
+#: The longest source text of a user-defined function.
 FUNCTION_SOURCE_CHARS_MAX: Final = 64 * KIB
 #: Concurrently working UDF processes (as many again may be idle), and how long one process is reused.
 FUNCTION_PROCESSES_MAX: Final = 4
@@ -1865,12 +1945,14 @@ FUNCTION_POLL_S: Final = 0.02
 
 #: Rows that a query samples to infer the types of a file, unless it specifies another number.
 FILE_SAMPLE_ROWS: Final = 20_000
-#: Columns of a file. An object with more levels or keys than these gets no declared sub-columns.
+#: The columns of a file.
 FILE_COLUMNS_MAX: Final = 10_000
+#: An object with more levels or keys than these gets no declared sub-columns.
 FILE_DEPTH_MAX: Final = 16
 FILE_OBJECT_KEYS_MAX: Final = 200
-#: Warnings about skipped rows in one statement (and likewise notices about files), and the length of each.
+#: The warnings about skipped rows in one statement, and likewise its notices about files.
 FILE_WARNINGS_MAX: Final = 20
+#: The length of a warning about a skipped row.
 FILE_WARNING_CHARACTERS_MAX: Final = 1_000
 #: Distinct calls of read_csv and similar functions in one statement, and how many of them a node caches.
 FILE_CALLS_MAX: Final = 64
@@ -1882,11 +1964,13 @@ LOG_HEADER_LINES_MAX: Final = 5
 LOG_RECORD_LINES_MAX: Final = 10_000
 #: Rows of a Parquet file that a query takes at once.
 FILE_BATCH_ROWS: Final = 65_536
+#: The bytes that are gathered for one row group of a Parquet file.
 PARQUET_ROW_GROUP_BYTES: Final = 16 * MIB
 #: Threads that wait for files and servers, on behalf of queries.
 EXTERNAL_THREADS_MAX: Final = 16
 #: The timeout for connecting to another server, and for each chunk of a file read from it.
 REMOTE_TIMEOUT_S: Final = 30.0
+#: The redirects that the request for a file follows.
 REDIRECTS_MAX: Final = 5
 #: Connections that one object store has open through its proxy, and the bytes that the proxy copies at a time.
 STORE_CONNECTIONS_MAX: Final = 256
@@ -1917,8 +2001,9 @@ PROMQL_CHUNK_SAMPLES: Final = 262_144
 PROMQL_CHUNK_SERIES: Final = 16_384
 #: The values of a label that label_replace or label_join makes, over all series.
 PROMQL_LABEL_BYTES_MAX: Final = 256 * MIB
-#: The template of an alert: the length of its text and of its result, and the nesting of its blocks and parentheses.
+#: The length of an alert's template, and of its result.
 ALERT_TEMPLATE_CHARS_MAX: Final = 64 * KIB
+#: The nesting of a template's blocks and parentheses.
 ALERT_TEMPLATE_DEPTH_MAX: Final = 50
 #: The steps of one expansion, of about two microseconds each, and its calls of ``query``.
 ALERT_TEMPLATE_STEPS_MAX: Final = 50_000
@@ -1926,8 +2011,9 @@ ALERT_TEMPLATE_QUERIES_MAX: Final = 32
 #: The steps that a regular expression counts as, and its length with the replacement, times that of its text.
 ALERT_TEMPLATE_PATTERN_STEPS: Final = 200
 ALERT_TEMPLATE_PATTERN_WORK_MAX: Final = MIB
-#: A rule file of Prometheus: its size, also with its aliases written out, and the nesting of its values.
+#: The size of a rule file of Prometheus, also with its aliases written out.
 RULE_FILE_BYTES_MAX: Final = 16 * MIB
+#: The nesting of the values in a rule file.
 RULE_FILE_DEPTH_MAX: Final = 50
 #: How long ``cratepy rules`` waits for the answer to one statement.
 RULE_FILE_TIMEOUT_S: Final = 120.0
@@ -1967,6 +2053,7 @@ RANGE_ALTERNATIVES_MAX: Final = 64
 REPORTED_STATEMENT_CHARS_MAX: Final = 2_000
 #: Tokens of a statement that are searched for secrets one by one. Beyond them, a secret masks all that follows it.
 MASKED_TOKENS_MAX: Final = 1_000
+#: The length of the header ``traceparent``.
 TRACEPARENT_CHARS_MAX: Final = 64
 #: The timeout of one request to the trace collector.
 TRACES_TIMEOUT_S: Final = 2
@@ -1995,8 +2082,9 @@ UPLOAD_PREVIEW_ROWS: Final = 10
 UPLOAD_TABLE_WAIT_S: Final = 5.0
 #: The number of statements in the shell's history.
 SHELL_HISTORY_MAX: Final = 1_000
-#: The delay after which the command line shows the progress of a long operation, and how often it updates it.
+#: The delay after which the progress of a long operation is shown.
 PROGRESS_AFTER_S: Final = 2.0
+#: How often the command line updates the progress of a long operation.
 PROGRESS_INTERVAL_S: Final = 0.5
 
 # --- the Python interface --------------------------------------------------------------------------------------------
@@ -2108,10 +2196,11 @@ TOP_K_PEER_VALUES_MIN: Final = 2_048
 #: The largest LIMIT for which a scan looks for its leading rows itself, and the most groups that a block may have if
 #: it looks for the first row of each.
 LEADING_ROWS_MAX: Final = 1_000
-#: The largest LIMIT for which a query reads the local partitions before it asks for the cold ones, and the bytes of
-#: the rows that it keeps meanwhile. A larger result is streamed from all partitions.
+#: The largest LIMIT for which a query reads the local partitions before it asks for the cold ones.
 LOCAL_FIRST_ROWS_MAX: Final = 100_000
+#: The bytes of the rows that a query keeps between its rounds. A larger result is streamed from all partitions.
 PARTITION_ROUNDS_BYTES_MAX: Final = 64 * MIB
+#: The largest LIMIT for which a grouping keeps only its leading groups.
 LEADING_GROUPS_MAX: Final = 16_384
 #: A runtime filter is a byte table if its keys span at most this range, and a sorted list otherwise.
 JOIN_FILTER_SPAN_MAX: Final = 32 * MIB
@@ -2162,6 +2251,7 @@ PATH_COMBINATIONS_MAX: Final = 256
 DECODED_FILES_MAX: Final = 1_024
 #: Larger batches are sent uncompressed, because the receiver decompresses on the event loop.
 COMPRESSED_BATCH_BYTES_MAX: Final = 2 * MIB
-#: The rows that a loop over a result converts to Python values at a time, and the default size of ``batches``.
+#: The rows that a loop over a result converts to Python values at a time.
 LIBRARY_ITERATED_ROWS: Final = 4_096
+#: The default size of ``batches``.
 LIBRARY_BATCH_ROWS: Final = 100_000
