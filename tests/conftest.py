@@ -19,11 +19,11 @@ import pytest
 from hypothesis import HealthCheck, given, settings, strategies
 from hypothesis.internal.conjecture import providers
 
-from cratepy import limits
 from cratepy.runtime import portability
 from harness.fork_server import USUAL_MODULES, ForkServers
 from harness.processes import Node
 from tests import effort
+from tests.named_limits import limits
 
 pytest_plugins = ["tests.scheduling"]
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-from cratepy import limits
+from tests.named_limits import limits
 
 ROOT = Path(__file__).parents[1]
 LINE_LENGTH_MAX = 120

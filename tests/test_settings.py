@@ -6,7 +6,6 @@ from typing import Any
 
 import pytest
 
-from cratepy import limits
 from cratepy.cluster.allocation.gateway import GatewayOptions
 from cratepy.cluster.coordination.settings import CoordinationSettings
 from cratepy.errors import SQLParseError
@@ -24,6 +23,7 @@ from cratepy.server.cli import main
 from cratepy.server.cli.commands.settings_list import all_settings
 from cratepy.sql.analyze.admin.settings import table_setting
 from cratepy.statements.session.session_settings import SessionSettings
+from tests.named_limits import limits
 
 
 def with_default(scope: SettingScope) -> Any:

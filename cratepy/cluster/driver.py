@@ -71,6 +71,13 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.support.records import dataclass
 
 logger = logging.getLogger(__name__)
+
+#: Events waiting for the coordination core of a node; more means that it is stuck.
+COORDINATION_QUEUE_MAX: Final = 20_000
+#: Coordination messages that are buffered from a peer while this node is still connecting to it.
+COORDINATION_HELD_MAX: Final = 64
+#: The delay between attempts to write the cluster state to a full disk.
+STATE_LOG_RETRY_S: Final = 0.5
 ACTION: Final = "cluster/coordination"
 LEAVE_ACTION: Final = "cluster/leave"
 
@@ -178,7 +185,7 @@ class Driver:
 
         Packets are dropped if the queue is full, as on a network.
         """
-        if len(self._events) >= limits.COORDINATION_QUEUE_MAX and isinstance(event, QueuedPacket):
+        if len(self._events) >= COORDINATION_QUEUE_MAX and isinstance(event, QueuedPacket):
             return
         self._events.append(event)
         self._advance()
@@ -211,7 +218,7 @@ class Driver:
             self._post_packet(arrived)
             return
         held = self._held.setdefault(source, [])
-        if len(held) < limits.COORDINATION_HELD_MAX:
+        if len(held) < COORDINATION_HELD_MAX:
             held.append(arrived)
         self._transport.retry_now(source)
 
@@ -387,7 +394,7 @@ class Driver:
                     "part in changes of tables, settings and nodes until there is space",
                     failure,
                 )
-            self._unsaved, self._retry_at = (term, state), trio.current_time() + limits.STATE_LOG_RETRY_S
+            self._unsaved, self._retry_at = (term, state), trio.current_time() + STATE_LOG_RETRY_S
             self._set_alarm()
             return
         if failure is not None:

@@ -11,10 +11,15 @@ election a majority answers, and statements go on waiting for the new master.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from typing import Final
 
 from cratepy import limits
 from cratepy.cluster.transport.transport import Transport
 from cratepy.runtime.background import Task, TaskSupervisor
+
+#: A node without a master closes its connection to a peer that has not answered a ping for this long. Pings begin when
+#: the lease ends, so the node knows less than five seconds after its last contact with the master that it is cut off.
+SILENT_PEER_S: Final = 2.5
 
 
 class IsolationMonitor:
@@ -59,7 +64,7 @@ class IsolationMonitor:
         self._without_lease_s = self._without_lease_s + limits.ISOLATION_WATCH_S if is_in_doubt else 0.0
         for node_id in self._transport.connected_peers if is_in_doubt else ():
             silent_s = self._transport.ping(node_id) * limits.ISOLATION_WATCH_S
-            if is_masterless and silent_s >= limits.SILENT_PEER_S:
+            if is_masterless and silent_s >= SILENT_PEER_S:
                 self._transport.disconnect(node_id, f"it answered no ping for {silent_s:g} s")
         if self.is_cut_off:
             self._on_cut_off()

@@ -1,7 +1,7 @@
 """Tracks a node's lease: the time until which its shards cannot have been reassigned without its knowledge.
 
 The lease is computed from the send times of the answered checks between master and followers. A shard gets a new
-primary only after the old primary's node has been silent for longer than ``limits.LEASE_S``: a master removes a
+primary only after the old primary's node has been silent for longer than ``LEASE_S``: a master removes a
 follower after three unanswered checks, and followers do not look for a new master any sooner. So a node that recently
 reached its master, or a master that recently reached a majority, may serve reads by key without contacting another
 node.
@@ -17,9 +17,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping
-from typing import Literal, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from cratepy import limits
+
+#: The unanswered checks and publications for each peer whose send times a lease keeps. Older replies do not renew it.
+LEASE_REQUESTS_MAX: Final = 64
 
 
 class Request(NamedTuple):
@@ -50,7 +53,7 @@ class Lease:
         """Record when a request is first sent to the node."""
         unanswered = self._sent_at.setdefault(node_id, {})
         unanswered.setdefault(request, now)
-        if len(unanswered) > limits.LEASE_REQUESTS_MAX:
+        if len(unanswered) > LEASE_REQUESTS_MAX:
             del unanswered[next(iter(unanswered))]
 
     def record_reply(self, node_id: str, request: Request, *, age_s: float = 0.0) -> None:

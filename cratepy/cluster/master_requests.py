@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable
-from typing import Protocol
+from typing import Final, Protocol
 
 import msgspec
 import trio
@@ -34,6 +34,13 @@ from cratepy.model.cluster.commands import Command
 from cratepy.model.cluster.state import ClusterState
 
 logger = logging.getLogger(__name__)
+
+#: How long a change whose reply was lost is retried while there is no master. After that its outcome is unknown.
+LOST_ANSWER_PATIENCE_S: Final = 3.0
+#: How long it may take to elect a new master after the current one is asked to step down.
+STEP_DOWN_TIMEOUT_S: Final = 5.0
+#: A master that has not stepped down after this time is asked again. It may have missed the request between two terms.
+STEP_DOWN_PATIENCE_S: Final = 0.5
 replace = msgspec.structs.replace
 SUBMIT_ACTION = "cluster/submit"
 #: The action for resubmitting a change whose reply was lost. Masters of earlier versions, which would apply the change
@@ -165,7 +172,7 @@ class MasterRequests:
             if reply.is_lost:
                 change, waits_since = replace(change, is_repeated=True), None
             waits_since = now if waits_since is None else waits_since
-            patience_s = limits.LOST_ANSWER_PATIENCE_S if change.is_repeated else limits.NO_MASTER_PATIENCE_S
+            patience_s = LOST_ANSWER_PATIENCE_S if change.is_repeated else limits.NO_MASTER_PATIENCE_S
             remaining_s = waits_since + patience_s - now
             if remaining_s <= 0:
                 raise outcome_unknown(command) if change.is_repeated else NoMaster(NO_MASTER)
@@ -200,7 +207,7 @@ class MasterRequests:
         """
         while True:
             await self._master.wait_until_none_of(leader_id)
-            with trio.move_on_after(limits.LOST_ANSWER_PATIENCE_S):
+            with trio.move_on_after(LOST_ANSWER_PATIENCE_S):
                 await self._master.wait_until_none_of(None)
             if self._master.id is None:
                 return
@@ -286,17 +293,17 @@ class MasterRequests:
             raise NoMaster(NO_MASTER)
         old = self._master.id
         _check_successor(await self._wait_for(lambda _: True, timeout_s=0), old, successor)
-        with trio.move_on_after(limits.STEP_DOWN_TIMEOUT_S):
+        with trio.move_on_after(STEP_DOWN_TIMEOUT_S):
             while True:
                 if old != successor and old == self._master.id:
                     await self._ask_to_step_down(old, successor)
-                with trio.move_on_after(limits.STEP_DOWN_PATIENCE_S):
+                with trio.move_on_after(STEP_DOWN_PATIENCE_S):
                     new = await self._wait_for_next_master(old, successor)
                     if successor in (None, new):
                         return new
                     old = new
         who = "no other node" if successor is None else f"node {successor}"
-        raise PublicationTimeout(f"{who} has not become master within {limits.STEP_DOWN_TIMEOUT_S:g} s")
+        raise PublicationTimeout(f"{who} has not become master within {STEP_DOWN_TIMEOUT_S:g} s")
 
     async def _wait_for_next_master(self, old: str, successor: str | None) -> str:
         """Wait for a master other than ``old`` and return its id. If ``old`` is the successor, any master will do."""
@@ -314,7 +321,7 @@ class MasterRequests:
             self._on_step_down(master, request)
             return
         try:
-            await self._transport.request(master, STEP_DOWN_ACTION, request, timeout_s=limits.STEP_DOWN_PATIENCE_S)
+            await self._transport.request(master, STEP_DOWN_ACTION, request, timeout_s=STEP_DOWN_PATIENCE_S)
         except (PeerUnavailable, RequestTimeout) as error:
             logger.info("the master did not acknowledge the request to step down: %s", error)
 

@@ -7,12 +7,16 @@ a restart a node still finds the missing voters in the voting configuration, but
 from __future__ import annotations
 
 from operator import attrgetter
+from typing import Final
 
-from cratepy import limits
 from cratepy.model.cluster.machines import is_surplus
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.runtime.clock import Clock
 from cratepy.support.records import dataclass
+
+#: How many departed nodes are remembered, and how long one that does not vote is reported as missing.
+MISSING_NODES_MAX: Final = 100
+MISSING_NODE_KEPT_MS: Final = 24 * 3_600_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,13 +54,13 @@ class MissingNodeTracker:
                 if replaced is not None:
                     departures.remove(replaced)
                     joined.remove(node)
-        self._departures = tuple(departures[-limits.MISSING_NODES_MAX :])
+        self._departures = tuple(departures[-MISSING_NODES_MAX:])
 
     def find_missing(self, state: ClusterState) -> list[MissingNode]:
-        """Return the absent voters, and the other nodes that have left within ``limits.MISSING_NODE_KEPT_MS``."""
+        """Return the absent voters, and the other nodes that have left within ``MISSING_NODE_KEPT_MS``."""
         coordination = state.coordination
         voters = set(coordination.committed_config) - set(coordination.retired)
-        earliest_ms = self._clock.wall_ms() - limits.MISSING_NODE_KEPT_MS
+        earliest_ms = self._clock.wall_ms() - MISSING_NODE_KEPT_MS
         missing = {node_id: MissingNode(node_id) for node_id in sorted(voters)}
         for node, since_ms in self._departures:
             if node.id in voters or since_ms > earliest_ms:

@@ -11,11 +11,14 @@ from typing import Final
 import msgspec
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.cluster.coordination.messages import Message, Publish
 from cratepy.cluster.state.diff import StateDiff
+from cratepy.limits import KIB
 from cratepy.model.cluster.state import ClusterState
 from cratepy.support.decoders import make_msgpack_decoder
+
+#: A published state or diff of at least this size is compressed.
+PUBLICATION_COMPRESSED_BYTES_MIN: Final = 2 * KIB
 
 replace = msgspec.structs.replace
 
@@ -53,7 +56,7 @@ _decode: Final = make_msgpack_decoder(Publish | PublishDiff).decode
 def compress_publication(packet: Publish | PublishDiff, base: ClusterState) -> Packet:
     """Return the packet compressed, or unchanged if it is small. ``base`` is the state that a diff applies to."""
     encoded = msgspec.msgpack.encode(packet)
-    if len(encoded) < limits.PUBLICATION_COMPRESSED_BYTES_MIN:
+    if len(encoded) < PUBLICATION_COMPRESSED_BYTES_MIN:
         return packet
     has_same_voters = False
     if isinstance(packet, PublishDiff):

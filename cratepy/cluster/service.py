@@ -14,6 +14,7 @@ import logging
 import math
 from collections.abc import Callable, Iterable
 from functools import partial
+from typing import Final
 
 import msgspec
 import trio
@@ -47,6 +48,11 @@ from cratepy.runtime.clock import Clock
 from cratepy.storage.io.filesystem import FileSystem
 
 logger = logging.getLogger(__name__)
+
+#: How long a key lookup waits for its node to renew an expired lease.
+LEASE_WAIT_S: Final = 5.0
+#: How long a stopping node tries to notify the master.
+LEAVE_TIMEOUT_S: Final = 1.0
 replace = msgspec.structs.replace
 Applier = Callable[[ClusterState, ClusterState], None]
 NewTablesListener = Callable[[Iterable[TableState], int], None]
@@ -395,7 +401,7 @@ class ClusterService:
 
         A master steps down first.
         """
-        with trio.move_on_after(limits.LEAVE_TIMEOUT_S):
+        with trio.move_on_after(LEAVE_TIMEOUT_S):
             if self._master.id == self.node_id and len(self._state.nodes) > 1:
                 self._post(StepDown())
                 await self._master.wait_until_none_of(None, self.node_id)
@@ -403,7 +409,7 @@ class ClusterService:
             if leader_id is None or leader_id == self.node_id:
                 return
             try:
-                await self.transport.request(leader_id, LEAVE_ACTION, Goodbye(), timeout_s=limits.LEAVE_TIMEOUT_S)
+                await self.transport.request(leader_id, LEAVE_ACTION, Goodbye(), timeout_s=LEAVE_TIMEOUT_S)
             except (Condition, CrateError) as error:
                 logger.info("could not notify the master that this node is leaving: %s", error)
 
@@ -509,7 +515,7 @@ class ClusterService:
         Raise NoMaster if it may not in time, since another node may have newer rows.
         """
         assert self._driver is not None, "shards open only after the driver has applied a state"
-        with trio.move_on_after(limits.LEASE_WAIT_S):
+        with trio.move_on_after(LEASE_WAIT_S):
             while not (self.may_read_by_key or self.is_cut_off):
                 with trio.move_on_after(limits.ISOLATION_WATCH_S):
                     await self._driver.lease_changed.wait()

@@ -6,18 +6,20 @@ One supervisor starts all of them from one installation, so these requests need 
 from __future__ import annotations
 
 import logging
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import msgspec
 import trio
 
-from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
 from cratepy.model.cluster.machines import find_machine_nodes, get_machine_id
 from cratepy.model.cluster.state import NodeInfo
 
 logger = logging.getLogger(__name__)
+
+#: How long a process waits for the metrics of another process of its machine, or for the outcome of a cancel request.
+SIBLING_ANSWER_S: Final = 3.0
 _Reply = TypeVar("_Reply")
 
 
@@ -30,7 +32,7 @@ async def ask_siblings(
     async def ask(node: NodeInfo) -> None:
         try:
             reply = await cluster.transport.request(
-                node.id, action, request, reply_type=reply_type, timeout_s=limits.SIBLING_ANSWER_S
+                node.id, action, request, reply_type=reply_type, timeout_s=SIBLING_ANSWER_S
             )
         except (CrateError, PeerUnavailable, RequestTimeout) as error:
             logger.info("process %s did not answer the request %s: %s", node.name, action, error)

@@ -22,6 +22,17 @@ from cratepy.types.fixed_width import is_fixed_width, view_numbers
 from cratepy.types.memory_checks import reserve
 from cratepy.types.value_sizes import value_bytes
 
+#: The rows of a result whose sizes are averaged to estimate its memory.
+RESULT_SAMPLE_ROWS: Final = 16
+#: Rows of a batch on a data stream.
+STREAM_BATCH_ROWS: Final = 8_192
+#: Batches are joined until they have this many bytes, or are this many, before their rows are split among the nodes.
+JOINED_BATCH_BYTES_MAX: Final = 4 * limits.MIB
+JOINED_BATCHES_MAX: Final = 32
+#: No queue on the way to a client takes another batch after one of this size.
+RESULT_BYTES_AHEAD: Final = limits.MIB
+#: A larger batch on a data stream is split. This is far below TRANSPORT_FRAME_BYTES_MAX.
+STREAM_BATCH_BYTES: Final = 8 * limits.MIB
 #: Strings of up to this many bytes are stored inline in their 16-byte view (Arrow columnar format, "Variable-size
 #: Binary View").
 _INLINE_BYTES: Final = 12
@@ -47,9 +58,7 @@ def batch_bytes(batch: pa.RecordBatch) -> int:
 
 def fills_read_ahead(batch: pa.RecordBatch) -> bool:
     """Return True if a batch of a result is so large that no other should be produced while it waits for its reader."""
-    return (
-        batch.get_total_buffer_size() >= limits.RESULT_BYTES_AHEAD and batch_bytes(batch) >= limits.RESULT_BYTES_AHEAD
-    )
+    return batch.get_total_buffer_size() >= RESULT_BYTES_AHEAD and batch_bytes(batch) >= RESULT_BYTES_AHEAD
 
 
 def reserve_for_rows(name: str, batch: pa.RecordBatch, *, kept_bytes: int = 0) -> int:
@@ -68,7 +77,7 @@ def estimate_rows_bytes(rows: Sequence[Sequence[Any]]) -> int:
     """Estimate the memory of rows of SQL values from a few of them."""
     if not rows:
         return 0
-    sample = rows[:: len(rows) // limits.RESULT_SAMPLE_ROWS + 1]
+    sample = rows[:: len(rows) // RESULT_SAMPLE_ROWS + 1]
     return sum([sum(map(value_bytes, row), _OBJECT_BYTES * len(row)) for row in sample]) * len(rows) // len(sample)
 
 
@@ -105,7 +114,7 @@ def split_batch(batch: pa.RecordBatch, rows_max: int = 0, bytes_max: int = 0) ->
     rows = batch.num_rows
     if rows == 0:
         return
-    step, bytes_max = rows_max or limits.STREAM_BATCH_ROWS, bytes_max or limits.STREAM_BATCH_BYTES
+    step, bytes_max = rows_max or STREAM_BATCH_ROWS, bytes_max or STREAM_BATCH_BYTES
     size = batch_bytes(batch)
     if size > bytes_max:
         step = max(1, min(step, rows * bytes_max // size))
@@ -127,7 +136,7 @@ class BatchJoiner:
         """Hold a batch, and return True if it is time to :meth:`take` the rows."""
         self._held.append(batch)
         self._bytes += batch.get_total_buffer_size()  # Unused bytes count, because they stay in memory too.
-        return self._bytes >= limits.JOINED_BATCH_BYTES_MAX or len(self._held) >= limits.JOINED_BATCHES_MAX
+        return self._bytes >= JOINED_BATCH_BYTES_MAX or len(self._held) >= JOINED_BATCHES_MAX
 
     def take(self) -> pa.RecordBatch | None:
         """Return the held rows as one batch and forget them, or return None if no batch is held."""

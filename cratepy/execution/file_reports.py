@@ -4,8 +4,12 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterable
+from typing import Final
 
 from cratepy import limits
+
+#: The length of a warning about a skipped row.
+FILE_WARNING_CHARACTERS_MAX: Final = 1_000
 
 
 class FileReport:
@@ -28,7 +32,7 @@ class FileReport:
 
         Duplicates, further warnings about the same ``subject`` and warnings beyond the count limit are dropped.
         """
-        note = note[: limits.FILE_WARNING_CHARACTERS_MAX]
+        note = note[:FILE_WARNING_CHARACTERS_MAX]
         with self._lock:
             if len(self._notes) < limits.FILE_WARNINGS_MAX:
                 self._notes.setdefault(subject or note, note)
@@ -39,7 +43,7 @@ class FileReport:
         """
         with self._lock:
             rows = [
-                f"skipped {uri}, {message}"[: limits.FILE_WARNING_CHARACTERS_MAX]
+                f"skipped {uri}, {message}"[:FILE_WARNING_CHARACTERS_MAX]
                 for uri, _, message in sorted(self._first_skipped)
             ]
             count = "1 row was" if self._skipped_rows == 1 else f"{self._skipped_rows} rows were"

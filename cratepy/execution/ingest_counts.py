@@ -10,16 +10,21 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Sequence
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.model.catalog.roles import Access
 from cratepy.runtime.clock import Clock
 
 _log = logging.getLogger(__name__)
+
+#: The counters of accepted and refused rows that a node keeps by table.
+INGEST_COUNTERS_MAX: Final = 5_000
+#: The log names a reason for refused rows again after this time, and has at most this many such lines in a minute.
+INGEST_LOG_REPEAT_S: Final = 600
+INGEST_LOG_LINES_PER_MINUTE: Final = 20
 
 
 class IngestKey(msgspec.Struct, frozen=True, kw_only=True):
@@ -64,7 +69,7 @@ class IngestCounts:
         count = IngestCount(key, rows, 1, now_ms, user, error, example)
         with self._lock:
             self._counts[key] = _add_up(count, self._counts.pop(key, None))
-            while len(self._counts) > limits.INGEST_COUNTERS_MAX and self._fold_oldest():
+            while len(self._counts) > INGEST_COUNTERS_MAX and self._fold_oldest():
                 pass
         if key.outcome in ("refused", "deferred"):
             self._log_failure(count)
@@ -88,8 +93,8 @@ class IngestCounts:
         now, key = self._clock.monotonic(), count.key
         if now - self._minute_start_s >= 60:
             self._minute_start_s, self._minute_lines = now, 0
-        is_due = now - self._logged_s.get(key, float("-inf")) >= limits.INGEST_LOG_REPEAT_S
-        if is_due and self._minute_lines < limits.INGEST_LOG_LINES_PER_MINUTE:
+        is_due = now - self._logged_s.get(key, float("-inf")) >= INGEST_LOG_REPEAT_S
+        if is_due and self._minute_lines < INGEST_LOG_LINES_PER_MINUTE:
             self._logged_s[key], self._minute_lines = now, self._minute_lines + 1
             _log.warning(
                 "%s %s of %s%s%s (%s): %r",

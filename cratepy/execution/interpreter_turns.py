@@ -8,16 +8,18 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from typing import TypeVar, TypeVarTuple
+from typing import Final, TypeVar, TypeVarTuple
 
-from cratepy import limits
+#: How long a small scan waits for one that another thread is running, before it runs beside it.
+INTERPRETER_TURN_S: Final = 0.02
+
 
 _Result = TypeVar("_Result")
 _Arguments = TypeVarTuple("_Arguments")
 
 
 class Turns:
-    """A lock that is no longer waited for once one call has held it for ``limits.INTERPRETER_TURN_S``.
+    """A lock that is no longer waited for once one call has held it for ``INTERPRETER_TURN_S``.
 
     Work that turns out to be long, such as a read from the disk, therefore delays other threads only once.
     """
@@ -32,7 +34,7 @@ class Turns:
         turn = object()
         with self._changed:
             while (holder := self._holder) is not None:
-                if not self._changed.wait(limits.INTERPRETER_TURN_S) and self._holder is holder:
+                if not self._changed.wait(INTERPRETER_TURN_S) and self._holder is holder:
                     break
             self._holder = turn
         try:

@@ -20,7 +20,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
-from cratepy import limits
 from cratepy.errors import Condition, CrateError, JobKilled, StatementTimeout, TooManyRequests, first_cause
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.job_metrics import CompletionEvent, DurationHistogram, PathCounts
@@ -35,6 +34,11 @@ from cratepy.runtime.clock import Clock
 
 if TYPE_CHECKING:
     from cratepy.execution.scan.materialized_rows import MaterializedRows
+
+#: Jobs of a node; more are refused with TooManyRequests.
+JOBS_MAX: Final = 4_096
+#: The finished phases that ``sys.operations_log`` keeps.
+OPERATIONS_LOG_MAX: Final = 10_000
 
 _NEVER: Final = float("inf")
 
@@ -223,7 +227,7 @@ class JobRegistry:
     thread.
     """
 
-    def __init__(self, *, clock: Clock, jobs_max: int = limits.JOBS_MAX) -> None:
+    def __init__(self, *, clock: Clock, jobs_max: int = JOBS_MAX) -> None:
         self._clock = clock
         self._jobs_max = jobs_max
         self._jobs: dict[str, Job] = {}
@@ -238,7 +242,7 @@ class JobRegistry:
         #: Callbacks that are invoked on the event loop when a statement or a phase ends.
         self.on_statement: list[Callable[[CompletionEvent], None]] = []
         self.on_phase: list[Callable[[CompletionEvent], None]] = []
-        self._operations_log: deque[OperationLogEntry] = deque(maxlen=limits.OPERATIONS_LOG_MAX)
+        self._operations_log: deque[OperationLogEntry] = deque(maxlen=OPERATIONS_LOG_MAX)
 
     @property
     def has_capacity(self) -> bool:

@@ -33,6 +33,17 @@ from cratepy.support.records import dataclass
 logger = logging.getLogger(__name__)
 #: The logger of the persistent filter, under CrateDB's name. A filter is a request for these lines at any log level.
 statement_log = logging.getLogger("StatementLog")
+
+#: The statements that wait for the filters of the jobs log, and their characters. Half of each is reserved for DDL.
+JOBS_LOG_WAITING_MAX: Final = 100_000
+JOBS_LOG_WAITING_CHARS_MAX: Final = 64 * limits.MIB
+#: The statements that are filtered in one trip to a thread, and the pause in which the next ones gather.
+JOBS_LOG_BATCH_MAX: Final = 2_000
+JOBS_LOG_FILTER_INTERVAL_S: Final = 0.1
+#: How often the memory of expired entries is freed.
+JOBS_LOG_EXPIRY_S: Final = 10.0
+#: Total characters of the statements in sys.jobs_log. A node that receives long INSERTs keeps fewer entries.
+JOBS_LOG_CHARS_MAX: Final = 32 * limits.MIB
 statement_log.setLevel(logging.INFO)
 
 #: A finished statement: id, user, SQL text, session, classification, end time in ms, error, duration in s, row count,
@@ -117,15 +128,15 @@ class JobsLog:
         rows = self._rows
         rows.append(job)
         self._chars += len(job[2])
-        while len(rows) > self._entries_max or (self._chars > limits.JOBS_LOG_CHARS_MAX and len(rows) > 1):
+        while len(rows) > self._entries_max or (self._chars > JOBS_LOG_CHARS_MAX and len(rows) > 1):
             self._chars -= len(rows.popleft()[2])
 
     def _enqueue(self, job: FinishedJob) -> None:
         """Queue a statement for the filters. Half of the queue is reserved for DDL, so no flood can keep that out."""
         share = 1.0 if job[_CLASSIFICATION] == "DDL" else 0.5
         if (
-            len(self._waiting) >= share * limits.JOBS_LOG_WAITING_MAX
-            or self._waiting_chars >= share * limits.JOBS_LOG_WAITING_CHARS_MAX
+            len(self._waiting) >= share * JOBS_LOG_WAITING_MAX
+            or self._waiting_chars >= share * JOBS_LOG_WAITING_CHARS_MAX
         ):
             self.unfiltered += 1
             self._warn("the filters of the jobs log are too slow: %d statements were left out so far", self.unfiltered)
@@ -140,7 +151,7 @@ class JobsLog:
         while rows and (
             len(rows) > self._entries_max
             or rows[0][_ENDED_MS] < oldest_ms
-            or (self._chars > limits.JOBS_LOG_CHARS_MAX and len(rows) > 1)
+            or (self._chars > JOBS_LOG_CHARS_MAX and len(rows) > 1)
         ):
             self._chars -= len(rows.popleft()[_TEXT])
 
@@ -156,13 +167,13 @@ class JobsLog:
         await self.filter_waiting()
         self._evict()
         if has_filtered:
-            return Pause(limits.JOBS_LOG_FILTER_INTERVAL_S)
-        return Pause(limits.JOBS_LOG_EXPIRY_S if self.policy.expiration_ms > 0 else math.inf, self._has_work.wait)
+            return Pause(JOBS_LOG_FILTER_INTERVAL_S)
+        return Pause(JOBS_LOG_EXPIRY_S if self.policy.expiration_ms > 0 else math.inf, self._has_work.wait)
 
     async def filter_waiting(self) -> None:
         """Pass the statements that are waiting now through both filters. Only one task may do that at a time."""
-        for _ in range(math.ceil(len(self._waiting) / limits.JOBS_LOG_BATCH_MAX)):
-            batch = list(islice(self._waiting, limits.JOBS_LOG_BATCH_MAX))
+        for _ in range(math.ceil(len(self._waiting) / JOBS_LOG_BATCH_MAX)):
+            batch = list(islice(self._waiting, JOBS_LOG_BATCH_MAX))
             # A slow filter must not keep the node from stopping.
             kept, errors = await trio.to_thread.run_sync(self._filter_batch, batch, abandon_on_cancel=True)
             # A reader copies the queue and then the rows, so a statement must be in the rows before it leaves.

@@ -56,6 +56,8 @@ if TYPE_CHECKING:
     from cratepy.execution.engine.engine import Engine
     from cratepy.shards.lifecycle.workers import Workers
 
+#: Array elements that are unnested on the event loop, at about 10 ns each. More go to a worker thread.
+UNNESTED_INLINE_VALUES: Final = 8_192
 #: Up to this many rows are faster in Python than in arrays.
 _TINY_ROWS_MAX: Final = 4
 
@@ -119,7 +121,7 @@ async def run_operators(
     """
     if not inputs and (arrays := as_unnested_arrays(relation)) is not None:
         unnest = partial(run_path, AccessPath.UNNESTED_ARRAYS, context, arrays.batches, context)
-        is_short_list = sum(arrays.lengths(context)) <= limits.UNNESTED_INLINE_VALUES
+        is_short_list = sum(arrays.lengths(context)) <= UNNESTED_INLINE_VALUES
         if (batches := unnest() if is_short_list else await workers.compute(unnest)) is not None:
             return OperatorResult(batches=batches)
     if callable(inputs):

@@ -6,15 +6,15 @@ The steps are not atomic. Rows written by one step remain if a later step fails.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import CardinalityViolation, CircuitBreaking, CrateError, ShardUnavailable, StaleRouting
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import rows_of_batch
+from cratepy.limits import MIB
 from cratepy.model.plan.plans import (
     DeletePlan,
     InsertPlan,
@@ -27,6 +27,10 @@ from cratepy.model.plan.plans import (
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.types.data_types import DataType, Field, TypeKind, array_of
+
+#: What a statement keeps in memory between two of its steps: the rows that a MERGE changes, the RETURNING of a WITH.
+STEP_ROWS_MAX: Final = 100_000
+STEP_BYTES_MAX: Final = 16 * MIB
 
 RunStep = Callable[[Plan, StatementContext], Awaitable[Result]]
 
@@ -95,10 +99,10 @@ async def collect_rows(result: Result) -> list[tuple[Any, ...]]:
             part, part_size = await run_in_thread(_decode_batch, batch, result.columns)
             rows += part
             size += part_size
-            if len(rows) > limits.STEP_ROWS_MAX or size > limits.STEP_BYTES_MAX:
+            if len(rows) > STEP_ROWS_MAX or size > STEP_BYTES_MAX:
                 raise CircuitBreaking(
-                    f"A step of this statement has more than {limits.STEP_ROWS_MAX} rows or "
-                    f"{limits.STEP_BYTES_MAX // 2**20} MiB to keep in memory; run it for fewer rows at a time"
+                    f"A step of this statement has more than {STEP_ROWS_MAX} rows or "
+                    f"{STEP_BYTES_MAX // 2**20} MiB to keep in memory; run it for fewer rows at a time"
                 )
     finally:
         await result.aclose()

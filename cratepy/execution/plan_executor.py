@@ -5,12 +5,11 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Protocol, assert_never
+from typing import TYPE_CHECKING, Any, Final, Protocol, assert_never
 
 import msgspec
 import trio
 
-from cratepy import limits
 from cratepy.cluster.service import lowest_protocol_level
 from cratepy.errors import CrateError, NoMaster, PublicationTimeout, RequestTimeout, StaleRouting, VersionConflict
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
@@ -114,6 +113,9 @@ from cratepy.shards.snapshots.snapshot_service import SnapshotService
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+
+#: How long the statement that switches the audit log on waits for the table.
+AUDIT_TABLE_WAIT_S: Final = 5.0
 
 
 class MaterializedViews(Protocol):
@@ -258,7 +260,7 @@ class PlanExecutor:
                 result = await self._run_command(plan)
                 with contextlib.suppress(RequestTimeout):  # The next statement may grant a privilege on the table.
                     await self._cluster.wait_for(
-                        lambda after: after.table(AUDIT_LOG) is not None, timeout_s=limits.AUDIT_TABLE_WAIT_S
+                        lambda after: after.table(AUDIT_LOG) is not None, timeout_s=AUDIT_TABLE_WAIT_S
                     )
                 return result
             case CommandPlan():

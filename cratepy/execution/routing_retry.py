@@ -31,6 +31,9 @@ from cratepy.shards.primary.primary_routing import wait_until_opened
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
+#: Attempts of an UPDATE of a primary key. A table runs one at a time, which costs each waiting one an attempt.
+KEY_UPDATE_ATTEMPTS_MAX: Final = 200
+
 _T = TypeVar("_T")
 #: The plans that may run again however far they have got.
 _REPEATABLE_PLANS: Final = (QueryPlan, RefreshPlan, OptimizePlan, ResizePlan, KeyUpdatePlan)
@@ -62,7 +65,7 @@ class RoutingRetrier:
         Raises ShardUnavailable after too many attempts.
         """
         is_key_update = isinstance(compiled.plan, KeyUpdatePlan)
-        attempts = limits.KEY_UPDATE_ATTEMPTS_MAX if is_key_update else limits.ROUTING_RETRIES_MAX
+        attempts = KEY_UPDATE_ATTEMPTS_MAX if is_key_update else limits.ROUTING_RETRIES_MAX
         for _ in range(attempts):
             job.statement, job.statement_state = compiled, self._cluster.state
             try:

@@ -7,7 +7,7 @@ nodes do not reflect the order of allocation.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 from msgspec.structs import replace
@@ -20,6 +20,14 @@ from cratepy.model.cluster.commands import ReserveNumbers, SetCounter
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
+#: The first and the largest range of sequence values that a node reserves. Each range doubles, and a restart skips the
+#: unused values.
+SEQUENCE_RANGE_MIN: Final = 32
+SEQUENCE_RANGE_MAX: Final = 65_536
+#: A reserved range is at most the remaining values divided by this.
+SEQUENCE_RANGE_SHARE: Final = 256
+#: Consecutive reservations that a node may lose to other nodes.
+SEQUENCE_CONFLICTS_MAX: Final = 100
 #: Returns the highest value in the column that owns a sequence (the lowest if it descends), or None if there are no
 #: rows.
 FarthestValue = Callable[[SequenceDefinition], Awaitable[int | None]]
@@ -31,7 +39,7 @@ class _Reservation:
     def __init__(self) -> None:
         self.numbers = range(0)
         self.epoch = 0
-        self.ahead = limits.SEQUENCE_RANGE_MIN
+        self.ahead = SEQUENCE_RANGE_MIN
         self.lock = trio.Lock()
 
 
@@ -103,14 +111,14 @@ class Sequences:
         """
         options, step = sequence.options, sequence.options.increment
         end = options.maximum if step > 0 else options.minimum
-        for _ in range(limits.SEQUENCE_CONFLICTS_MAX):
+        for _ in range(SEQUENCE_CONFLICTS_MAX):
             seen = self._cluster.state.counters.get(sequence.key)
             counter = await self._find_position(sequence, seen)
             first = counter.last + step * counter.is_taken
             left = (end - first) // step + 1
             if left < count:
                 raise SequenceExhausted(f"nextval: sequence {sequence.name} has reached its limit ({end})")
-            size = count + min(reservation.ahead, (left - count) // limits.SEQUENCE_RANGE_SHARE)
+            size = count + min(reservation.ahead, (left - count) // SEQUENCE_RANGE_SHARE)
             numbers = range(first, first + size * step, step)
             try:
                 await self._cluster.submit(ReserveNumbers(key=sequence.key, seen=seen, last=numbers[-1]))
@@ -118,7 +126,7 @@ class Sequences:
                 await self._wait_for_counter_change(sequence.key, seen)
                 continue
             reservation.numbers, reservation.epoch = numbers, counter.epoch
-            reservation.ahead = min(2 * max(reservation.ahead, count), limits.SEQUENCE_RANGE_MAX)
+            reservation.ahead = min(2 * max(reservation.ahead, count), SEQUENCE_RANGE_MAX)
             return
         raise VersionConflict(
             f"Could not reserve values of sequence {sequence.name}: too many conflicts with other nodes"

@@ -13,13 +13,12 @@ import tempfile
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import pyarrow as pa
 import trio
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.cluster.missing_nodes import MissingNodeTracker
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
@@ -98,6 +97,11 @@ if TYPE_CHECKING:
     from cratepy.execution.writes.batches.inserter import BatchInserter
     from cratepy.protocols.decoding.batches import FlatRows
     from cratepy.protocols.decoding.decoded_rows import Rows
+
+#: How long a query waits for the refresh that makes the session's own writes visible.
+SHOW_WRITES_WAIT_S: Final = 5.0
+#: COPY statements that run in the background with no waiting client.
+BACKGROUND_COPIES_MAX: Final = 16
 
 _T = TypeVar("_T")
 log = logging.getLogger(__name__)
@@ -292,10 +296,8 @@ class ExecutionService:
 
         Its outcome appears in sys.jobs_log and the node's log. Raises TooManyRequests if too many are running.
         """
-        if self._fast_path.nursery is None or self._background_copies >= limits.BACKGROUND_COPIES_MAX:
-            raise TooManyRequests(
-                f"A node runs at most {limits.BACKGROUND_COPIES_MAX} COPY statements in the background"
-            )
+        if self._fast_path.nursery is None or self._background_copies >= BACKGROUND_COPIES_MAX:
+            raise TooManyRequests(f"A node runs at most {BACKGROUND_COPIES_MAX} COPY statements in the background")
 
         async def copy() -> None:
             try:
@@ -550,7 +552,7 @@ class ExecutionService:
         This is best effort and has a timeout: a full disk or a lost node must not block reads.
         """
         try:
-            with trio.move_on_after(limits.SHOW_WRITES_WAIT_S):
+            with trio.move_on_after(SHOW_WRITES_WAIT_S):
                 await self._writes.refresh(RefreshPlan(tables=tuple(sorted(tables))))
         except* CrateError as errors:  # Shards refresh concurrently, so their errors come as a group.
             log.info("could not refresh before a query, which may miss the latest writes: %r", errors.exceptions[0])

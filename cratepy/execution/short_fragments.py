@@ -7,7 +7,7 @@ and forth at every call of NumPy or of the kernel, so that many clients together
 
 Both places run the same function, which announces its work before it does it (:mod:`cratepy.resources.work_budget`). On
 a thread that work is only counted. If it was little, the program's next execution is tried on the event loop, where it
-is interrupted before it exceeds ``limits.INLINE_WORK_NS``, as cold blocks or a wider range of time may make it.
+is interrupted before it exceeds ``INLINE_WORK_NS``, as cold blocks or a wider range of time may make it.
 Binding, and the imports of a first execution, therefore never hold the event loop.
 """
 
@@ -35,6 +35,12 @@ if TYPE_CHECKING:
     from cratepy.execution.engine.engine import Engine
     from cratepy.shards.lifecycle.workers import Workers
 
+#: After this much work of fragments, the event loop serves its other tasks and sockets before the next fragment.
+INLINE_TURN_WORK_NS: Final = 8_000_000
+#: How often the executions that a plan stays on threads may double, while its attempts on the event loop keep failing.
+INLINE_BACKOFF_DOUBLINGS_MAX: Final = 4
+#: The turns of the event loop that a short fragment waits for, before it takes a worker thread instead.
+INLINE_TURNS_AWAITED_MAX: Final = 16
 #: Returns the inputs of a fragment's leaves. It may be called more than once.
 ReadInputs = Callable[[], Sequence[FragmentInput]]
 
@@ -67,7 +73,7 @@ class ShortFragments:
     @property
     def is_busy(self) -> bool:
         """Return True if the next fragment has to wait for a turn of the event loop."""
-        return self._spent > limits.INLINE_TURN_WORK_NS
+        return self._spent > INLINE_TURN_WORK_NS
 
     async def run(self, relation: Relation, read: ReadInputs, context: StatementContext) -> OperatorResult:
         """Return the complete result of a fragment, or only its inputs if they have too many rows for one call."""
@@ -91,7 +97,7 @@ class ShortFragments:
 
     async def wait_for_turn(self) -> None:
         """Let the event loop serve its other tasks and sockets, if fragments have held it for long enough."""
-        for _ in range(limits.INLINE_TURNS_AWAITED_MAX):
+        for _ in range(INLINE_TURNS_AWAITED_MAX):
             if not self.is_busy:
                 return
             turn = self._turn
@@ -122,7 +128,7 @@ class ShortFragments:
         if done is None:
             # If each execution reads other blocks, most attempts fail late, and their work is done twice.
             program.pace, program.trips_left = Pace.LONG, 2**program.failures
-            program.failures = min(program.failures + 1, limits.INLINE_BACKOFF_DOUBLINGS_MAX)
+            program.failures = min(program.failures + 1, INLINE_BACKOFF_DOUBLINGS_MAX)
             for key in context.path_notes.keys() - notes.keys():
                 context.path_notes.pop(key, None)  # The repetition makes its own notes.
             return _TOO_LONG

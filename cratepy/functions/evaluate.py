@@ -12,7 +12,6 @@ from collections import ChainMap
 from collections.abc import Callable, Mapping
 from typing import Any, Final, assert_never
 
-from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.scalar.operators import any_of, make_comparator
@@ -38,6 +37,9 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Limit
 from cratepy.types.casts import convert, try_convert
 from cratepy.types.data_types import DataType
+
+#: The combinations of a function and argument types whose row function is kept.
+ROW_FUNCTIONS_CACHED_MAX: Final = 4_096
 
 Row = Mapping[int, Any]
 #: The row to pass for an expression that reads no columns.
@@ -180,7 +182,7 @@ def _evaluate_in_list(expression: InList, row: Row, context: StatementContext) -
     return any_of(make_comparator("=", expression.operand.type), operand, items)
 
 
-@functools.lru_cache(limits.ROW_FUNCTIONS_CACHED_MAX)
+@functools.lru_cache(ROW_FUNCTIONS_CACHED_MAX)
 def row_function(name: str, arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
     """Return the Python implementation of a scalar function for these types, which computes one row per call.
 

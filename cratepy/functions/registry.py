@@ -15,7 +15,6 @@ from typing import Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.errors import FunctionUnknown
 from cratepy.functions import table_functions
 from cratepy.functions.aggregate import aggregates, windows
@@ -93,6 +92,9 @@ from cratepy.resources.work_budget import leave_event_loop
 from cratepy.types.cast_rules import can_cast
 from cratepy.types.data_types import DOUBLE, DataType, TypeKind, array_of
 from cratepy.types.numeric_bounds import bounded_result
+
+#: The combinations of a function and argument types whose chosen overload is kept.
+OVERLOADS_CACHED_MAX: Final = 4_096
 
 __all__ = [
     "Resolution",
@@ -461,7 +463,7 @@ def _null_as_array(data_type: DataType) -> DataType:
     return array_of(data_type) if data_type.kind == TypeKind.UNDEFINED else data_type
 
 
-@functools.lru_cache(limits.OVERLOADS_CACHED_MAX)
+@functools.lru_cache(OVERLOADS_CACHED_MAX)
 def _cached_bind(candidates: tuple[Signature, ...], argument_types: tuple[DataType, ...]) -> Binding | None:
     """Match the argument types to one of the signatures, with caching. None means that none fits."""
     return bind(candidates, argument_types)

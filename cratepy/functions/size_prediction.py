@@ -27,6 +27,8 @@ from cratepy.types.value_sizes import (
     value_bytes,
 )
 
+#: The longest result of repeat, replace or regexp_replace. CrateDB crashes with OutOfMemoryError instead.
+TEXT_RESULT_CHARS_MAX: Final = 64 * limits.MIB
 #: A number, a time or an interval as text.
 _SCALAR_TEXT_BYTES: Final = 24
 #: The most characters that Unicode decomposes one character into.
@@ -53,8 +55,8 @@ def aggregate_growth_bytes(name: str, constants: tuple[Any, ...], *, groups: int
 
 def check_text_length(name: str, characters: int) -> None:
     """Raise SQLParseError if ``repeat``, ``replace`` or ``regexp_replace`` would make too many characters."""
-    if characters > limits.TEXT_RESULT_CHARS_MAX:
-        raise SQLParseError(f"result of {name} exceeds the limit of {limits.TEXT_RESULT_CHARS_MAX} characters")
+    if characters > TEXT_RESULT_CHARS_MAX:
+        raise SQLParseError(f"result of {name} exceeds the limit of {TEXT_RESULT_CHARS_MAX} characters")
 
 
 def _predict_repeat(text: str, count: int) -> int:

@@ -21,8 +21,11 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 from urllib.parse import unquote, urlsplit
 
-from cratepy import limits
 from cratepy.library.exceptions import ConnectionFailed, SqlError
+from cratepy.limits import KIB
+
+#: The part of a reply that becomes the message of an error, if the reply is not JSON.
+LIBRARY_ERROR_BYTES_MAX: Final = 2 * KIB
 
 ARROW: Final = "application/vnd.apache.arrow.stream"
 JSON: Final = "application/json"
@@ -250,5 +253,5 @@ def _decode_error(reply: Reply) -> SqlError:
         error = json.loads(reply.body)["error"]
         return SqlError(error["message"], error["code"], sqlstate)
     except (ValueError, LookupError, TypeError):
-        text = reply.body[: limits.LIBRARY_ERROR_BYTES_MAX].decode(errors="replace").strip()
+        text = reply.body[:LIBRARY_ERROR_BYTES_MAX].decode(errors="replace").strip()
         return SqlError(text or reply.reason, reply.status * 10, sqlstate)

@@ -17,7 +17,6 @@ from urllib.parse import quote, urlencode
 
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.library.connection import ARROW, JSON, Connection, Reply
 from cratepy.library.directories import prepare_cluster
 from cratepy.library.exceptions import ConnectionFailed, Error, SqlError, StartFailed
@@ -26,6 +25,10 @@ from cratepy.library.launcher import Cluster
 from cratepy.library.parameters import Parameters, encode_statement
 from cratepy.library.results import Result, decode_batches, decode_reply
 
+#: The nodes that ``cratepy.start`` runs on one machine.
+LIBRARY_NODES_MAX: Final = 32
+#: The default size of ``batches``.
+LIBRARY_BATCH_ROWS: Final = 100_000
 #: The beginnings of the names of settings that would move a node away from where :func:`start` expects it.
 _RESERVED_SETTINGS: Final = (
     *("path.data", "node.name", "network.", "discovery.", "cluster.initial_master_nodes"),
@@ -46,8 +49,8 @@ def start(
     The data stays in ``path``, which can be opened again. Without a path it is removed when the cluster is closed.
     ``nodes`` is by default the number that the path has, or one. ``settings`` are node settings by name.
     """
-    if nodes is not None and (not isinstance(nodes, int) or not 1 <= nodes <= limits.LIBRARY_NODES_MAX):
-        raise ValueError(f"nodes has to be a number from 1 to {limits.LIBRARY_NODES_MAX}, not {nodes!r}")
+    if nodes is not None and (not isinstance(nodes, int) or not 1 <= nodes <= LIBRARY_NODES_MAX):
+        raise ValueError(f"nodes has to be a number from 1 to {LIBRARY_NODES_MAX}, not {nodes!r}")
     given = tuple(_format_setting(name, value) for name, value in (settings or {}).items())
     if not any(setting.startswith(_LOGIN_SETTINGS) for setting in given):
         given += ("auth.trust.own_user_only=true",)
@@ -124,7 +127,7 @@ class Database:
         return decode_reply(self._send_statement(self._connection, statement, parameters))
 
     def batches(
-        self, statement: str, parameters: Parameters = (), *, rows: int = limits.LIBRARY_BATCH_ROWS
+        self, statement: str, parameters: Parameters = (), *, rows: int = LIBRARY_BATCH_ROWS
     ) -> Iterator[Result]:
         """Run a query when the iteration begins, and yield its result in parts of ``rows`` rows as they arrive.
 

@@ -10,15 +10,20 @@ import itertools
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any
+from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.library.arrow_columns import simplify_batch
 from cratepy.library.exceptions import DataError
 from cratepy.library.python_values import CONVERSION_ERRORS, convert_objects, name_offset
+from cratepy.limits import MIB
+
+#: The Arrow data in one request of an insert, unless one row is larger.
+LIBRARY_INSERT_BYTES: Final = 16 * MIB
+#: An unnamed index of pandas with a larger integer does not number rows, because no frame has that many.
+LIBRARY_ROW_NUMBER_MAX: Final = 1_000_000_000
 
 
 def encode_streams(data: Any, warnings: list[str]) -> Iterator[tuple[bytes, int]]:
@@ -37,7 +42,7 @@ def encode_streams(data: Any, warnings: list[str]) -> Iterator[tuple[bytes, int]
     size = 0
     for batch in reader:
         for part in _split_batch(simplify_batch(batch, warnings)):
-            if batches and size + part.nbytes > limits.LIBRARY_INSERT_BYTES:
+            if batches and size + part.nbytes > LIBRARY_INSERT_BYTES:
                 yield _encode_stream(schema, batches)
                 batches, size = [], 0
             batches.append(part)
@@ -80,7 +85,7 @@ def _find_index_columns(frame: Any, warnings: list[str]) -> list[tuple[Any, Any]
     if index.names == [None] and not len(index) and index.dtype.kind in "iuO":
         return []
     if index.names == [None] and index.dtype.kind in "iu" and not index.hasnans:
-        if index.min() >= 0 and index.max() < limits.LIBRARY_ROW_NUMBER_MAX:
+        if index.min() >= 0 and index.max() < LIBRARY_ROW_NUMBER_MAX:
             if index.min() > 0 or index.max() + 1 != index.nunique():
                 warnings.append(
                     "The index is taken for row numbers and left out. To store it, name it with rename_axis"
@@ -177,7 +182,7 @@ def _export_series(series: Any) -> pa.ChunkedArray | None:
 
 def _split_batch(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
     """Halve a batch until each part fits a request or has one row."""
-    if batch.nbytes <= limits.LIBRARY_INSERT_BYTES or batch.num_rows <= 1:
+    if batch.nbytes <= LIBRARY_INSERT_BYTES or batch.num_rows <= 1:
         yield batch
     else:
         yield from _split_batch(batch[: batch.num_rows // 2])

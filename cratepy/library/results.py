@@ -8,17 +8,22 @@ import http.client
 import json
 from collections.abc import Callable, Iterator, Sequence
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.library.connection import ARROW, Reply
 from cratepy.library.exceptions import ConnectionFailed, Error, SqlError
 
 if TYPE_CHECKING:
     import pandas
     import polars
+
+#: The rows of a result that a notebook or a prompt shows, and the characters of each value.
+LIBRARY_SHOWN_ROWS: Final = 20
+LIBRARY_SHOWN_CHARS: Final = 100
+#: The rows that a loop over a result converts to Python values at a time.
+LIBRARY_ITERATED_ROWS: Final = 4_096
 
 
 class Result:
@@ -45,8 +50,8 @@ class Result:
     def __iter__(self) -> Iterator[tuple[Any, ...]]:
         """Yield the tuples of :meth:`rows`, without holding all of them as Python values."""
         fields, columns = self._table.schema, list(map(_convert_intervals, self._table.columns))
-        for start in range(0, self._table.num_rows, limits.LIBRARY_ITERATED_ROWS):
-            parts = (column.slice(start, limits.LIBRARY_ITERATED_ROWS) for column in columns)
+        for start in range(0, self._table.num_rows, LIBRARY_ITERATED_ROWS):
+            parts = (column.slice(start, LIBRARY_ITERATED_ROWS) for column in columns)
             yield from zip(*map(_decode_values, fields, parts), strict=True)
 
     def to_arrow(self) -> pa.Table:
@@ -92,7 +97,7 @@ class Result:
 
     def _format_cells(self) -> list[list[str]]:
         """Return the header and the first rows as short, printable strings, or nothing if there are no columns."""
-        shown = self._table[: limits.LIBRARY_SHOWN_ROWS]
+        shown = self._table[:LIBRARY_SHOWN_ROWS]
         columns = [
             # Arrow formats the times, because Python's classes end with the year 9999.
             column.cast(pa.string()).to_pylist() if _is_datetime(field.type) else _to_values(field, column)
@@ -102,8 +107,8 @@ class Result:
 
     def _format_footer(self) -> list[str]:
         count = "OK" if self.rowcount < 0 else f"{self.rowcount:,} row{'s' * (self.rowcount != 1)}"
-        if self._table.num_rows > limits.LIBRARY_SHOWN_ROWS:
-            count = f"first {limits.LIBRARY_SHOWN_ROWS} of {count}"
+        if self._table.num_rows > LIBRARY_SHOWN_ROWS:
+            count = f"first {LIBRARY_SHOWN_ROWS} of {count}"
         return [f"({count})", *(f"Warning: {_escape_unprintable(warning)}" for warning in self.warnings)]
 
 
@@ -257,8 +262,8 @@ def _is_datetime(kind: pa.DataType) -> bool:
 
 def _format_cell(value: Any) -> str:
     text = "NULL" if value is None else str(value)
-    is_long = len(text) > limits.LIBRARY_SHOWN_CHARS
-    return _escape_unprintable(text[: limits.LIBRARY_SHOWN_CHARS]) + "…" * is_long
+    is_long = len(text) > LIBRARY_SHOWN_CHARS
+    return _escape_unprintable(text[:LIBRARY_SHOWN_CHARS]) + "…" * is_long
 
 
 def _escape_unprintable(text: str) -> str:

@@ -11,9 +11,11 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from cratepy import limits
 from cratepy.model.token_secrets import TOKEN_PREFIX, TOKEN_SECRET
 from cratepy.support.nested_comments import blank_nested_comments
+
+#: Tokens of a statement that are searched for secrets one by one. Beyond them, a secret masks all that follows it.
+MASKED_TOKENS_MAX: Final = 1_000
 
 _STARS: Final = "********"
 MASK: Final = f"'{_STARS}'"
@@ -191,7 +193,7 @@ def _find_secrets_in_script(text: str) -> Iterator[_Span]:
     statement: list[_Token] = []
     for count, match in enumerate(_TOKEN.finditer(text)):
         kind, (start, end) = str(match.lastgroup), match.span()
-        if count == limits.MASKED_TOKENS_MAX:
+        if count == MASKED_TOKENS_MAX:
             yield from _find_secrets_in_plain_text(text, start, len(text))
             statement.append(_Token("string", "", start, len(text)))
             break

@@ -13,13 +13,17 @@ import ssl
 import string
 import urllib.request
 from ipaddress import ip_address
+from typing import Final
 from urllib.parse import SplitResult, quote, unquote, urlsplit
 
-from cratepy import limits
 from cratepy.errors import BadRequest, RemoteFailed
+from cratepy.limits import KIB
 from cratepy.model.cluster.repositories import Authority
 from cratepy.model.masking import mask_secrets
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+
+#: The request line or status line and the headers that are exchanged with an HTTP proxy.
+PROXY_HEAD_BYTES_MAX: Final = 64 * KIB
 
 
 def send_get(
@@ -111,8 +115,8 @@ def receive_head(connection: socket.socket) -> tuple[bytes, bytes]:
     """Return the head of an HTTP message without its empty line, and the bytes received after it. Raises OSError."""
     received = b""
     while b"\r\n\r\n" not in received:
-        more = connection.recv(limits.PROXY_HEAD_BYTES_MAX)
-        if not more or len(received) > limits.PROXY_HEAD_BYTES_MAX:
+        more = connection.recv(PROXY_HEAD_BYTES_MAX)
+        if not more or len(received) > PROXY_HEAD_BYTES_MAX:
             raise ConnectionError("the HTTP headers are incomplete or too long")
         received += more
     head, _, rest = received.partition(b"\r\n\r\n")

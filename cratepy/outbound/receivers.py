@@ -9,6 +9,7 @@ import base64
 import http.client
 import ssl
 from functools import partial
+from typing import Final
 from urllib.parse import urlsplit
 
 from msgspec.structs import replace
@@ -24,6 +25,9 @@ from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.outbound.http_client import send_post
 from cratepy.protocols.promql.alerts import encode_for_alertmanager, encode_for_webhook, with_plain_names
 from cratepy.runtime.portability import private_file
+
+#: The wait for each step of a request to a receiver.
+RECEIVER_TIMEOUT_S: Final = 10.0
 
 
 def find_authority(state: ClusterState, receiver: Receiver) -> Authority:
@@ -97,7 +101,7 @@ def post(receiver: Receiver, body: bytes, outside: ExternalAccessPolicy, named_b
             headers,
             outside=outside,
             named_by=named_by,
-            timeout_s=limits.RECEIVER_TIMEOUT_S,
+            timeout_s=RECEIVER_TIMEOUT_S,
             tls=make_tls_context(receiver),
         )
         status = send(body)

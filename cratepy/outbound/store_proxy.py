@@ -13,6 +13,7 @@ import selectors
 import socket
 import threading
 from collections.abc import Callable, Iterator
+from typing import Final
 from urllib.parse import urlsplit
 
 from cratepy import limits
@@ -20,6 +21,10 @@ from cratepy.errors import CrateError
 from cratepy.model.cluster.repositories import Authority
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.outbound.http_client import connect, receive_head
+
+#: Connections that one object store has open through its proxy, and the bytes that the proxy copies at a time.
+STORE_CONNECTIONS_MAX: Final = 256
+STORE_RELAY_BYTES: Final = limits.MIB
 
 
 class StoreProxy:
@@ -32,7 +37,7 @@ class StoreProxy:
     def __init__(self, outside: ExternalAccessPolicy, named_by: Authority) -> None:
         self._outside, self._named_by = outside, named_by
         self._endpoint: tuple[str, int] | None = None
-        self._slots = threading.Semaphore(limits.STORE_CONNECTIONS_MAX)
+        self._slots = threading.Semaphore(STORE_CONNECTIONS_MAX)
         self._listener = socket.create_server(("127.0.0.1", 0))
         self._failure = ""
         self._is_denied = False
@@ -101,7 +106,7 @@ class StoreProxy:
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if is_tunnel:
                 client.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
-                _relay(client, server, lambda: client.recv(limits.STORE_RELAY_BYTES))
+                _relay(client, server, lambda: client.recv(STORE_RELAY_BYTES))
             else:
                 requests = _rewrite_requests(client, f"{parts.scheme}://{parts.netloc}".encode("latin-1"), head, body)
                 server.sendall(next(requests))
@@ -122,7 +127,7 @@ def _rewrite_requests(client: socket.socket, origin: bytes, head: bytes, body: b
         remaining = (int(length[1]) if length else 0) - len(body)
         yield b"".join((method, b" ", rest[len(origin) :], b"\r\n\r\n", body))
         while remaining > 0:
-            body = client.recv(min(remaining, limits.STORE_RELAY_BYTES))
+            body = client.recv(min(remaining, STORE_RELAY_BYTES))
             remaining -= len(body)
             yield body
         head, body = receive_head(client)
@@ -132,7 +137,7 @@ def _relay(client: socket.socket, server: socket.socket, read_client: Callable[[
     """Copy bytes in both directions until either side closes. The library closes connections that are idle or slow."""
     with selectors.PollSelector() as selector:
         selector.register(client, selectors.EVENT_READ, (read_client, server))
-        selector.register(server, selectors.EVENT_READ, (lambda: server.recv(limits.STORE_RELAY_BYTES), client))
+        selector.register(server, selectors.EVENT_READ, (lambda: server.recv(STORE_RELAY_BYTES), client))
         while True:
             for key, _ in selector.select():
                 read, target = key.data

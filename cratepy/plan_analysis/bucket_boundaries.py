@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
@@ -38,6 +37,8 @@ from cratepy.types.temporal import MICROS, days_from_civil
 from cratepy.types.time_spans import EARLIEST, END, Spans, unite
 from cratepy.types.time_zones import TimeZone, find_iso_zone, find_zone_or_abbreviation
 
+#: How many bucket boundaries are tried to find one that no change of a time zone's clocks is near.
+BUCKET_BOUNDARY_ATTEMPTS_MAX: Final = 128
 #: Boundaries are found between these days. All earlier times form one span, and so do all later ones.
 _FIRST_DAY: Final = days_from_civil(2, 1, 1)
 _LAST_DAY: Final = days_from_civil(9000, 1, 1)
@@ -93,7 +94,7 @@ class Bucketing:
         if time < _FIRST_DAY * per_day:
             return EARLIEST
         probe = min(time, _LAST_DAY * per_day)
-        for _ in range(limits.BUCKET_BOUNDARY_ATTEMPTS_MAX):
+        for _ in range(BUCKET_BOUNDARY_ATTEMPTS_MAX):
             start = self.round_down(probe)
             if self._is_boundary(start) and start <= time:
                 return start
@@ -109,7 +110,7 @@ class Bucketing:
         if time > _LAST_DAY * per_day:
             return END
         probe = self.round_down(max(time, _FIRST_DAY * per_day) - 1) + self.width
-        for _ in range(limits.BUCKET_BOUNDARY_ATTEMPTS_MAX):
+        for _ in range(BUCKET_BOUNDARY_ATTEMPTS_MAX):
             start = self.round_down(probe)
             if start >= time and self._is_boundary(start):
                 return start

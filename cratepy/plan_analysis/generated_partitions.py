@@ -9,7 +9,6 @@ from __future__ import annotations
 import functools
 from typing import Any, Final
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import PreparedExpression, prepare_expression
 from cratepy.functions.registry import declaration_of
@@ -23,6 +22,10 @@ from cratepy.resources.caches import Cache, CacheName
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DATETIME_KINDS, INTEGER_KINDS, TypeKind
 
+#: The generated partition columns whose analysis a node keeps for pruning.
+PARTITION_EXPRESSIONS_CACHED_MAX: Final = 256
+#: The starts of partitions for which it is remembered whether their time zone's clocks change then.
+PARTITION_STARTS_CACHED_MAX: Final = 8_192
 #: Earlier versions gave other results for some calls of these functions, and rows may be in partitions of those values.
 _REDEFINED: Final = frozenset({"to_char", "timezone", "_number_to_char", "_interval_times"})
 
@@ -75,9 +78,7 @@ class GeneratedPartition:
 
 
 #: The descriptions so far, by the key of their expression. Every query of a partitioned table needs them.
-_described: Final = Cache[bytes, GeneratedPartition | None](
-    CacheName.PARTITIONS, limits.PARTITION_EXPRESSIONS_CACHED_MAX
-)
+_described: Final = Cache[bytes, GeneratedPartition | None](CacheName.PARTITIONS, PARTITION_EXPRESSIONS_CACHED_MAX)
 
 
 def describe_generated(partition: PartitionColumn) -> GeneratedPartition | None:
@@ -109,7 +110,7 @@ def _describe(generated: Expression) -> GeneratedPartition | None:
     )
 
 
-@functools.lru_cache(maxsize=limits.PARTITION_STARTS_CACHED_MAX)
+@functools.lru_cache(maxsize=PARTITION_STARTS_CACHED_MAX)
 def _changes_offset(zone: str, time_ms: int) -> bool:
     return offset_change_ms(zone, time_ms) > 0
 

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Container, Iterable, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -46,6 +46,8 @@ from cratepy.plan_analysis.partition_pruning import remaining_partitions
 from cratepy.plan_analysis.restrictions import restrictions_of
 from cratepy.plan_analysis.volatility import is_foldable
 
+#: A filter with more values of the routing column reads all shards. The values are hashed on the event loop.
+ROUTING_VALUES_MAX: Final = 256
 #: What a phase reads in place of its exchange input: the relation of a merged phase, or the phase with this id.
 _Input = Relation | int
 #: For each table or partition that is still read, by uuid: the numbers of its needed shards, or None for all.
@@ -217,7 +219,7 @@ def _find_routing_values(scan: Scan, table: TableDefinition, context: StatementC
     if domain is None or domain.values is None or domain.allows_null:
         # The rows of "name = 'x'", "id > 5" and "id IS NULL" may be in any shard.
         return None
-    if len(domain.values) > limits.ROUTING_VALUES_MAX:
+    if len(domain.values) > ROUTING_VALUES_MAX:
         return None
     if (placement := find_series_placement(table)) is not None:
         # "labels['instance'] = 'a:9100'" is in one shard, unless the series of that target are spread.

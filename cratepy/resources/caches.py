@@ -13,8 +13,12 @@ from enum import StrEnum, auto
 from typing import Any, Final, Generic, TypeVar
 from weakref import WeakSet
 
-from cratepy import limits
 from cratepy.support.records import dataclass
+
+#: The recently used entries that a full cache passes over to make room for one, which bounds the time that it takes.
+CACHE_SECOND_CHANCES_MAX: Final = 256
+#: The details of a plan are dropped when this many sweeps in a row find them unused, which takes ten minutes.
+CACHE_IDLE_SWEEPS_MAX: Final = 30
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")
@@ -153,7 +157,7 @@ class Cache(CountedCache, Generic[_K, _V]):
     def put(self, key: _K, value: _V, version: object = None, *, size: int = 1) -> _V:
         """Store a value in place of the key's earlier one, and return it. One that exceeds the limit is not kept."""
         with self._lock:
-            entries, chances = self._entries, limits.CACHE_SECOND_CHANCES_MAX
+            entries, chances = self._entries, CACHE_SECOND_CHANCES_MAX
             if (replaced := entries.pop(key, None)) is not None:
                 self._grow(-replaced.size)
             if size > self.size_limit:
@@ -190,7 +194,7 @@ class Cache(CountedCache, Generic[_K, _V]):
         while entries:
             key, entry = entries.pop()
             entry.is_used, entry.idle_sweeps = False, 0 if entry.is_used else entry.idle_sweeps + 1
-            if entry.idle_sweeps >= limits.CACHE_IDLE_SWEEPS_MAX:
+            if entry.idle_sweeps >= CACHE_IDLE_SWEEPS_MAX:
                 self.remove(key)
 
     def set_extra_room(self, size: int) -> None:

@@ -29,8 +29,12 @@ from collections.abc import Callable, Iterator
 from pathlib import Path, PurePosixPath
 from typing import Final
 
-from cratepy import limits
 from cratepy.runtime import portability
+
+#: File descriptors that are reserved for translogs, segments and node connections; at most a quarter of the limit.
+DESCRIPTORS_KEPT: Final = 64
+#: The limits on open files that are tried if the hard limit is refused, as macOS refuses an unlimited one.
+DESCRIPTOR_LIMITS_TRIED: Final = (61_440, 24_576, 10_240)
 
 _ROOT: Final = Path("/")
 #: A line of /proc/self/cgroup (cgroups(7)); version 2 names no controllers.
@@ -127,7 +131,7 @@ def raise_descriptor_limit() -> int:
     The usual soft limit of 1,024 protects programs that call ``select``, which nothing here does.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    for wanted in (hard, *limits.DESCRIPTOR_LIMITS_TRIED):
+    for wanted in (hard, *DESCRIPTOR_LIMITS_TRIED):
         if soft != hard and (wanted == hard or wanted > soft):
             with contextlib.suppress(ValueError, OSError):
                 resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
@@ -142,7 +146,7 @@ def is_reserved_descriptor(descriptor: int) -> bool:
     one means that nearly all are in use.
     """
     limit = descriptors_max()
-    return descriptor >= limit - min(limits.DESCRIPTORS_KEPT, limit // 4)
+    return descriptor >= limit - min(DESCRIPTORS_KEPT, limit // 4)
 
 
 def descriptors_max() -> int:

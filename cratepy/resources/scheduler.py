@@ -22,6 +22,13 @@ import trio
 
 from cratepy import limits
 
+#: A longer turn counts as this long, so that its user is not last in line for as long again.
+TURN_CHARGED_S_MAX: Final = 1.0
+#: The interrupted computations of a node and of one user. Each keeps its memory and a sleeping thread.
+PAUSED_TURNS_MAX: Final = 128
+PAUSED_TURNS_PER_USER_MAX: Final = 32
+#: The users for whom a lane keeps counters. Beyond that, it forgets the idle ones.
+SCHEDULED_USERS_MAX: Final = 20_000
 #: The user for whom the current task works. It is empty for the node's own work.
 CURRENT_USER: Final = ContextVar("current_user", default="")
 
@@ -111,7 +118,7 @@ class Lane:
     def open_account(self) -> Account:
         """Return the account of the current user."""
         if (account := self.accounts.get(user := CURRENT_USER.get())) is None:
-            if len(self.accounts) >= limits.SCHEDULED_USERS_MAX:
+            if len(self.accounts) >= SCHEDULED_USERS_MAX:
                 self.accounts = {
                     name: kept for name, kept in self.accounts.items() if kept.running or kept in self._waiting_accounts
                 }
@@ -169,7 +176,7 @@ class Lane:
     def pause(self, holder: object, on_start: Callable[[], None]) -> None:
         """Offer the holder's place to others. ``on_start`` is called when it has one again, which may be at once."""
         turn = self._turns.get(holder)
-        if turn is None or not turn.is_running or self._paused >= limits.PAUSED_TURNS_MAX:
+        if turn is None or not turn.is_running or self._paused >= PAUSED_TURNS_MAX:
             on_start()
             return
         self._stop(turn)
@@ -235,7 +242,7 @@ class Lane:
         if account.paused and (
             not account.queued
             or trio.current_time() >= account.paused[0].since + limits.TURN_S
-            or len(account.paused) >= limits.PAUSED_TURNS_PER_USER_MAX
+            or len(account.paused) >= PAUSED_TURNS_PER_USER_MAX
             or not self._may_overtake()
         ):
             return account.paused[0]
@@ -281,7 +288,7 @@ class Lane:
         self._running_users -= not account.running
         account.places -= turn.places
         self.held -= turn.places
-        account.used_s += turn.places * min(now - turn.since, limits.TURN_CHARGED_S_MAX)
+        account.used_s += turn.places * min(now - turn.since, TURN_CHARGED_S_MAX)
         self._large.discard(turn)
         turn.is_running, turn.since = False, now
 

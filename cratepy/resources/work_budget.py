@@ -18,6 +18,16 @@ from typing import Final, ParamSpec, TypeVar
 from cratepy import limits
 from cratepy.errors import Condition, StatementTooComplex
 
+#: The step budget for compiling a statement (``cratepy.resources.work_budget``): a base, an allowance for each
+#: character of the statement and its views, and a maximum. A step takes about three microseconds.
+COMPILE_BASE_STEPS: Final = 300_000
+COMPILE_STEPS_PER_CHAR: Final = 100
+COMPILE_STEPS_MAX: Final = 10_000_000
+#: What a step counts against INLINE_WORK_NS. It is less than its time, because a compilation is rarely repeated.
+COMPILE_STEP_NS: Final = 1_000
+#: The estimated work that a lookup by key may do on the event loop. One request can make many of them.
+INLINE_LOOKUP_WORK_NS: Final = 512 * limits.KIB
+
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
@@ -74,7 +84,7 @@ _BUDGET: Final[ContextVar[WorkBudget | None]] = ContextVar("work_budget", defaul
 def run_if_warm(work: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T | None:
     """Return the result of a lookup, or None if it was interrupted because too much of what it reads is not cached."""
     try:
-        return WorkBudget(limits.INLINE_LOOKUP_WORK_NS).run(work, *args, **kwargs)
+        return WorkBudget(INLINE_LOOKUP_WORK_NS).run(work, *args, **kwargs)
     except NeedsWorkerThread:
         return None
 
@@ -130,7 +140,7 @@ def spend_steps(steps: int) -> None:
     """
     if (budget := _BUDGET.get()) is None:
         return
-    if (nanoseconds := steps * limits.COMPILE_STEP_NS) > budget.left_ns:
+    if (nanoseconds := steps * COMPILE_STEP_NS) > budget.left_ns:
         raise NeedsWorkerThread
     budget.left_ns -= nanoseconds
     budget.steps += steps
@@ -143,17 +153,17 @@ def spend_steps(steps: int) -> None:
 def count_text(chars: int) -> None:
     """Announce the parsing of a statement or view. A longer text also raises the budget's ``steps_max``."""
     if (budget := _BUDGET.get()) is not None:
-        budget.steps_max = min(budget.steps_max + chars * limits.COMPILE_STEPS_PER_CHAR, limits.COMPILE_STEPS_MAX)
+        budget.steps_max = min(budget.steps_max + chars * COMPILE_STEPS_PER_CHAR, COMPILE_STEPS_MAX)
     spend_steps(chars)
 
 
 def allow_for_values(chars: int) -> None:
     """Announce the next piece of a long VALUES list or script, whose steps are bounded apart from those before it."""
     if (budget := _BUDGET.get()) is not None:
-        budget.steps = -chars * limits.COMPILE_STEPS_PER_CHAR
+        budget.steps = -chars * COMPILE_STEPS_PER_CHAR
     spend_steps(chars)
 
 
 def budget_for_compiling() -> WorkBudget:
     """Return the budget of a compilation on a worker thread."""
-    return WorkBudget(math.inf, steps_max=limits.COMPILE_BASE_STEPS)
+    return WorkBudget(math.inf, steps_max=COMPILE_BASE_STEPS)

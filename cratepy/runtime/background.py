@@ -28,6 +28,14 @@ from cratepy.support.records import dataclass
 
 logger = logging.getLogger(__name__)
 
+#: The wait before a background task is tried again after an error, and how often further errors double it.
+TASK_RETRY_FIRST_S: Final = 0.1
+TASK_RETRY_DOUBLINGS_MAX: Final = 7
+#: How long a task counts as failing after an error if it does not try the same work again.
+TASK_FAILURE_SHOWN_MS: Final = 3_600_000
+#: The number of failing subjects that a node remembers for each task, and of logged errors for all tasks.
+TASK_FAILURES_KEPT_MAX: Final = 1_000
+
 _T = TypeVar("_T")
 
 
@@ -360,7 +368,7 @@ class TaskSupervisor:
             attempts=attempts,
             at_ms=self._clock.wall_ms(),
         )
-        if len(status.failing) > limits.TASK_FAILURES_KEPT_MAX:
+        if len(status.failing) > TASK_FAILURES_KEPT_MAX:
             del status.failing[next(iter(status.failing))]
         if not self._was_logged((task, subject, _identify_error(error))):
             if is_unexpected:
@@ -375,7 +383,7 @@ class TaskSupervisor:
             return True
         self._logged_at.pop(key, None)
         self._logged_at[key] = now
-        if len(self._logged_at) > limits.TASK_FAILURES_KEPT_MAX:
+        if len(self._logged_at) > TASK_FAILURES_KEPT_MAX:
             del self._logged_at[next(iter(self._logged_at))]
         return False
 
@@ -391,7 +399,7 @@ class TaskSupervisor:
 
     def list_statuses(self) -> dict[Task, TaskStatus]:
         """Return a copy of each task's status. Work that has not been tried for a long time is no longer failing."""
-        oldest_ms, statuses = self._clock.wall_ms() - limits.TASK_FAILURE_SHOWN_MS, {}
+        oldest_ms, statuses = self._clock.wall_ms() - TASK_FAILURE_SHOWN_MS, {}
         for task, status in self._statuses.items():
             failing = status.failing.copy() if task not in MASTER_TASKS or self._is_master() else {}
             recent = {subject: failure for subject, failure in failing.items() if failure.at_ms >= oldest_ms}
@@ -415,8 +423,8 @@ def _identify_error(error: BaseException) -> str:
 
 
 def _compute_backoff_s(attempts: int) -> float:
-    doublings = min(attempts - 1, limits.TASK_RETRY_DOUBLINGS_MAX)
-    return limits.TASK_RETRY_FIRST_S * (1 << doublings)
+    doublings = min(attempts - 1, TASK_RETRY_DOUBLINGS_MAX)
+    return TASK_RETRY_FIRST_S * (1 << doublings)
 
 
 def _describe_work(task: Task, subject: str) -> str:

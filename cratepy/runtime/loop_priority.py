@@ -14,6 +14,11 @@ from typing import Final
 
 from cratepy import limits
 
+#: The share of its time for which a thread may stand still while the event loop is working.
+GIVE_WAY_SHARE: Final = 0.4
+#: The turns for which the event loop is watched after a thread has last offered that.
+GIVE_WAY_WATCHED_TURNS: Final = 200
+
 
 class _Credit(threading.local):
     """How long the current thread may still wait, and when that was computed."""
@@ -66,7 +71,7 @@ class LoopPriority:
         """Wait while the loop is working, but only for a share of this thread's time. On the loop, do nothing."""
         if threading.get_ident() == self._loop_thread:
             return
-        turns_left, self._turns_left = self._turns_left, limits.GIVE_WAY_WATCHED_TURNS
+        turns_left, self._turns_left = self._turns_left, GIVE_WAY_WATCHED_TURNS
         if turns_left <= 0:
             self._set_watching(True)
         if (working := self._working) is None:
@@ -74,7 +79,7 @@ class LoopPriority:
         credit, now = self._credit, time.monotonic()
         if now < credit.at + limits.THREAD_SWITCH_S and credit.left_s < limits.THREAD_SWITCH_S:
             return
-        credit.left_s = min(credit.left_s + (now - credit.at) * limits.GIVE_WAY_SHARE, limits.TURN_S)
+        credit.left_s = min(credit.left_s + (now - credit.at) * GIVE_WAY_SHARE, limits.TURN_S)
         credit.at = now
         if credit.left_s >= limits.THREAD_SWITCH_S:
             if working.acquire(timeout=credit.left_s):

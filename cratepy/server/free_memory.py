@@ -18,6 +18,8 @@ from cratepy.resources.caches import sweep_dropped_tables, sweep_plan_details
 from cratepy.runtime.background import Task, TaskSupervisor
 from cratepy.types.memory_checks import release_free_memory
 
+#: How often a node sweeps its caches and returns free memory, whatever its load.
+SWEEP_INTERVAL_S: Final = 20.0
 #: A node that uses less than this fraction of one processor counts as idle.
 _IDLE_SHARE: Final = 0.25
 #: The engine's allocator (mimalloc) marks free memory in one round and releases it in a later one, after its purge
@@ -56,7 +58,7 @@ async def sweep_periodically(cluster: ClusterService) -> None:
     async def sweep() -> None:
         await trio.to_thread.run_sync(_sweep, cluster.state.tables)
 
-    await cluster.tasks.run_every(Task.MEMORY_SWEEP, limits.SWEEP_INTERVAL_S, sweep)
+    await cluster.tasks.run_every(Task.MEMORY_SWEEP, SWEEP_INTERVAL_S, sweep)
 
 
 def _sweep(table_uuids: Container[str]) -> None:

@@ -27,6 +27,7 @@ import shutil
 import signal
 from collections.abc import AsyncIterator, Callable, Sequence
 from functools import partial
+from typing import Final
 
 import trio
 
@@ -79,6 +80,18 @@ from cratepy.upkeep.views.schedule import RefreshSchedule
 log = logging.getLogger("cratepy.node")
 http_log = logging.getLogger("cratepy.http")
 psql_log = logging.getLogger("cratepy.psql")
+
+#: After the first table exists, the modules that only data processing needs are loaded once the node has been idle for
+#: the first duration, and at the latest after the second. Loading them blocks everything else for a tenth of a second.
+#: See the section on startup in ``docs/architecture``.
+LOAD_AFTER_QUIET_S: Final = 1.0
+LOAD_AFTER_TABLE_MAX_S: Final = 15.0
+#: How long a node that stops lets running statements finish.
+STOP_STATEMENTS_S: Final = 5.0
+#: How long it then waits for its requests to repositories, which cannot be cancelled.
+STOP_REPOSITORIES_S: Final = 2.0
+#: How long a decommissioned node keeps running so that its reply reaches the client.
+DECOMMISSION_ANSWER_S: Final = 0.2
 
 
 def run_node(
@@ -402,7 +415,7 @@ class _Node:
                     )
                     await self._serve(nursery)
             finally:
-                with trio.move_on_after(limits.STOP_STATEMENTS_S, shield=True):
+                with trio.move_on_after(STOP_STATEMENTS_S, shield=True):
                     await self._execution.jobs.log.filter_waiting()
                 with trio.CancelScope(shield=True):
                     await self._statements.audit.close()
@@ -417,7 +430,7 @@ class _Node:
         """
         await self._is_stopping.wait()
         while True:
-            await trio.sleep(limits.STOP_REPOSITORIES_S)
+            await trio.sleep(STOP_REPOSITORIES_S)
             if self._statements.shards.snapshots.repositories.has_requests:
                 break
         log.warning("not waiting any longer for a repository")
@@ -574,7 +587,7 @@ class _Node:
     async def _stop_after_decommission(self, nursery: trio.Nursery) -> None:
         """Stop the node after a short delay, so that the node that requested the decommission receives the reply."""
         log.info("stopping ... (decommissioned)")
-        await trio.sleep(limits.DECOMMISSION_ANSWER_S)
+        await trio.sleep(DECOMMISSION_ANSWER_S)
         if self._supervised is None:
             await self._stop(nursery.cancel_scope)
         else:
@@ -587,7 +600,7 @@ class _Node:
 
     async def _stop(self, scope: trio.CancelScope) -> None:
         """Wait a limited time for running statements and connections to finish, and then cancel all services."""
-        with trio.move_on_after(limits.STOP_STATEMENTS_S):
+        with trio.move_on_after(STOP_STATEMENTS_S):
             async with trio.open_nursery() as nursery:
                 for listener in self._listeners:
                     nursery.start_soon(listener.stop)
@@ -606,13 +619,13 @@ class _Node:
         them earlier, or without any table, loads them itself on a worker thread.
         """
         await self._cluster.wait_for(lambda state: bool(state.tables), timeout_s=float("inf"))
-        latest = trio.current_time() + limits.LOAD_AFTER_TABLE_MAX_S
+        latest = trio.current_time() + LOAD_AFTER_TABLE_MAX_S
         before = None
         while (seen := (self._cluster.state.version, self._execution.statement_activity_count)) != before:
             if trio.current_time() >= latest:
                 break
             before = seen
-            await trio.sleep(limits.LOAD_AFTER_QUIET_S)
+            await trio.sleep(LOAD_AFTER_QUIET_S)
         await trio.to_thread.run_sync(lazy_compute.load)
         await trio.to_thread.run_sync(self._statements.engine.prepare)
 

@@ -33,6 +33,20 @@ from cratepy.statements.audit.problems import AuditProblems
 from cratepy.statements.audit.saved_entries import SavedEntries
 from cratepy.statements.session.session import Session, SessionServices
 
+#: The pause in which the next entries gather, the pause after a failure, and the time that one INSERT may take.
+AUDIT_WRITE_INTERVAL_S: Final = 0.2
+AUDIT_RETRY_S: Final = 1.0
+AUDIT_WRITE_TIMEOUT_S: Final = 15.0
+#: How long a node that stops tries to write its entries, before it saves them in a file.
+AUDIT_FLUSH_S: Final = 2.0
+#: The default of ``audit.slow_statement_threshold``.
+AUDIT_SLOW_MS: Final = 10_000
+#: How often a node ends periods and reports its problem with the audit log.
+AUDIT_WATCH_S: Final = 1.0
+#: sys.checks fails once writes to the audit log have failed for this long, and for this long after a loss.
+AUDIT_STALLED_S: Final = 5.0
+AUDIT_LOSS_SHOWN_MS: Final = 24 * 3_600_000
+
 _UNREADABLE: Final = "The entries that the node saved at its last stop could not be read, and their number is unknown"
 
 
@@ -74,12 +88,12 @@ class AuditWriter:
         await self._cluster.wait_for(lambda state: state.version > 0, timeout_s=math.inf)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._cluster.tasks.repeat, Task.AUDIT_WRITES, self._run_round)
-            await self._cluster.tasks.run_every(Task.AUDIT_WATCH, limits.AUDIT_WATCH_S, self._watch)
+            await self._cluster.tasks.run_every(Task.AUDIT_WATCH, AUDIT_WATCH_S, self._watch)
 
     async def flush(self) -> None:
         """Write the waiting entries, as far as that is possible within a short time."""
         self._recorder.prepare_for_stop()
-        with trio.move_on_after(limits.AUDIT_FLUSH_S):
+        with trio.move_on_after(AUDIT_FLUSH_S):
             while self._queue:
                 if await self._cluster.tasks.try_once(Task.AUDIT_WRITES, self._write_batch) is not None:
                     break
@@ -95,7 +109,7 @@ class AuditWriter:
         if (node := state.nodes.get(self._cluster.node_id)) is not None:
             self._node_name = node.name
         given = state.setting(AUDIT_SLOW_THRESHOLD)
-        self._slow_s = (limits.AUDIT_SLOW_MS if given is None else int(given)) / 1000 or math.inf
+        self._slow_s = (AUDIT_SLOW_MS if given is None else int(given)) / 1000 or math.inf
         is_enabled = state.setting(AUDIT_ENABLED) is True
         if is_enabled != self._recorder.is_enabled:
             self._recorder.switch(is_enabled=is_enabled)
@@ -131,8 +145,8 @@ class AuditWriter:
         try:
             await self._write_batch()
         except CrateError as error:
-            return Pause(limits.AUDIT_RETRY_S, error=error)
-        return Pause(0 if len(self._queue) >= limits.AUDIT_BATCH_MAX else limits.AUDIT_WRITE_INTERVAL_S)
+            return Pause(AUDIT_RETRY_S, error=error)
+        return Pause(0 if len(self._queue) >= limits.AUDIT_BATCH_MAX else AUDIT_WRITE_INTERVAL_S)
 
     async def _write_batch(self) -> None:
         """Write the first entries of the queue. Raise the CrateError of one that was not written."""
@@ -158,12 +172,12 @@ class AuditWriter:
         """Insert entries, after creating the table if there is none. Return each entry's error. Raises CrateError."""
         session = Session(self._services, user=SUPERUSER, aborts_transactions=False, protocol="audit")
         async with aclosing(session):
-            with trio.move_on_after(limits.AUDIT_WRITE_TIMEOUT_S):
+            with trio.move_on_after(AUDIT_WRITE_TIMEOUT_S):
                 if self._cluster.state.table(AUDIT_LOG) is None:
                     await self._create_table(session)
                 rows = [entry.to_row(self._node_name) for entry in batch]
                 return [item.error for item in await session.execute_bulk(await session.compile(INSERT_ENTRY), rows)]
-        raise RequestTimeout(f"the entries were not written to {AUDIT_LOG} within {limits.AUDIT_WRITE_TIMEOUT_S:g} s")
+        raise RequestTimeout(f"the entries were not written to {AUDIT_LOG} within {AUDIT_WRITE_TIMEOUT_S:g} s")
 
     async def _create_table(self, session: Session) -> None:
         """Create the table unless another node has. No statement can name it, so it is compiled under another name."""
@@ -179,8 +193,8 @@ class AuditWriter:
         """Queue the counts that are due, and report whether entries are stuck or were lost lately."""
         self._recorder.end_periods()
         clock, queue, found = self._services.clock, self._queue, []
-        if self._stalled_since is not None and clock.monotonic() - self._stalled_since >= limits.AUDIT_STALLED_S:
+        if self._stalled_since is not None and clock.monotonic() - self._stalled_since >= AUDIT_STALLED_S:
             found.append(f"cannot write {len(queue)} entries")
-        if queue.last_loss_ms is not None and clock.wall_ms() - queue.last_loss_ms < limits.AUDIT_LOSS_SHOWN_MS:
+        if queue.last_loss_ms is not None and clock.wall_ms() - queue.last_loss_ms < AUDIT_LOSS_SHOWN_MS:
             found.append(f"has lost {queue.lost} events")
         self.problems.publish(f"{self._node_name} {' and '.join(found)}" if found else "")

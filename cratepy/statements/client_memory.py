@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from typing import Final
 
 import trio
 
@@ -26,37 +27,55 @@ from cratepy.resources import machine
 from cratepy.support.records import dataclass
 from cratepy.types.memory_checks import NODE_MEMORY, share_of_memory
 
+#: The node's memory is divided by these for the requests that it has received or is receiving, and for unsent replies.
+REQUESTS_MEMORY_FRACTION: Final = 8
+REPLIES_MEMORY_FRACTION: Final = 12
+#: Replies may exceed their share while the process uses less than this share of the node's memory.
+REPLIES_SPARE_MEMORY_SHARE: Final = 0.45
+#: The node's memory is divided by this for the cursors, suspended portals and prepared statements of all sessions.
+SESSIONS_MEMORY_FRACTION: Final = 8
+#: A cursor or portal up to this size is never refused for lack of memory, nor are a session's prepared statements.
+SESSION_SMALL_BYTES: Final = limits.MIB
+#: A client is slow once it is CLIENT_BEHIND_S behind the pace that would move all it holds in CLIENT_TRANSFER_S.
+CLIENT_TRANSFER_S: Final = 30.0
+CLIENT_BEHIND_S: Final = 3.0
+#: How often slow clients are looked for while memory is short.
+CLIENT_PACE_CHECK_S: Final = 0.25
+#: The node's memory is divided by these for the decoded data of requests, and for writing that.
+INGEST_DECODED_MEMORY_FRACTION: Final = 3
+INGEST_WORK_MEMORY_FRACTION: Final = 5
+#: Large requests take turns while the process uses more than this share of the node's memory.
+INGEST_FULL_MEMORY_SHARE: Final = 0.6
+
 
 class ClientMemory:
     """The account of one node, which both protocols share."""
 
     def __init__(self) -> None:
-        self.requests = Share(share_of_memory(limits.REQUESTS_MEMORY_FRACTION, sys.maxsize))
-        self.replies = Share(share_of_memory(limits.REPLIES_MEMORY_FRACTION, sys.maxsize), has_spare=_has_spare)
+        self.requests = Share(share_of_memory(REQUESTS_MEMORY_FRACTION, sys.maxsize))
+        self.replies = Share(share_of_memory(REPLIES_MEMORY_FRACTION, sys.maxsize), has_spare=_has_spare)
         #: Cursors, suspended portals and prepared statements. See :class:`KeptMemory`.
-        self.sessions = Share(share_of_memory(limits.SESSIONS_MEMORY_FRACTION, sys.maxsize))
+        self.sessions = Share(share_of_memory(SESSIONS_MEMORY_FRACTION, sys.maxsize))
         #: What is decoded from the bodies of agents, and results while they are built.
         self.decoded = MemoryPool(
-            share_of_memory(limits.INGEST_DECODED_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
+            share_of_memory(INGEST_DECODED_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
         )
         #: What it takes to write decoded rows.
-        self.work = MemoryPool(
-            share_of_memory(limits.INGEST_WORK_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
-        )
+        self.work = MemoryPool(share_of_memory(INGEST_WORK_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full)
 
 
 def _is_node_full() -> bool:
-    return 0 < NODE_MEMORY.limit_bytes * limits.INGEST_FULL_MEMORY_SHARE < machine.private_memory_bytes()
+    return 0 < NODE_MEMORY.limit_bytes * INGEST_FULL_MEMORY_SHARE < machine.private_memory_bytes()
 
 
 def _has_spare(size_bytes: int) -> bool:
-    return machine.private_memory_bytes() + size_bytes < NODE_MEMORY.limit_bytes * limits.REPLIES_SPARE_MEMORY_SHARE
+    return machine.private_memory_bytes() + size_bytes < NODE_MEMORY.limit_bytes * REPLIES_SPARE_MEMORY_SHARE
 
 
 class Pace:
     """Measures how far one client has fallen behind in sending or reading, and can evict it while it is waited for.
 
-    A client keeps pace if it would move all that it holds within ``limits.CLIENT_TRANSFER_S``.
+    A client keeps pace if it would move all that it holds within ``CLIENT_TRANSFER_S``.
     """
 
     __slots__ = ("_behind_s", "_since", "evict")
@@ -77,7 +96,7 @@ class Pace:
 
     def advance(self, fraction: float) -> None:
         """Note that the client has sent or read this fraction of what it holds."""
-        self._behind_s = max(self._behind_s - fraction * limits.CLIENT_TRANSFER_S, 0.0)
+        self._behind_s = max(self._behind_s - fraction * CLIENT_TRANSFER_S, 0.0)
 
     def reset(self) -> None:
         """Forget the delays so far, because the transfer is complete."""
@@ -138,7 +157,7 @@ class KeptMemory(Holding):
         """Hold this many bytes. Raises TooManyRequests if the others have filled the share, and the node is full."""
         share = self.share
         is_taken = share.held_bytes - self.size_bytes > share.capacity_bytes
-        if is_taken and size_bytes > max(self.size_bytes, limits.SESSION_SMALL_BYTES) and _is_node_full():
+        if is_taken and size_bytes > max(self.size_bytes, SESSION_SMALL_BYTES) and _is_node_full():
             share.refusals += 1
             raise TooManyRequests(
                 "Open cursors and prepared statements hold too much of the node's memory. "
@@ -196,7 +215,7 @@ class Share:
 
     def _try_lend(self, size_bytes: int, *, new_bytes: int) -> bool:
         """Lend spare memory, but only about the capacity at a time, so that each measurement sees the earlier loans."""
-        if (now := trio.current_time()) >= self._lent_at + limits.CLIENT_PACE_CHECK_S:
+        if (now := trio.current_time()) >= self._lent_at + CLIENT_PACE_CHECK_S:
             self._lent_at, self._lent_bytes = now, 0
         if self._lent_bytes >= self.capacity_bytes or not self._has_spare(self._lent_bytes + new_bytes):
             return False
@@ -236,7 +255,7 @@ class Share:
                 self._end_wait(next(iter(self._waiters)))
             while not waiter.is_decided.is_set() and trio.current_time() < waiter.since + limits.CLIENT_MEMORY_WAIT_S:
                 self._evict_slow()
-                with trio.move_on_after(limits.CLIENT_PACE_CHECK_S):
+                with trio.move_on_after(CLIENT_PACE_CHECK_S):
                     await waiter.is_decided.wait()
                 if holding is next(iter(self._waiters), None):
                     self._grant()  # Nothing announces that there is more to lend.
@@ -257,7 +276,7 @@ class Share:
         After an eviction the newest come first, because the older ones are probably more of the same slow clients.
         """
         waiters = list(self._waiters.items())
-        if trio.current_time() < self._evicted_at + limits.CLIENT_BEHIND_S:
+        if trio.current_time() < self._evicted_at + CLIENT_BEHIND_S:
             waiters.reverse()
         for holding, waiter in waiters:
             if self.admits(holding, waiter.wanted_bytes):
@@ -271,7 +290,7 @@ class Share:
         A slow client that overdraws the share is evicted only if there is no other, and somebody has waited for long.
         """
         now = trio.current_time()
-        if now < self._checked_at + limits.CLIENT_PACE_CHECK_S:
+        if now < self._checked_at + CLIENT_PACE_CHECK_S:
             return
         self._checked_at = now
         if self._has_spare(
@@ -280,7 +299,7 @@ class Share:
             return
         # Thousands of small holdings can arrive within the usual patience.
         is_flooded = self._active_bytes > 2 * self.capacity_bytes
-        patience_s = limits.CLIENT_PACE_CHECK_S if is_flooded else limits.CLIENT_BEHIND_S
+        patience_s = CLIENT_PACE_CHECK_S if is_flooded else CLIENT_BEHIND_S
         slow = [client for client in self._holdings if client.pace.seconds_behind(now) > patience_s]
         others = sorted(
             (client for client in slow if client is not self._overdrawn), key=lambda client: client.size_bytes
@@ -290,7 +309,7 @@ class Share:
             evicted.append(others.pop())
             slow_bytes -= evicted[-1].size_bytes
         oldest = next(iter(self._waiters.values()), None)
-        if not evicted and oldest is not None and now > oldest.since + limits.CLIENT_BEHIND_S:
+        if not evicted and oldest is not None and now > oldest.since + CLIENT_BEHIND_S:
             evicted = [client for client in slow if client is self._overdrawn]
         for holding in evicted:
             evict, holding.pace.evict = holding.pace.evict, None

@@ -20,11 +20,14 @@ from typing import Final
 import google_crc32c
 import msgspec
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
+from cratepy.limits import MIB
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.term_history import Terms
 from cratepy.support.decoders import make_msgpack_decoder
+
+#: Bytes of a shard's manifest; a bigger file is refused before it is read.
+MANIFEST_BYTES_MAX: Final = 64 * MIB
 
 FORMAT: Final = 1
 NAME: Final = "manifest"
@@ -131,8 +134,8 @@ def read_manifest(files: FileSystem, directory: Path) -> Manifest:
     if not files.exists(path):
         raise ShardFailed(f"{path} does not exist: there is no shard copy here")
     size = files.size(path)
-    if size > limits.MANIFEST_BYTES_MAX:
-        raise ShardFailed(f"{path} is damaged: {size} bytes, at most {limits.MANIFEST_BYTES_MAX} are possible")
+    if size > MANIFEST_BYTES_MAX:
+        raise ShardFailed(f"{path} is damaged: {size} bytes, at most {MANIFEST_BYTES_MAX} are possible")
     return decode_manifest(files.read(path), str(path))
 
 

@@ -837,7 +837,7 @@ class Shard:
 
     @property
     def was_searched_recently(self) -> bool:
-        """Return True if the shard was searched or opened within ``limits.SEARCH_IDLE_S``."""
+        """Return True if the shard was searched or opened within ``SEARCH_IDLE_S``."""
         return self._core.visibility.was_searched_recently
 
     @property
@@ -856,7 +856,7 @@ class Shard:
         """Make a copy with a text index search-idle now if it has never been searched.
 
         Its refreshes may each build a segment. Loading old data creates many partitions that are written for less than
-        ``limits.SEARCH_IDLE_S``.
+        ``SEARCH_IDLE_S``.
         """
         visibility = self._core.visibility
         if visibility.is_unsearched and text_fields(self.definition):

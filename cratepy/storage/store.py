@@ -32,6 +32,11 @@ from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
 from cratepy.storage.shard import Shard
 from cratepy.storage.translog.committer import Committer
 
+#: The least buffer that a shard gets, however many shards there are.
+SHARD_BUFFER_BYTES_MIN: Final = 1 * limits.MIB
+#: The quota of a write buffer with a head, however few such buffers there are.
+HEAD_BYTES_MAX: Final = 256 * limits.MIB
+
 _DIRECTORY: Final = "indices"
 _COLD_CACHE: Final = "cold-cache"
 
@@ -443,7 +448,7 @@ class ShardStore:
         """Recompute each active shard's write buffer quota after a copy was opened, closed, woken or made idle."""
         # Distribute only half of the memory, to leave room for frozen buffers that are being written.
         share = self.buffered_bytes_max // 2 // max(1, len(self._active))
-        share = max(limits.SHARD_BUFFER_BYTES_MIN, min(limits.SHARD_BUFFER_BYTES_MAX, share))
+        share = max(SHARD_BUFFER_BYTES_MIN, min(limits.SHARD_BUFFER_BYTES_MAX, share))
         if share != self._buffer_quota:
             self._buffer_quota = share
             for shard in self._active.values():
@@ -469,7 +474,7 @@ class ShardStore:
         total = self.buffered_bytes_max // 2
         unused = total - sum(sizes)
         for shard, size in zip(shards, sizes, strict=True):
-            wanted = min(max(size + unused, total // len(shards)), limits.HEAD_BYTES_MAX)
+            wanted = min(max(size + unused, total // len(shards)), HEAD_BYTES_MAX)
             shard.buffer_bytes_max = max(wanted, self._buffer_quota)
 
     def close(self) -> None:

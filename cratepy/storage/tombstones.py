@@ -6,7 +6,7 @@ nothing.
   file: magic (8) | format (u32) | msgpack array of [id, seq_no, primary term, version]
 
 A flush writes the file next to the manifest, which holds its checksum. Later deletes are restored by translog replay.
-Above ``limits.TOMBSTONES_MAX`` the older half is dropped, and a reader that needs those must copy all rows again.
+Above ``TOMBSTONES_MAX`` the older half is dropped, and a reader that needs those must copy all rows again.
 """
 
 from __future__ import annotations
@@ -20,11 +20,13 @@ from typing import Final
 import google_crc32c
 import msgspec
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
 from cratepy.support.decoders import make_msgpack_decoder
+
+#: Deletes a copy remembers for replication; above it the older half is forgotten.
+TOMBSTONES_MAX: Final = 1_000_000
 
 PREFIX: Final = "tombstones-"
 FORMAT: Final = 1
@@ -74,7 +76,7 @@ class Tombstones:
         for row, row_id in enumerate(ids):
             version = versions if isinstance(versions, int) else versions[row]
             self.by_id[row_id] = (first_seq_no + row, primary_term, version)
-        if len(self.by_id) > limits.TOMBSTONES_MAX:
+        if len(self.by_id) > TOMBSTONES_MAX:
             ordered = sorted(tombstone[0] for tombstone in self.by_id.values())
             self.known_from = ordered[len(ordered) // 2]
             self._trim()

@@ -20,6 +20,9 @@ from cratepy.types.temporal import (
     MICROS_PER_DAY,
 )
 
+#: A jsonb number with a larger exponent keeps it, instead of being written out.
+JSONB_PLAIN_EXPONENT_MAX: Final = 400
+
 _ESCAPE: Final = re.compile(rb"\\(\\|[0-3][0-7]{2}|)")
 _TIME: Final = re.compile(
     (
@@ -121,7 +124,7 @@ def _normalize_jsonb(document: Any, depth: int) -> Any:
         return {key: _normalize_jsonb(document[key], depth + 1) for key in keys}
     if isinstance(document, list):
         return [_normalize_jsonb(item, depth + 1) for item in document]
-    if isinstance(document, Decimal) and abs(document.adjusted()) <= limits.JSONB_PLAIN_EXPONENT_MAX:
+    if isinstance(document, Decimal) and abs(document.adjusted()) <= JSONB_PLAIN_EXPONENT_MAX:
         return msgspec.Raw(format(document, "f"))
     return document
 

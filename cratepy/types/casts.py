@@ -58,6 +58,9 @@ from cratepy.types.time_formatting import epoch_millis_text
 from cratepy.types.value_sizes import cast_bytes
 from cratepy.types.written_times import explain_ambiguity
 
+#: The types for which casts remember whether their values have another form inside an object.
+KEY_TYPES_CACHED_MAX: Final = 1024
+
 _OBJECTS: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE})
 #: A cast to one of these kinds can make a large value of a small one.
 _MAY_PAD: Final = frozenset({TypeKind.CHARACTER, TypeKind.BIT, TypeKind.ARRAY})
@@ -408,7 +411,7 @@ def has_time_form(data_type: DataType) -> bool:
     return definition_of(innermost(data_type)).to_document is not None
 
 
-@functools.lru_cache(limits.KEY_TYPES_CACHED_MAX)
+@functools.lru_cache(KEY_TYPES_CACHED_MAX)
 def _has_other_form(data_type: DataType) -> bool:
     """Return True if values of this type are represented differently inside an object."""
     return has_time_form(data_type) or innermost(data_type).kind in JSON_TEXT_KINDS

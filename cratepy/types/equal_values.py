@@ -10,9 +10,8 @@ import math
 from collections.abc import Callable
 from decimal import Decimal
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
-from cratepy import limits
 from cratepy.types.cast_rules import common_type
 from cratepy.types.casts import convert, try_convert
 from cratepy.types.data_types import (
@@ -27,6 +26,8 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.values import EXACT_CONTEXT, EXACT_INTEGER_LIMITS, numeric_text
 
+#: The integer or decimal keys that a read by key tries for one double, which is enough for every bigint.
+ROUNDED_KEYS_MAX: Final = 2_048
 #: Returns the values of a column that equal a value other than NULL.
 FindEqual = Callable[[Any], list[Any]]
 
@@ -93,7 +94,7 @@ def _find_rounded(stored: DataType, value: float) -> list[Any]:
         return []
     step = Decimal(1).scaleb(-(stored.scale or 0))
     reach = Decimal(math.ulp(value)) / step / 2
-    if reach * 4 < 1 or reach > limits.ROUNDED_KEYS_MAX // 2:
+    if reach * 4 < 1 or reach > ROUNDED_KEYS_MAX // 2:
         return _find_one(stored, DOUBLE, value)
     middle = EXACT_CONTEXT.quantize(Decimal(value), step)
     near = (EXACT_CONTEXT.fma(count, step, middle) for count in range(-int(reach) - 1, int(reach) + 2))

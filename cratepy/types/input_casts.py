@@ -30,6 +30,8 @@ from cratepy.types.casts import JSON_SCALAR_TYPES, convert, format_for_message, 
 from cratepy.types.data_types import CHARACTER_KINDS, JSON_TEXT_KINDS, REAL, TEXT, DataType, TypeKind, array_of
 from cratepy.types.registry import definition_of
 
+#: The types whose function for reading the text of a parameter is kept.
+PARAMETER_READERS_CACHED_MAX: Final = 256
 #: The non-array kinds whose parameters may be JSON arrays or JSON objects.
 _NESTED_KINDS: Final[dict[type, frozenset[TypeKind]]] = {
     list: frozenset({TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, TypeKind.OIDVECTOR}),
@@ -88,7 +90,7 @@ def read_argument(value: Any, data_type: DataType) -> Any:
     return convert_raw(value, data_type)
 
 
-@functools.lru_cache(limits.PARAMETER_READERS_CACHED_MAX)
+@functools.lru_cache(PARAMETER_READERS_CACHED_MAX)
 def make_text_reader(data_type: DataType) -> Callable[[str], Any]:
     """Return the function that reads the text of a parameter. It raises ValueError or ConversionError."""
     if data_type.element is not None:

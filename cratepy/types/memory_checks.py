@@ -8,7 +8,7 @@ are two checks:
 * Many large values together, of one statement or of several, may not fill the node. :func:`reserve` compares the
   memory that the process really uses with ``memory.limit``, so no caller has to report when a value is freed.
 
-Values below ``limits.LARGE_VALUE_BYTES`` pass both checks with one comparison.
+Values below ``LARGE_VALUE_BYTES`` pass both checks with one comparison.
 """
 
 from __future__ import annotations
@@ -29,6 +29,16 @@ from cratepy.resources import machine
 from cratepy.resources.work_budget import spend_work
 from cratepy.types.value_sizes import parsed_input_bytes
 
+#: Bytes of strings and lists that a function may produce from one batch. Above this, the batch is split.
+KERNEL_BATCH_BYTES_MAX: Final = 256 * limits.MIB
+#: On a small node the batch limit is the memory divided by this. The same applies to the constants of a statement.
+KERNEL_BATCH_MEMORY_FRACTION: Final = 8
+#: On a small node, the largest value is the memory divided by this.
+VALUE_MEMORY_FRACTION: Final = 16
+#: The share of the node's memory that large values may reserve together.
+LARGE_VALUES_MEMORY_SHARE: Final = 0.9
+#: The process's memory is measured again, in about 20 µs, after this many bytes were reserved for large values.
+MEMORY_MEASURE_BYTES: Final = 16 * limits.MIB
 #: Parsing takes up to a hundred times the input's size, so an input below memory / this fits in a fifth of the memory.
 _UNCOUNTED_INPUT_FRACTION: Final = 512
 
@@ -49,17 +59,17 @@ NODE_MEMORY: Final = _NodeMemory()
 
 def value_bytes_max() -> int:
     """Return the size of the largest value that a function may make."""
-    return share_of_memory(limits.VALUE_MEMORY_FRACTION, limits.VALUE_BYTES_MAX)
+    return share_of_memory(VALUE_MEMORY_FRACTION, limits.VALUE_BYTES_MAX)
 
 
 def batch_bytes_max() -> int:
     """Return the bytes that one function may make of one batch of rows."""
-    return share_of_memory(limits.KERNEL_BATCH_MEMORY_FRACTION, limits.KERNEL_BATCH_BYTES_MAX)
+    return share_of_memory(KERNEL_BATCH_MEMORY_FRACTION, KERNEL_BATCH_BYTES_MAX)
 
 
 def row_bytes_max() -> int:
     """Return the bytes that the computed constants of a statement may take together."""
-    return share_of_memory(limits.KERNEL_BATCH_MEMORY_FRACTION, limits.RESULT_ROW_BYTES_MAX)
+    return share_of_memory(KERNEL_BATCH_MEMORY_FRACTION, limits.RESULT_ROW_BYTES_MAX)
 
 
 def share_of_memory(fraction: int, bytes_max: int) -> int:
@@ -108,7 +118,7 @@ def reserve(name: str, size: int, *, work_bytes: int = 0) -> None:
     needed = limits.RESULT_COPIES * size + work_bytes
     # Threads may lose each other's additions. That only delays the next measurement a little.
     NODE_MEMORY.unmeasured_bytes += needed
-    if not NODE_MEMORY.limit_bytes or NODE_MEMORY.unmeasured_bytes < limits.MEMORY_MEASURE_BYTES:
+    if not NODE_MEMORY.limit_bytes or NODE_MEMORY.unmeasured_bytes < MEMORY_MEASURE_BYTES:
         return
     NODE_MEMORY.unmeasured_bytes = 0
     _check_room(name, needed)
@@ -152,7 +162,7 @@ def _measure_use() -> int:
 
 def _check_room(name: str, needed: int) -> None:
     """Raise CircuitBreaking unless the node has room for so many more bytes."""
-    allowed = int(NODE_MEMORY.limit_bytes * limits.LARGE_VALUES_MEMORY_SHARE)
+    allowed = int(NODE_MEMORY.limit_bytes * LARGE_VALUES_MEMORY_SHARE)
     with _MEASURING:
         used = _measure_use()
     if needed <= allowed < used + needed:

@@ -9,15 +9,17 @@ import unicodedata
 from collections.abc import Callable
 from typing import Any, Final
 
-from cratepy import limits
 from cratepy.resources.work_budget import spend_work
+
+#: The characters that are normalized in one call, whose time can grow with their square.
+NORMALIZED_PIECE_CHARS: Final = 512
 
 _CHARACTER_NS: Final = 500
 
 
 def normalize(form: str, text: str, normalize_piece: Callable[[Any, str], str] = unicodedata.normalize) -> str:
     """Return what ``normalize_piece`` would return for the whole text."""
-    step = limits.NORMALIZED_PIECE_CHARS
+    step = NORMALIZED_PIECE_CHARS
     if len(text) <= step or text.isascii():
         return normalize_piece(form, text)
     spend_work(_CHARACTER_NS * len(text))

@@ -16,10 +16,11 @@ from typing import Final
 
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import NumericOverflow
 from cratepy.types import lazy_compute as pc
 
+#: The exponents of sortable numerics whose headers are kept, for encoding and again for decoding.
+NUMERIC_HEADERS_CACHED_MAX: Final = 512
 #: The maximum numbers of digits before and after the decimal point, as in PostgreSQL.
 WHOLE_DIGITS_MAX: Final = 131_072
 FRACTION_DIGITS_MAX: Final = 16_383
@@ -112,7 +113,7 @@ def out_of_range() -> NumericOverflow:
     )
 
 
-@functools.lru_cache(limits.NUMERIC_HEADERS_CACHED_MAX)
+@functools.lru_cache(NUMERIC_HEADERS_CACHED_MAX)
 def _encode_header(exponent: int) -> str:
     """Encode a signed, biased exponent as the three-character header."""
     high, low = divmod(_ZERO + exponent, _BASE)
@@ -120,7 +121,7 @@ def _encode_header(exponent: int) -> str:
     return chr(_FIRST + high) + chr(_FIRST + middle) + chr(_FIRST + low)
 
 
-@functools.lru_cache(limits.NUMERIC_HEADERS_CACHED_MAX)
+@functools.lru_cache(NUMERIC_HEADERS_CACHED_MAX)
 def _decode_header(head: str) -> int:
     """Decode a three-character header to its signed, biased exponent."""
     high, middle, low = (ord(character) - _FIRST for character in head)

@@ -34,7 +34,7 @@ def unite(spans: Iterable[Span], *, gap: int = 0) -> Spans:
 
 
 def cover(spans: Iterable[Span], *, gap: int = 0) -> Spans:
-    """Return at most ``limits.TIME_SPANS_MAX`` spans that contain the given ones, by closing the smallest gaps."""
+    """Return at most ``TIME_SPANS_MAX`` spans that contain the given ones, by closing the smallest gaps."""
     united = unite(spans, gap=gap)
     if len(united) <= limits.TIME_SPANS_MAX:
         return united
@@ -43,7 +43,7 @@ def cover(spans: Iterable[Span], *, gap: int = 0) -> Spans:
 
 
 def cover_times(times: np.ndarray, *, has_null: bool) -> Spans:
-    """Return at most ``limits.TIME_SPANS_MAX`` spans that contain the given ticks, and NULL if ``has_null``."""
+    """Return at most ``TIME_SPANS_MAX`` spans that contain the given ticks, and NULL if ``has_null``."""
     ordered = np.sort(times.clip(EARLIEST, END - 1))
     if has_null:
         ordered = np.concatenate(([NULL_TIME], ordered))

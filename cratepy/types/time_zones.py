@@ -22,10 +22,12 @@ from typing import Any, Final, NamedTuple
 
 import numpy as np
 
-from cratepy import limits
 from cratepy.errors import BadRequest, SQLParseError
 from cratepy.types.temporal import TimeUnit
 
+#: The time zones that stay loaded, at up to 30 KiB each, and the longest name or POSIX rule of one.
+TIME_ZONES_CACHED_MAX: Final = 1_024
+TIME_ZONE_NAME_CHARS_MAX: Final = 255
 #: The largest offset from UTC, as in Java and CrateDB.
 OFFSET_MAX_S: Final = 18 * 3600
 _DAY_S: Final = 86_400
@@ -164,7 +166,7 @@ def find_zone(name: str) -> TimeZone | None:
 
     In a POSIX rule, such as ``UTC+3`` or ``+03:00``, a positive offset is *west* of Greenwich.
     """
-    return _load_zone(name) if len(name) <= limits.TIME_ZONE_NAME_CHARS_MAX else None
+    return _load_zone(name) if len(name) <= TIME_ZONE_NAME_CHARS_MAX else None
 
 
 def find_zone_or_abbreviation(name: str) -> TimeZone | None:
@@ -216,7 +218,7 @@ def parse_zone_setting(text: str) -> TimeZone:
     else:
         zone = fixed_zone(_parse_clock(offset["clock"]) if offset["clock"] else round(float(offset["hours"]) * 3600))
     if zone is None:
-        raise BadRequest(f'invalid value for parameter "TimeZone": "{text[: limits.TIME_ZONE_NAME_CHARS_MAX]}"')
+        raise BadRequest(f'invalid value for parameter "TimeZone": "{text[:TIME_ZONE_NAME_CHARS_MAX]}"')
     return zone
 
 
@@ -257,7 +259,7 @@ def _abbreviation_zone(name: str) -> TimeZone:
     return TimeZone(name, [ABBREVIATIONS[name]])
 
 
-@functools.lru_cache(limits.TIME_ZONES_CACHED_MAX)
+@functools.lru_cache(TIME_ZONES_CACHED_MAX)
 def _load_zone(written: str) -> TimeZone | None:
     """Read a zone from the system's database, or else from the package's, or else parse its name as a POSIX rule."""
     name = written.removeprefix(":")

@@ -11,9 +11,11 @@ import calendar
 import re
 from typing import Final, NamedTuple
 
-from cratepy import limits
 from cratepy.types.temporal import JULIAN_EPOCH, MONTHS, WEEKDAYS, civil_from_days, days_from_civil
 from cratepy.types.time_zones import find_zone_or_abbreviation
+
+#: The length of a date or time in a notation other than ISO 8601, which several regular expressions search.
+WRITTEN_TIME_CHARS_MAX: Final = 128
 
 _MONTH_NUMBERS: Final = {
     **{name.lower()[:length]: number for number, name in enumerate(MONTHS, 1) for length in (3, None)},
@@ -64,7 +66,7 @@ def split_written_time(text: str) -> WrittenTime | None:
 
     The caller checks whether the day and the time exist.
     """
-    if len(text) > limits.WRITTEN_TIME_CHARS_MAX:
+    if len(text) > WRITTEN_TIME_CHARS_MAX:
         return None
     text = " ".join(text.split())
     if text.lower() == "allballs":

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import trio
 
-from cratepy import limits
 from cratepy.runtime.background import TaskSupervisor
 from cratepy.server import node
 from cratepy.server.cli import main
+from tests.named_limits import limits
 
 #: A task that is still there after this time counts as a loop.
 _LONG_S = 2.0

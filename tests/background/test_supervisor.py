@@ -6,10 +6,10 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.runtime.background import Pause, Task, TaskSupervisor, describe_error
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 
 
 class Clock(FakeClock):

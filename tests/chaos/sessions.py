@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from cratepy import limits
 from harness.processes import Node, polls, tail
 from tests.chaos.answers import Answer, HttpClient, NotConnected, Refused, Unknown
 from tests.chaos.faults import RECOVERY_TIMEOUT_S
+from tests.named_limits import limits
 
 #: The longest wait for anything. A killed node may leave a claim in a repository, which holds up others until it ends.
 PATIENCE_S: Final = RECOVERY_TIMEOUT_S + limits.REPOSITORY_CLAIM_S

@@ -5,13 +5,13 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.cluster.coordination.messages import Publish
 from cratepy.cluster.packets import CompressedPublish, PublishDiff, compress_publication, decompress_publication
 from cratepy.cluster.state.diff import diff
 from cratepy.model.cluster.commands import AllocateDelayed
 from cratepy.model.cluster.table_changes import TableChanges, compare_tables
 from tests.cluster.states import next_version
+from tests.named_limits import limits
 from tests.simulation.large_cluster import LargeCluster, build_state
 
 replace = msgspec.structs.replace

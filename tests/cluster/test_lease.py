@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import math
 
-from cratepy.cluster.lease import Lease, Request
-from cratepy.limits import LEASE_REQUESTS_MAX, LEASE_S
+from cratepy.cluster.lease import LEASE_REQUESTS_MAX, Lease, Request
+from cratepy.limits import LEASE_S
 
 THREE = (("a", "b", "c"),) * 2
 CHECK = Request("check", 1)

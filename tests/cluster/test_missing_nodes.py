@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.cluster.missing_nodes import MissingNodeTracker
 from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo
 from tests.cluster.states import node
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 
 A, B, C, D, E = map(node, "abcde")
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import BadRequest
+from tests.named_limits import limits
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.world import World
 

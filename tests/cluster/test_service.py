@@ -13,7 +13,6 @@ import msgspec
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.cluster.coordination.messages import StepDown
 from cratepy.cluster.discovery.discovery import Discovery, PeersReply, PeersRequest
 from cratepy.cluster.service import ClusterService
@@ -30,6 +29,7 @@ from cratepy.storage.io.filesystem import SyncFailed
 from harness.processes import free_ports
 from tests.cluster.services import Cluster, running_cluster
 from tests.cluster.states import definition, node
+from tests.named_limits import limits
 
 T = RelationName("doc", "t")
 

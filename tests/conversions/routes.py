@@ -20,7 +20,6 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import trio
 
-from cratepy import limits
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, InternalError
@@ -39,6 +38,7 @@ from cratepy.types.arrow import to_arrow
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, TEXT, DataType
 from cratepy.types.registry import type_oid
+from tests.named_limits import limits
 
 Rows = Sequence[tuple[int, Any]]
 

@@ -15,7 +15,6 @@ from typing import Any
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError, InternalError
 from cratepy.statements.session.session import Session
 from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT
@@ -24,6 +23,7 @@ from tests import effort
 from tests.conversions.differences import DIFFERENCES, Difference
 from tests.conversions.routes import ROUTES, Sending, by_arrow, by_literals, by_rewrite, open_session, run
 from tests.conversions.samples import DECLARED, INFERRED, USER_TYPES, Values
+from tests.named_limits import limits
 
 REFUSED = "refused"
 PAGE_ROWS = 20_000

@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.resources import machine
 from cratepy.types.memory_checks import NODE_MEMORY
+from tests.named_limits import limits
 
 
 @dataclass(frozen=True, slots=True)

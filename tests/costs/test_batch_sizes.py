@@ -16,7 +16,6 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError
 from cratepy.execution.distributed.subqueries import _subquery_value
 from cratepy.execution.engine.engine import Engine
@@ -51,6 +50,7 @@ from cratepy.types.value_sizes import has_variable_size
 from tests.costs.allocations import small_node
 from tests.costs.calls import calls_of
 from tests.execution.engine.tables import CONTEXT, aggregate, call, cast, item, lit
+from tests.named_limits import limits
 
 ROWS = 200
 TEXT_BYTES = 10_000

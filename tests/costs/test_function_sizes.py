@@ -16,7 +16,6 @@ from typing import Any
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.functions import size_prediction
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
@@ -32,6 +31,7 @@ from tests import effort
 from tests.costs.allocations import measure, small_node
 from tests.costs.calls import SIZE, calls_of, values_of
 from tests.execution.engine.tables import CONTEXT
+from tests.named_limits import limits
 
 MEMORY_BYTES = 2 * limits.MIB
 #: Calls of Python and C functions that a function may make for each byte of its arguments.

@@ -11,7 +11,6 @@ import pyarrow as pa
 import pytest
 from pyarrow import parquet as pq
 
-from cratepy import limits
 from cratepy.errors import BadCopyFileFormat, CircuitBreaking
 from cratepy.execution.external.files.chunks import read_chunks
 from cratepy.execution.external.files.options import parse_copy_options
@@ -22,6 +21,7 @@ from cratepy.protocols.postgres.copy_input import copy_input
 from cratepy.protocols.postgres.parameters import parameter_decoder
 from cratepy.types.data_types import OBJECT
 from tests.costs.allocations import measure, small_node
+from tests.named_limits import limits
 
 MEMORY_BYTES = 32 * limits.MIB
 

@@ -22,7 +22,6 @@ from typing import Any
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.engine.kernels import FragmentStatus, Stopped
 from cratepy.functions.aggregate import collectors
@@ -46,6 +45,7 @@ from tests import effort
 from tests.costs.calls import calls_of
 from tests.costs.lock_holds import NUMERICS, SIZE, TEXTS, holds_lock_too_long, list_hard_values
 from tests.costs.test_function_sizes import PLANNED, cast_targets
+from tests.named_limits import limits
 
 
 def call(name: str, types: Sequence[DataType], *values: Any) -> Any:

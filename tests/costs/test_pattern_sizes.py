@@ -5,7 +5,6 @@ from __future__ import annotations
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.functions.analysis.budget import BoundedRegex
 from cratepy.functions.evaluate import row_function
 from cratepy.functions.scalar.text import patterns
@@ -15,6 +14,7 @@ from cratepy.resources.caches import Cache, CacheName
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.types.data_types import BOOLEAN, TEXT
 from tests.costs.allocations import measure, small_node
+from tests.named_limits import limits
 
 #: Without the check each takes 100 to 300 MB: enough to fail, and too little to endanger the machine.
 EXPANDING = [

@@ -20,13 +20,13 @@ from pathlib import Path
 from typing import Final, Literal
 from unittest import mock
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import RealFileSystem
 from cratepy.storage.segment import segment_writing
 from tests.crash.ledger import Ledger
 from tests.crash.session import Session, Setup, Step, Write, always_write_directories
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.shards import ALWAYS_PACK
 
 BLOCK: Final = 512

@@ -19,7 +19,6 @@ from unittest import mock
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import DiskFull, ShardFailed
 from cratepy.functions.analysis.term_tests import get_term, has_term
 from cratepy.model.catalog.full_text import IndexedSource, MatchQuery
@@ -41,6 +40,7 @@ from tests.crash import ledger as ledgers
 from tests.crash.disk import SECTOR, SimulatedDisk
 from tests.crash.ledger import Ledger, Row, RowPlan
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.series import series_batch
 from tests.storage.shards import ALWAYS_PACK
 

@@ -7,8 +7,8 @@ import random
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.execution.batches import batch_bytes, batch_of, compact, select_and_rename, split_batch
+from tests.named_limits import limits
 
 
 def texts(rows: int, *, width: int = 40) -> pa.RecordBatch:

@@ -3,8 +3,8 @@
 import logging
 from types import SimpleNamespace
 
-from cratepy import limits
 from cratepy.execution.ingest_counts import IngestCounts, IngestKey
+from tests.named_limits import limits
 
 
 def refuse(counts, table):

@@ -5,8 +5,8 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cratepy import limits
 from cratepy.execution.interpreter_turns import Turns
+from tests.named_limits import limits
 
 
 def test_calls_never_overlap_while_each_ends_within_its_turn(monkeypatch):

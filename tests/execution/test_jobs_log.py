@@ -6,7 +6,6 @@ from random import Random
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution import jobs_log
 from cratepy.execution.engine.constants import fold
@@ -17,6 +16,7 @@ from cratepy.server.monitoring.logs import NodeLogFormatter
 from cratepy.sql.analyze.admin.job_filters import compile_job_filter
 from tests import effort
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 
 DDL = "classification['type'] = 'DDL'"
 NOW_MS = FakeClock().wall_ms()

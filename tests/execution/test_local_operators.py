@@ -9,7 +9,6 @@ import time
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.execution.local_operators import fits_single_engine_call, row_count_upper_bound
 from cratepy.execution.rows.executor import try_run_in_python
 from cratepy.model.plan.expressions import Call, Literal, Parameter
@@ -17,6 +16,7 @@ from cratepy.model.plan.relations import Item, Join, Project, Relation, SetOpera
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, INTEGER, REAL, TEXT, DataType, array_of
 from tests.execution.fakes import COLUMN, scan, statement
+from tests.named_limits import limits
 
 SERIES = TableFunction(function="generate_series", arguments=(), columns=(COLUMN,))
 SLEEP = Call("pg_sleep", (Literal(100, BIGINT),), BOOLEAN)

@@ -11,7 +11,6 @@ import msgspec
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError, JobKilled, RelationAlreadyExists, ShardUnavailable, SQLParseError
 from cratepy.execution.pending_jobs import Unanswered
 from cratepy.model.cluster.commands import AlterTableSettings, CreateTable, DropTable
@@ -46,6 +45,7 @@ from tests.execution.fakes import (
     table_definition,
     wait_until,
 )
+from tests.named_limits import limits
 
 CREATE = CommandPlan(command=CreateTable(definition=table_definition(shards=4)))
 

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.pending_jobs import Unanswered
@@ -18,6 +17,7 @@ from cratepy.execution.scan import programs
 from cratepy.model.settings.access_paths import TAKEN, AccessPath
 from cratepy.storage.buffer.buffered_segment import BufferedBlock
 from tests import effort
+from tests.named_limits import limits
 from tests.privileges.node import LocalNode, start_node
 
 DAY = 86_400_000

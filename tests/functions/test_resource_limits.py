@@ -7,13 +7,13 @@ from collections.abc import Callable
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import CrateError, SQLParseError
 from cratepy.functions.evaluate import row_function
 from cratepy.functions.scalar.text.patterns import _matches, _matches_ignoring_case
 from cratepy.functions.scalar.text.string_kernels import replace_kernel
 from cratepy.types.casts import convert
 from cratepy.types.data_types import GEO_POINT, OBJECT, TEXT
+from tests.named_limits import limits
 
 
 @pytest.mark.parametrize("matches", [_matches, _matches_ignoring_case])

@@ -6,9 +6,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ScriptStopped
 from cratepy.functions.sandbox import processes
+from tests.named_limits import limits
 
 pytestmark = [pytest.mark.processes, pytest.mark.linux]
 

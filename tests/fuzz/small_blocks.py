@@ -11,7 +11,7 @@ import runpy
 import sys
 from typing import Final
 
-from cratepy import limits
+from tests.named_limits import lower_at_start
 
 LIMITS: Final = {
     "SEGMENT_BLOCK_ROWS": 64,
@@ -38,7 +38,7 @@ LIMITS: Final = {
 if __name__ == "__main__":
     # Other modules copy these constants when they are imported.
     assert not any(name.startswith(("cratepy.execution", "cratepy.storage")) for name in sys.modules)
-    vars(limits).update(LIMITS)
+    lower_at_start(LIMITS)
     from cratepy.execution.engine import layout
 
     vars(layout).update(ONE_PARTITION_ROWS_MAX=256)

@@ -8,7 +8,6 @@ from collections.abc import Iterable, Iterator
 
 import pytest
 
-from cratepy import limits
 from cratepy.model.settings.access_paths import AccessPath
 from tests import effort
 from tests.fuzz import scalars, small_blocks
@@ -17,6 +16,7 @@ from tests.fuzz.fuzzer import DASHBOARDS, OPERANDS, SAMPLES, SCALARS, TYPED, Fuz
 from tests.fuzz.report import COLD_STATEMENTS
 from tests.fuzz.sampling import find_problem
 from tests.fuzz.servers import postgres_dsn
+from tests.named_limits import limits
 
 pytestmark = pytest.mark.processes
 

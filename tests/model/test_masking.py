@@ -2,9 +2,9 @@
 
 import pytest
 
-from cratepy import limits
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.masking import mask_error, mask_secrets, split_secrets
+from tests.named_limits import limits
 
 
 @pytest.mark.parametrize(

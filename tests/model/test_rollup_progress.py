@@ -2,8 +2,8 @@
 
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.model.catalog.rollups import RollupProgress
+from tests.named_limits import limits
 
 
 def complete(progress):

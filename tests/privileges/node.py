@@ -14,7 +14,6 @@ from typing import Any
 import msgspec
 import trio
 
-from cratepy import limits
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError
@@ -26,6 +25,7 @@ from cratepy.runtime.clock import SystemClock
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.statements.session.session import Session
+from tests.named_limits import limits
 from tests.privileges.repositories import create_troubled_repositories
 from tests.privileges.statements import SETUP
 

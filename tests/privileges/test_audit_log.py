@@ -10,11 +10,11 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import RequestTimeout, Unauthorized
 from cratepy.model.catalog.names import AUDIT_LOG
 from cratepy.model.plan import plans
 from cratepy.model.plan.audit_events import EVENTS_BY_PLAN
+from tests.named_limits import limits
 from tests.privileges.node import LocalNode, start_node
 from tests.privileges.statements import STATEMENTS
 from tests.privileges.test_identities import ONE_SHARD, STORE, WAIT, in_trio

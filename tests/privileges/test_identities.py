@@ -11,11 +11,11 @@ from random import Random
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError, JobKilled, MissingPrivilege, SessionLost, TooManyConnections
 from cratepy.statements.session.saved_sessions import restore_session, save_session
 from cratepy.upkeep.retention.retention_schedule import RetentionSchedule
 from tests import effort
+from tests.named_limits import limits
 from tests.privileges.checking import check_statements
 from tests.privileges.node import LocalNode, start_node
 from tests.privileges.users import User

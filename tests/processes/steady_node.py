@@ -12,10 +12,10 @@ from collections.abc import Callable
 from typing import Any
 from unittest import mock
 
-from cratepy import limits
 from cratepy.server.cli import main
 from cratepy.shards.lifecycle import row_counts
 from cratepy.storage.chunks.column_cache import ColumnCache
+from tests.named_limits import limits
 
 _DAY_S = 86_400.0
 LIMITS = {

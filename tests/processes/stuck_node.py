@@ -6,9 +6,9 @@ The file is named ``fail``, and is in the node's data directory.
 import sys
 from pathlib import Path
 
-from cratepy import limits
 from cratepy.server.cli import main
 from cratepy.storage.segment import segment_writing
+from tests.named_limits import limits
 
 
 def arrange_or_fail(batch, schema, layout, *, is_merged, arrange=segment_writing.arrange_objects):

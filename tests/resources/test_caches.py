@@ -9,9 +9,9 @@ from random import Random
 
 import pytest
 
-from cratepy import limits
 from cratepy.resources import caches
 from cratepy.resources.caches import Cache, CacheCounters, CacheName
+from tests.named_limits import limits
 
 NAME = CacheName.PASSWORDS
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from cratepy import limits
 from cratepy.resources import machine
+from tests.named_limits import limits
 
 MIB = limits.MIB
 MACHINE = machine.memory_bytes(Path("/nowhere"))

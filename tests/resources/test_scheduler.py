@@ -8,8 +8,8 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.resources.scheduler import CURRENT_USER, Lane
+from tests.named_limits import limits
 
 
 def simulate(main):

@@ -8,7 +8,6 @@ from functools import partial
 
 import pytest
 
-from cratepy import limits
 from cratepy.resources.work_budget import (
     NeedsWorkerThread,
     WorkBudget,
@@ -20,6 +19,7 @@ from cratepy.resources.work_budget import (
     spend_work,
 )
 from cratepy.types.memory_checks import reserve
+from tests.named_limits import limits
 
 THIRD = limits.INLINE_WORK_NS // 3
 #: Each takes a third of the budget.

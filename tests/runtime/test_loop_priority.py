@@ -4,9 +4,9 @@ from concurrent.futures import ThreadPoolExecutor, wait
 
 import trio
 
-from cratepy import limits
 from cratepy.runtime.loop_priority import LoopPriority
 from cratepy.runtime.tasks import run_with_priority
+from tests.named_limits import limits
 
 
 def test_threads_wait_until_the_loop_sleeps_which_is_watched_only_while_they_ask(monkeypatch):

@@ -7,12 +7,12 @@ import re
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import InvalidSearch
 from cratepy.functions.analysis.search_terms import analyze_term
 from cratepy.protocols.http.replies import error_body
 from cratepy.sql.parse.search_syntax import AllOf, AnyOf, Condition, Not, Term, parse_search
 from tests import effort
+from tests.named_limits import limits
 from tests.search.generated_logs import has_term
 
 FIELDS = frozenset({"service", "status", "user agent", "attributes.k8s.io/name", "attributes['a b']", "@t"})

@@ -16,10 +16,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from cratepy import limits
 from cratepy.server.processes.heartbeat import HangDetector, Heartbeat, Scheduling, read_scheduling
 from cratepy.server.processes.systemd import take_service_manager
 from harness.processes import Cluster, polls
+from tests.named_limits import limits
 
 #: A supervisor of two stand-ins for nodes, on a clock that gains a second whenever all that run have beaten, and
 #: an hour once the file "paused" exists. On SIGUSR1 a process blocks, and handles no further signal.

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from cratepy import limits
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
 from cratepy.server.processes.older_nodes import OlderNodes
+from tests.named_limits import limits
 
 NEW, OLD = PROTOCOL_LEVEL, Capability.MACHINES - 1
 

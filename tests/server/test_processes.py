@@ -12,7 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from cratepy import limits
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.settings.node_settings import ConfigError, NodeConfig, PortRange, load_config
 from cratepy.server.processes import layout
@@ -20,6 +19,7 @@ from cratepy.server.processes.process_config import configure_process
 from cratepy.server.processes.supervised import find_reason_to_stay
 from cratepy.server.processes.supervisor import Assignment, FirstProcess, get_restart_delay
 from tests.cluster.states import created, node, started, with_nodes
+from tests.named_limits import limits
 
 GIB = 1024 * limits.MIB
 

@@ -5,8 +5,8 @@ import threading
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.shards.snapshots.repositories import Repositories
+from tests.named_limits import limits
 
 
 def test_slow_transfers_to_one_repository_do_not_hold_up_another():

@@ -24,7 +24,6 @@ from typing import Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.cluster.allocation.balance import next_moves
 from cratepy.cluster.coordination import messages as m
 from cratepy.cluster.coordination.coordinator import Coordinator, Mode
@@ -46,6 +45,7 @@ from cratepy.model.cluster.commands import (
 from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo
 from cratepy.shards.replication.delayed_allocation import find_awaited_nodes
 from cratepy.types.data_types import INTEGER
+from tests.named_limits import limits
 from tests.simulation.loop import EventLoop
 
 _ZONES: Final = 3

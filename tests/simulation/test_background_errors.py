@@ -5,7 +5,6 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.cluster.coordination import leadership
 from cratepy.errors import InternalError, ShardUnavailable
 from cratepy.execution.multi_step import collect_rows
@@ -16,6 +15,7 @@ from cratepy.upkeep.retention.retention_schedule import RetentionSchedule
 from cratepy.upkeep.views import schedule
 from cratepy.upkeep.views.refresh import ViewRefresher
 from cratepy.upkeep.views.schedule import RefreshSchedule
+from tests.named_limits import limits
 from tests.simulation.nodes.scripts import fetch, run_local_script
 
 

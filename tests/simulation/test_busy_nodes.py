@@ -7,8 +7,8 @@ from unittest import mock
 
 import trio
 
-from cratepy import limits
 from cratepy.resources import machine
+from tests.named_limits import limits
 from tests.simulation.nodes.node import PROCESS, Process
 from tests.simulation.nodes.world import World
 

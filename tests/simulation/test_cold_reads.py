@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.storage.chunks import unpacked_chunks
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.segment import key_search, segment_writing
+from tests.named_limits import limits
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started, wait_until
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 from tests.simulation.nodes.world import World

@@ -8,8 +8,8 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError, NoMaster
+from tests.named_limits import limits
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scenarios import (
     find_table,

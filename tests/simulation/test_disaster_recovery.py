@@ -10,10 +10,10 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import RepositoryFailed
 from cratepy.shards.snapshots.creation import SnapshotCreator
 from cratepy.shards.snapshots.restoring import ShardFetcher
+from tests.named_limits import limits
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.disks import Disks
 from tests.simulation.database.layouts import DAY_MS

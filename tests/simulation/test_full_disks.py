@@ -7,10 +7,10 @@ import errno
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import DiskFull
 from cratepy.model.cluster.commands import DiskFilled
 from cratepy.model.cluster.table_health import table_health
+from tests.named_limits import limits
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.layouts import DAY_MS
 from tests.simulation.nodes.node import Process

@@ -13,12 +13,12 @@ from urllib.parse import urlencode
 import psutil
 import pytest
 
-from cratepy import limits
 from cratepy.cluster.transport.transport import Transport
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.series_placement import find_series_placement
 from cratepy.storage.head.series_head import SeriesHead
 from harness import prometheus
+from tests.named_limits import limits
 from tests.processes.guides import sql_blocks
 from tests.simulation import test_repeated_requests as logs
 from tests.simulation.database.cluster import REPOSITORY_PATH, Cluster

@@ -9,10 +9,10 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.storage.head.series_head import SeriesHead
 from harness import prometheus
 from tests import effort
+from tests.named_limits import limits
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.nodes import faults
 from tests.simulation.nodes.node import ConnectionLost

@@ -8,9 +8,9 @@ from unittest import mock
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardUnavailable
 from cratepy.storage.store import ShardStore
+from tests.named_limits import limits
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started, wait_members, wait_until
 from tests.simulation.nodes.scripts import fetch
 from tests.simulation.nodes.world import World

@@ -11,7 +11,6 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import CrateError, JobKilled, RelationUnknown
 from cratepy.execution.distributed import kept_fragments, messages
@@ -21,6 +20,7 @@ from cratepy.execution.short_fragments import ShortFragments
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.statements.session.session import Session
 from tests import effort
+from tests.named_limits import limits
 from tests.simulation.nodes.node import PROCESS, Process
 from tests.simulation.nodes.scenarios import (
     find_master,

@@ -8,10 +8,10 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CheckViolation, ColumnValidation, DuplicateKey, NotNullViolation, ResizeFailed
 from cratepy.shards.mirroring.resizing import Resizer
 from cratepy.statements.session.session import Session
+from tests.named_limits import limits
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 from tests.simulation.test_rewrites import assert_no_mirror_is_left, is_copied, run
 

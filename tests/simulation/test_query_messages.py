@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.cluster.transport.wire import Wire
 from cratepy.execution.distributed import messages
 from cratepy.protocols.node.frames import Kind
 from cratepy.protocols.node.messages import decode_request
+from tests.named_limits import limits
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.scripts import fetch

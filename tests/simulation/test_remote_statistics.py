@@ -8,9 +8,9 @@ from unittest import mock
 
 import trio
 
-from cratepy import limits
 from cratepy.cluster.transport.transport import Transport
 from cratepy.protocols.node.capabilities import Capability
+from tests.named_limits import limits
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started, wait_until
 from tests.simulation.nodes.scripts import fetch
 from tests.simulation.nodes.world import World

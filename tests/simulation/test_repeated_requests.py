@@ -11,8 +11,8 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from tests import effort
+from tests.named_limits import limits
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.disks import Disks
 from tests.simulation.database.layouts import DAY_MS

@@ -12,11 +12,11 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError, RepositoryFailed, RestoreFailed, SnapshotFailed, StoreUnavailable
 from cratepy.storage.repository.directories import DirectoryStore
 from tests.crash.disk import DIRECTORY
 from tests.effort import choose
+from tests.named_limits import limits
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scripts import fetch
 from tests.simulation.nodes.world import World
@@ -151,7 +151,7 @@ def test_a_refusal_fails_at_once_and_an_endless_outage_at_the_limit(is_permanent
         await node.sql("DROP SNAPSHOT r.s")
 
     outage_s = limits.REPOSITORY_OUTAGE_S / 30
-    with mock.patch("cratepy.limits.REPOSITORY_OUTAGE_S", outage_s):
+    with mock.patch("cratepy.shards.snapshots.outages.REPOSITORY_OUTAGE_S", outage_s):
         _run(script)
 
 

@@ -6,13 +6,13 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.cluster.state.features import find_reader_level, find_unknown_feature
 from cratepy.errors import CrateError, ShardUnavailable
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.storage import shard_stats
 from cratepy.storage.maintenance.merger import ShardMerger
 from cratepy.upkeep.retention import retention_schedule
+from tests.named_limits import limits
 from tests.simulation.nodes.scenarios import find_master, wait_all_started, wait_members, wait_until
 from tests.simulation.nodes.scripts import fetch
 from tests.simulation.nodes.serving import ServingProcess

@@ -12,7 +12,6 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.cluster.metadata.resizes import describe_resize_wait
 from cratepy.errors import (
     ColumnValidation,
@@ -37,6 +36,7 @@ from cratepy.shards.mirroring.resizing import Resizer
 from cratepy.statements.session import nested_statements
 from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest import writer
+from tests.named_limits import limits
 from tests.simulation.nodes.node import ConnectionLost, Process
 from tests.simulation.nodes.scripts import LocalNode, fetch, lagging, run_local_script, run_script
 

@@ -10,11 +10,11 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.cluster.state.features import find_unknown_feature
 from cratepy.execution.scan import programs
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.telemetry.alerts.state_files import StateFiles
+from tests.named_limits import limits
 from tests.simulation.nodes.postgres_tools import run_tool
 from tests.simulation.nodes.protocol_clients import HttpClient
 from tests.simulation.nodes.rule_scenes import Scene, play

@@ -7,10 +7,10 @@ from urllib.parse import parse_qs
 
 import trio
 
-from cratepy import limits
 from cratepy.server.monitoring.rule_metrics import collect_rule_totals
 from cratepy.telemetry.alerts.evaluation import Evaluation
 from harness.prometheus import HEADERS, compress, encode_series
+from tests.named_limits import limits
 from tests.simulation.nodes.protocol_clients import HttpClient
 from tests.simulation.nodes.rule_scenes import Scene, play
 from tests.simulation.nodes.scenarios import wait_until

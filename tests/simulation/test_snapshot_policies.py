@@ -10,7 +10,6 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import DependentObjects, RepositoryFailed
 from cratepy.execution.system.checks import background_checks
 from cratepy.model.cluster.snapshot_policies import GoodSnapshot, SnapshotPolicy
@@ -19,6 +18,7 @@ from cratepy.shards.snapshots.cleanups import RepositoryCleaner
 from cratepy.shards.snapshots.creation import SnapshotCreator
 from cratepy.shards.snapshots.restoring import ShardFetcher
 from cratepy.storage.repository.layout import SnapshotHead, data_names, head_key
+from tests.named_limits import limits
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scripts import run_script
 

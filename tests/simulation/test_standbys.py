@@ -9,7 +9,6 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.errors import ShardUnavailable
 from cratepy.execution.system.background_work import list_subscriptions
 from cratepy.model.catalog.mirrors import HashRange
@@ -19,6 +18,7 @@ from cratepy.shards.mirroring.change_requests import ChangeRequests, ReadChanges
 from cratepy.shards.mirroring.publisher import ListTables, _list_published_tables
 from cratepy.shards.mirroring.subscriber import Subscriber
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
+from tests.named_limits import limits
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 
 _TIMEOUT_S = 120

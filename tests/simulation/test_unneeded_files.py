@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import trio
 
-from cratepy import limits
+from tests.named_limits import limits
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.world import World
 

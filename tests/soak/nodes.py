@@ -12,7 +12,7 @@ from cratepy.limits import KIB
 from harness.processes import Cluster
 from tests.stress.nodes import ROOT, WatchedNode
 
-#: The values that replace those of ``cratepy.limits``. With those, some caches would take days to fill.
+#: The values that replace the product's limits. With those, some caches would take days to fill.
 SMALL_LIMITS = {
     "ARRAY_PROGRAMS_MAX": 32,
     "COLUMN_CACHE_BYTES_MAX": 256 * KIB,
@@ -33,10 +33,8 @@ SMALL_LIMITS = {
 SMALL_SETTINGS = "cluster.cold.cache_size = '1mb', stats.jobs_log_size = 500"
 _COMMAND = """
 import sys
-from cratepy import limits
-for name, value in {limits}.items():
-    assert getattr(limits, name) > value, name
-    setattr(limits, name, value)
+from tests.named_limits import lower_at_start
+lower_at_start({limits})
 from cratepy.server.cli import main
 sys.exit(main(sys.argv[1:]))
 """

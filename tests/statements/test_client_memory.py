@@ -10,11 +10,11 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import TooManyRequests
 from cratepy.limits import KIB, MIB
 from cratepy.statements.client_memory import Holding, Pace, Share
 from tests import effort
+from tests.named_limits import limits
 
 CAPACITY = 64 * MIB
 

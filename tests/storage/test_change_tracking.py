@@ -6,10 +6,10 @@ import random
 
 import pytest
 
-from cratepy import limits
 from cratepy.storage.operations import WriteBatch
 from cratepy.types.data_types import TIMESTAMPTZ
 from cratepy.types.time_spans import NULL_TIME
+from tests.named_limits import limits
 from tests.storage.shards import delete, open_shard, rows, scanned, table
 
 COLUMNS = (("ts", TIMESTAMPTZ),)

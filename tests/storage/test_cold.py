@@ -15,7 +15,6 @@ import pytest
 from google_crc32c import value as crc32c
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.errors import ColdUnavailable, DiskFull, RepositoryFailed, StaleRouting, StoreUnavailable
 from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.model.catalog.schema import TableDefinition
@@ -35,6 +34,7 @@ from cratepy.storage.repository.transfer import FileReader, shard_files
 from cratepy.storage.shard import Shard
 from tests.archives import unpack
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.repository.manifests import head, id_of, manifest, pieces
 from tests.storage.shards import delete, insert, open_shard, scanned, table
 from tests.storage.text.texts import found, fulltext, match

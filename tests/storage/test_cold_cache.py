@@ -8,11 +8,11 @@ from typing import Final
 import pytest
 from google_crc32c import value as crc32c
 
-from cratepy import limits
 from cratepy.errors import ColdUnavailable
 from cratepy.storage.cold.cache import DiskCache
 from cratepy.storage.cold.reader import ColdFile, ColdReader
 from cratepy.storage.io.filesystem import RealFileSystem
+from tests.named_limits import limits
 
 #: All sizes in these tests are numbers of such blocks.
 BLOCK: Final = 4096

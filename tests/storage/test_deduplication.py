@@ -1,8 +1,8 @@
 """Tests which outcomes of write requests a shard copy keeps, and that it admits to having forgotten the others."""
 
-from cratepy import limits
 from cratepy.storage.core.deduplication import RequestDeduplicator
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 
 
 def _record(pauses_s):

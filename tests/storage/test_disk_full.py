@@ -15,7 +15,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.errors import CLIENT_ERRORS, DiskFull, OutcomeUnknown, ShardFailed
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem, SyncFailed, is_disk_full
@@ -23,6 +22,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.write import writer
 from tests import effort
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.shards import delete, insert, open_shard, scanned, table
 from tests.storage.simulated_disk import SimulatedDisk
 from tests.storage.text.texts import fulltext

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from cratepy import limits
 from cratepy.model.cluster.routing import IdGenerator
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.replica.follower import PrimaryHistory
@@ -17,6 +16,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.storage.term_history import TermHistory
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.shards import insert, open_shard, scanned
 from tests.storage.simulated_disk import SimulatedDisk
 from tests.storage.test_cold import ColdShard

@@ -11,12 +11,12 @@ import msgspec
 import psutil
 import pytest
 
-from cratepy import limits
 from cratepy.errors import DiskFull, ShardFailed
 from cratepy.storage.io.filesystem import RealFileSystem
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.shards import delete, insert, scanned, table
 
 

@@ -11,11 +11,11 @@ from pathlib import Path
 import google_crc32c
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage import manifest as manifests
 from cratepy.storage.translog.translog_file import HEADER_BYTES
 from tests.crash.disk import SimulatedDisk
+from tests.named_limits import limits
 from tests.storage.shards import delete, insert, open_shard, scanned
 
 

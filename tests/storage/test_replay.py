@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.maintenance import segment_files
 from cratepy.storage.shard import Shard
 from tests import effort
+from tests.named_limits import limits
 from tests.storage.shards import delete, insert, open_shard, scanned
 
 

@@ -10,7 +10,6 @@ import pyarrow as pa
 import pytest
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.storage.operations import WriteBatch
@@ -27,6 +26,7 @@ from cratepy.types.data_types import (
     array_of,
     numeric,
 )
+from tests.named_limits import limits
 from tests.storage.shards import COLUMNS, delete, insert, open_shard, rows, scanned, table
 from tests.storage.simulated_disk import SimulatedDisk
 

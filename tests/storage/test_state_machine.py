@@ -15,10 +15,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
-from cratepy import limits
 from cratepy.storage.operations import ColumnRange, WriteBatch
 from cratepy.storage.shard import Shard
 from tests.crash.disk import SimulatedDisk
+from tests.named_limits import limits
 from tests.storage.shards import open_shard, rows, scanned, table
 from tests.storage.text.texts import found, fulltext, match, words
 

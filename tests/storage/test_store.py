@@ -10,13 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import RealFileSystem
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from tests.crash.disk import SimulatedDisk as WatchedDisk
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.shards import insert, scanned, table
 from tests.storage.simulated_disk import SimulatedDisk
 

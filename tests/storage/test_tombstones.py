@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.model.catalog.mirrors import HashRange
 from cratepy.storage.tombstones import PREFIX
 from cratepy.storage.translog.log_batches import HistoryTrimmed
+from tests.named_limits import limits
 from tests.storage.shards import delete, insert, open_shard, table
 from tests.storage.simulated_disk import SimulatedDisk
 

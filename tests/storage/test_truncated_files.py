@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import RealFileSystem
 from cratepy.storage.segment.segment import COLUMNS, IDS
 from cratepy.storage.shard import Shard
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.shards import insert, open_shard
 
 READS: dict[str, Callable[[Shard], object]] = {

@@ -19,7 +19,7 @@ _CRASHED_THREAD: Final = re.compile(rb"Current thread 0x")
 _EXCERPT_BYTES: Final = 6000
 _COMMAND: Final = """
 import gc, sys, time
-from cratepy import limits
+from tests.named_limits import limits
 from cratepy.server.cli import main
 assert limits.THREAD_SWITCH_S and limits.GC_YOUNG_OBJECTS
 limits.THREAD_SWITCH_S, limits.GC_YOUNG_OBJECTS = 1e-6, 500

@@ -55,7 +55,7 @@ def test_only_one_module_passes_types_to_msgspec() -> None:
     package = Path(cratepy.__file__).parent
     sources = {path.relative_to(package).as_posix(): path.read_text() for path in package.rglob("*.py")}
     found = {name: lines for name, text in sources.items() if "msgspec" in text and (lines := find_typed_uses(text))}
-    assert list(found) == ["decoders.py"], found
+    assert list(found) == ["support/decoders.py"], found
 
 
 @pytest.mark.parametrize(

@@ -4,10 +4,10 @@ import random
 
 import numpy as np
 
-from cratepy import limits
 from cratepy.types import time_spans
 from cratepy.types.time_spans import NULL_TIME
 from tests import effort
+from tests.named_limits import limits
 
 TIMES = [NULL_TIME, *range(-5, 60)]
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from cratepy import limits
 from cratepy.upkeep.views.turns import Turn, Waiting, choose_turn
+from tests.named_limits import limits
 
 
 def waiting(oid: int, owner: str, *, is_slow: bool = False, overdue_ms: int = 0) -> Waiting:

@@ -11,14 +11,17 @@ changes.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.cluster.coordination.messages import Change
 from cratepy.errors import CrateError, PublicationTimeout
 from cratepy.model.cluster.commands import Command
 from cratepy.model.cluster.state import AppliedChange, ClusterState
+
+#: Ids of recent changes in the cluster state, so that a change whose reply was lost can be retried safely.
+DONE_CHANGES_MAX: Final = 1_000
 
 
 class ChangeDeduplicator:
@@ -86,13 +89,13 @@ class ChangeDeduplicator:
         """Remember the outcome of a resubmitted change that was rejected or changed nothing."""
         if change.is_repeated:
             self._outcomes[change.id] = refusal
-            if len(self._outcomes) > limits.DONE_CHANGES_MAX:
+            if len(self._outcomes) > DONE_CHANGES_MAX:
                 del self._outcomes[next(iter(self._outcomes))]
 
     def record_applied(self, state: ClusterState) -> ClusterState:
         """Return the state with the ids of this batch's changes recorded in ``done``, under the next version.
 
-        The state's own version does not change. Only the last ``limits.DONE_CHANGES_MAX`` entries are kept.
+        The state's own version does not change. Only the last ``DONE_CHANGES_MAX`` entries are kept.
         """
         done = self._base.done
         if done and not self._new:
@@ -101,4 +104,4 @@ class ChangeDeduplicator:
             done = (AppliedChange("", self._base.version),)
         version = self._base.version + 1
         done = (*done, *(AppliedChange(change_id, version) for change_id in self._new))
-        return msgspec.structs.replace(state, done=done[-limits.DONE_CHANGES_MAX :])
+        return msgspec.structs.replace(state, done=done[-DONE_CHANGES_MAX:])

@@ -22,7 +22,7 @@ import logging
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import field
-from typing import TypeAlias, assert_never
+from typing import Final, TypeAlias, assert_never
 
 import msgspec
 
@@ -56,6 +56,15 @@ from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
 from cratepy.support.records import dataclass
 
 logger = logging.getLogger(__name__)
+
+#: Commands waiting at the master for the next publication.
+MASTER_QUEUE_MAX: Final = 10_000
+#: Commands put into one publication.
+MASTER_BATCH_MAX: Final = 1_000
+#: One cluster state removes the nodes of at most this many shard copies, or a single node.
+REMOVED_COPIES_MAX: Final = 10_000
+#: How long a publication that only starts shards waits for the other shards of the same tables to be reported.
+STARTED_SHARDS_GATHER_S: Final = 0.005
 
 replace = msgspec.structs.replace
 
@@ -175,7 +184,7 @@ class Leadership:
 
     def submit(self, ticket: int, change: Change) -> None:
         """Queue a change, or reject it with TooManyRequests if the queue is full."""
-        if len(self._queue) >= limits.MASTER_QUEUE_MAX:
+        if len(self._queue) >= MASTER_QUEUE_MAX:
             error = TooManyRequests(f"the master has {len(self._queue)} cluster state changes waiting")
             self._outbox.add(Answered(ticket, self._kernel.accepted.version, error))
             return
@@ -195,7 +204,7 @@ class Leadership:
         self._outbox.cancel_timer("gather")
         self._is_batch_due = False
         self._may_reconfigure = False
-        tasks = [self._queue.popleft() for _ in range(min(len(self._queue), limits.MASTER_BATCH_MAX))]
+        tasks = [self._queue.popleft() for _ in range(min(len(self._queue), MASTER_BATCH_MAX))]
         base = self._kernel.accepted
         state, answers, is_forced = self._next_state(base, tasks)
         if state is base and not is_forced:
@@ -219,7 +228,7 @@ class Leadership:
             return False
         self._batched_tasks = len(self._queue)
         if not is_waiting:
-            self._outbox.set_timer("gather", limits.STARTED_SHARDS_GATHER_S)
+            self._outbox.set_timer("gather", STARTED_SHARDS_GATHER_S)
         return True
 
     def on_batch_timeout(self) -> None:
@@ -297,7 +306,7 @@ class Leadership:
             return {}
         counts = shard_counts(base)
         totals = itertools.accumulate(counts[node_id] for node_id in leaving)
-        postponed = [n for n, total in zip(leaving, totals, strict=True) if total > limits.REMOVED_COPIES_MAX]
+        postponed = [n for n, total in zip(leaving, totals, strict=True) if total > REMOVED_COPIES_MAX]
         postponed = [node_id for node_id in postponed if node_id != leaving[0]]
         self._queue.extendleft(NodeLeave(node_id, "postponed") for node_id in postponed)
         self._leaving.update(postponed)

@@ -38,6 +38,14 @@ from cratepy.model.cluster.state import NodeInfo
 
 logger = logging.getLogger(__name__)
 
+#: How often a node that cannot find a master logs which peers it has and has not reached.
+NO_MASTER_TOLD_S: Final = 10.0
+#: The addresses listed in that log line.
+NO_MASTER_TOLD_MAX: Final = 10
+#: The nodes that every node stays connected to, and how long a node without a master waits before it doubles them.
+DISCOVERY_CONTACTS: Final = 5
+DISCOVERY_WIDEN_S: Final = 3.0
+
 PEERS_ACTION: Final = "cluster/peers"
 #: The first interval between two probes of an address. It backs off to ``discovery.find_peers_interval``.
 _FIRST_PROBE_INTERVAL_S: Final = 0.05
@@ -131,7 +139,7 @@ class Discovery:
         self._probed: set[Address] = set()
         #: The addresses to probe: the contacts, and the addresses before them in the order that do not answer.
         self._wanted: set[Address] = set()
-        self._contacts_max = limits.DISCOVERY_CONTACTS
+        self._contacts_max = DISCOVERY_CONTACTS
         #: The latest addresses from the seed providers.
         self._seed_addresses: set[Address] = set()
         self._refusals: dict[Address, str] = {}
@@ -172,7 +180,7 @@ class Discovery:
         while True:
             searching = self._searching
             await searching.wait()
-            await trio.sleep(limits.DISCOVERY_WIDEN_S)
+            await trio.sleep(DISCOVERY_WIDEN_S)
             if searching is self._searching:
                 self._contacts_max = min(2 * self._contacts_max, limits.DISCOVERY_PEERS_MAX)
                 self._choose_contacts()
@@ -181,7 +189,7 @@ class Discovery:
         """Periodically log what discovery has found for as long as no master is known."""
         while True:
             await self._searching.wait()
-            await trio.sleep(limits.NO_MASTER_TOLD_S)
+            await trio.sleep(NO_MASTER_TOLD_S)
             if self._searching.is_set() and self._master_id() is None:
                 logger.warning("no master is known yet: %s", self._describe_progress())
 
@@ -207,8 +215,8 @@ class Discovery:
         """Describe the connected nodes, the failed addresses and the missing voters, for the log."""
         there = sorted(node.name for node in self.known.values() if self._transport.is_connected(node.id))
         failed = [f"{host}:{port} ({reason})" for (host, port), reason in sorted(self._failures.items())]
-        if len(failed) > limits.NO_MASTER_TOLD_MAX:
-            failed[limits.NO_MASTER_TOLD_MAX :] = [f"{len(failed) - limits.NO_MASTER_TOLD_MAX} more"]
+        if len(failed) > NO_MASTER_TOLD_MAX:
+            failed[NO_MASTER_TOLD_MAX:] = [f"{len(failed) - NO_MASTER_TOLD_MAX} more"]
         parts = [
             f"connected to {', '.join(there)}" if there else "connected to no other node",
             f"no answer from {', '.join(failed)}" if failed else "",
@@ -223,7 +231,7 @@ class Discovery:
             self._searching.set()
         elif self._searching.is_set():
             self._searching = trio.Event()
-            self._contacts_max = limits.DISCOVERY_CONTACTS
+            self._contacts_max = DISCOVERY_CONTACTS
 
     def add_node(self, node: NodeInfo) -> None:
         """Remember a discovered node, and probe it for further peers if it is a contact."""
@@ -258,7 +266,7 @@ class Discovery:
         self._transport.retain_peers(nodes)
         for node in nodes.values():
             self._transport.add_peer(node.id, _address_of(node), protocol_level=node.protocol_level)
-        contacts = self._sort_addresses(set())[: limits.DISCOVERY_CONTACTS]
+        contacts = self._sort_addresses(set())[:DISCOVERY_CONTACTS]
         for node in nodes.values():
             if _address_of(node) in contacts:
                 self._transport.keep_connected(node.id)

@@ -14,9 +14,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final
 
-from cratepy import limits
 from cratepy.cluster.discovery.addresses import DEFAULT_PORT, SeedError
 from cratepy.cluster.transport.network import Address
+
+#: The pages of a response that are read.
+SEED_EC2_PAGES_MAX: Final = 20
 
 _TIMEOUT_S: Final = 3
 _HOST_TYPES: Final = {
@@ -55,7 +57,7 @@ def list_instance_addresses(settings: Mapping[str, Any]) -> Sequence[Address]:
             ),
         )
         pages = client.get_paginator("describe_instances").paginate(Filters=_build_filters(settings))
-        read = islice(pages, limits.SEED_EC2_PAGES_MAX)
+        read = islice(pages, SEED_EC2_PAGES_MAX)
         found = [instance for page in read for r in page.get("Reservations", ()) for instance in r.get("Instances", ())]
     except (botocore.exceptions.BotoCoreError, botocore.exceptions.ClientError, ValueError) as error:
         raise SeedError(f"EC2: {error}") from error

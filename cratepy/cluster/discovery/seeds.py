@@ -25,6 +25,12 @@ from cratepy.cluster.transport.network import Address
 
 logger = logging.getLogger(__name__)
 
+#: The first and the longest delay before a failed external provider is retried.
+SEED_RETRY_FIRST_S: Final = 1.0
+SEED_RETRY_MAX_S: Final = 15.0
+#: How long a response from EC2, which rate-limits requests, is cached.
+SEED_EC2_FRESH_S: Final = 10.0
+
 HOSTS_FILE: Final = "unicast_hosts.txt"
 #: The maximum number of bytes read from the hosts file.
 _HOSTS_FILE_BYTES_MAX: Final = 1024 * 1024
@@ -41,7 +47,7 @@ class _Provider:
         self._fresh_s = fresh_s
         self._answer: Sequence[Address] = ()
         self._ask_at = -math.inf
-        self._pause_s = limits.SEED_RETRY_FIRST_S
+        self._pause_s = SEED_RETRY_FIRST_S
         #: The error from the last query, if any.
         self.problem: str | None = None
 
@@ -69,7 +75,7 @@ class _Provider:
             self.problem = _describe_invalid_addresses([str(address) for address in wrong])
             if self._fresh_s:
                 self._ask_at = trio.current_time() + self._fresh_s
-            self._pause_s = limits.SEED_RETRY_FIRST_S
+            self._pause_s = SEED_RETRY_FIRST_S
         return self._answer
 
     def _fail(self, problem: str) -> None:
@@ -77,7 +83,7 @@ class _Provider:
         self.problem = problem
         if self._is_remote:
             self._ask_at = trio.current_time() + self._pause_s
-            self._pause_s = min(self._pause_s * 2, limits.SEED_RETRY_MAX_S)
+            self._pause_s = min(self._pause_s * 2, SEED_RETRY_MAX_S)
         else:
             self._answer = ()
 
@@ -91,7 +97,7 @@ class Seeds:
         known = {
             "file": _Provider(self._from_file, is_remote=False),
             "srv": _Provider(self._from_srv, is_remote=True),
-            "ec2": _Provider(self._from_ec2, is_remote=True, fresh_s=limits.SEED_EC2_FRESH_S),
+            "ec2": _Provider(self._from_ec2, is_remote=True, fresh_s=SEED_EC2_FRESH_S),
         }
         self._providers = {name: known[name] for name in options.providers}
         #: A thread that hangs is abandoned at its timeout; the limiter keeps a second one from starting meanwhile.
@@ -100,7 +106,7 @@ class Seeds:
 
     async def addresses(self) -> list[Address]:
         """Query the providers and return all current seed addresses without duplicates, at most
-        ``limits.DISCOVERY_PEERS_MAX``.
+        ``DISCOVERY_PEERS_MAX``.
         """
         found: dict[str, Sequence[Address]] = {}
 

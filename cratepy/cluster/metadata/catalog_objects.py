@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.cluster.metadata.roles import forget_relations
 from cratepy.cluster.metadata.table_commands import relation_exists, with_definitions
 from cratepy.errors import (
@@ -32,6 +32,12 @@ from cratepy.model.cluster.dependencies import find_dependents
 from cratepy.model.cluster.state import ClusterState
 from cratepy.types.data_types import DataType, Field, array_of
 
+#: The rules and the receivers of a schema. They are in the cluster state.
+SCHEMA_RULES_MAX: Final = 5_000
+SCHEMA_RECEIVERS_MAX: Final = 16
+#: Types, functions, servers, user mappings and foreign tables together: they are in the cluster state.
+CATALOG_OBJECTS_MAX: Final = 10_000
+
 
 def check_new_objects(state: ClusterState, command: PutObjects) -> None:
     """Raise a CrateError if a change is outdated, or if a rule or receiver exceeds the limit of its schema."""
@@ -42,10 +48,10 @@ def check_new_objects(state: ClusterState, command: PutObjects) -> None:
             continue
         others = [o for o in state.objects.values() if o.name.schema == new.name.schema and o.name != new.name]
         if isinstance(new, Receiver):
-            if sum(isinstance(other, Receiver) for other in others) >= limits.SCHEMA_RECEIVERS_MAX:
-                raise SQLParseError(f"A schema has at most {limits.SCHEMA_RECEIVERS_MAX} receivers")
-        elif sum(len(o.rules) for o in (new, *others) if isinstance(o, RuleGroup)) > limits.SCHEMA_RULES_MAX:
-            raise SQLParseError(f"A schema has at most {limits.SCHEMA_RULES_MAX} rules")
+            if sum(isinstance(other, Receiver) for other in others) >= SCHEMA_RECEIVERS_MAX:
+                raise SQLParseError(f"A schema has at most {SCHEMA_RECEIVERS_MAX} receivers")
+        elif sum(len(o.rules) for o in (new, *others) if isinstance(o, RuleGroup)) > SCHEMA_RULES_MAX:
+            raise SQLParseError(f"A schema has at most {SCHEMA_RULES_MAX} rules")
 
 
 def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists: str) -> ClusterState:
@@ -68,8 +74,8 @@ def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists
             )
         if new.key not in made or if_exists == "replace":
             made[new.key] = new
-    if len(made) > limits.CATALOG_OBJECTS_MAX:
-        raise SQLParseError(f"A cluster has at most {limits.CATALOG_OBJECTS_MAX} types, functions and other objects")
+    if len(made) > CATALOG_OBJECTS_MAX:
+        raise SQLParseError(f"A cluster has at most {CATALOG_OBJECTS_MAX} types, functions and other objects")
     labels = _collect_enum_labels(state, objects)
     for key, known in made.items():
         if isinstance(known, UserType):

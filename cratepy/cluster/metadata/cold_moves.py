@@ -6,9 +6,10 @@ partition is cold, its local copies hold all rows. From then until it has its re
 
 from __future__ import annotations
 
+from typing import Final
+
 import msgspec
 
-from cratepy import limits
 from cratepy.cluster.allocation import allocation
 from cratepy.cluster.allocation.deciders import Deciders
 from cratepy.cluster.allocation.shard_copies import assign_remote_copy
@@ -22,6 +23,9 @@ from cratepy.model.cluster.commands import AdvanceMoves, MovePartition, RecordCo
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_health import read_max_retries
 from cratepy.protocols.node.capabilities import Capability
+
+#: The damaged files that the cluster state names for one partition. The repository has a mark for each of them.
+COLD_DAMAGED_FILES_MAX: Final = 16
 
 replace = msgspec.structs.replace
 
@@ -180,7 +184,7 @@ def record_findings(state: ClusterState, command: RecordColdFiles) -> ClusterSta
             damaged = sorted({*cold.damaged, *command.damaged}.difference(command.intact))
             found = replace(
                 cold,
-                damaged=tuple(damaged[: limits.COLD_DAMAGED_FILES_MAX]),
+                damaged=tuple(damaged[:COLD_DAMAGED_FILES_MAX]),
                 scrubbed_ms=command.scrubbed_ms or cold.scrubbed_ms,
             )
             if found != cold:

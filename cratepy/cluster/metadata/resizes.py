@@ -16,6 +16,7 @@ resize of their own. They take every step together, and the table's resize is th
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
+from typing import Final
 from uuid import NAMESPACE_OID, uuid5
 
 import msgspec
@@ -35,6 +36,12 @@ from cratepy.model.cluster.partitions import partitions_of
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
 from cratepy.model.cluster.view_dependencies import find_broken_views, refuse_broken_views
+
+#: How often a resize may try to seal its table.
+RESIZE_SEALS_MAX: Final = 20
+#: The primary terms of the new shards start this far above the old ones, so that a pair of ``_seq_no`` and
+#: ``_primary_term`` never identifies two row versions.
+RESIZE_TERM_GAP: Final = 1_000
 
 replace = msgspec.structs.replace
 
@@ -149,7 +156,7 @@ def _add_mirrors(state: ClusterState, sources: Sequence[TableDefinition], avoide
     terms = {}
     for source, mirror in zip(sources, mirrors, strict=True):
         term = max((routing.primary_term for routing in state.tables[source.uuid].routing), default=0)
-        terms[mirror.uuid] = [term + limits.RESIZE_TERM_GAP] * mirror.shards
+        terms[mirror.uuid] = [term + RESIZE_TERM_GAP] * mirror.shards
     placed = allocation.allocate_new_tables(state, mirrors, avoided, terms=terms)
     state = with_definitions(state, sources)
     tables = {**state.tables, **{table.definition.uuid: table for table in placed}}
@@ -316,9 +323,9 @@ def describe_switch_wait(state: ClusterState, old_uuid: str, mirror_uuid: str, *
 def find_resize_failure(state: ClusterState, leader: TableDefinition) -> str:
     """Return the reason why a running resize must be abandoned, with advice, or an empty string if it can continue."""
     assert leader.resize is not None
-    if leader.resize.step >= 2 * limits.RESIZE_SEALS_MAX:
+    if leader.resize.step >= 2 * RESIZE_SEALS_MAX:
         return (
-            f"the last changes were not copied within {limits.RESIZE_SEAL_S:g}s in any of {limits.RESIZE_SEALS_MAX} "
+            f"the last changes were not copied within {limits.RESIZE_SEAL_S:g}s in any of {RESIZE_SEALS_MAX} "
             "attempts; try again when the cluster has less to do"
         )
     if leader.rewrite is not None and (failure := _find_rewrite_failure(state, leader)):

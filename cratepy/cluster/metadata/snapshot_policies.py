@@ -6,11 +6,10 @@ therefore neither loses an execution nor repeats one.
 
 from __future__ import annotations
 
-from typing import assert_never
+from typing import Final, assert_never
 
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.cluster.metadata.snapshots import change_snapshots, get_repository
 from cratepy.errors import DependentObjects, DuplicateObject, RepositoryFailed, ResourceUnknown, SQLParseError
 from cratepy.model.catalog.names import SUPERUSER
@@ -27,6 +26,9 @@ from cratepy.model.cluster.commands import (
 from cratepy.model.cluster.schedules import advance_slot
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes, GoodSnapshot, SnapshotPolicy
 from cratepy.model.cluster.state import ClusterState
+
+#: The snapshot policies of a cluster.
+SNAPSHOT_POLICIES_MAX: Final = 100
 
 
 def change_policies(
@@ -103,8 +105,8 @@ def _create(state: ClusterState, command: CreateSnapshotPolicy) -> ClusterState:
         raise RepositoryFailed(f"[{policy.repository}] cannot create snapshot in a readonly repository")
     if policy.owner != SUPERUSER and policy.owner not in state.roles:
         raise ResourceUnknown(f"User '{policy.owner}' does not exist")
-    if len(state.snapshot_policies) >= limits.SNAPSHOT_POLICIES_MAX:
-        raise SQLParseError(f"A cluster has at most {limits.SNAPSHOT_POLICIES_MAX} snapshot policies")
+    if len(state.snapshot_policies) >= SNAPSHOT_POLICIES_MAX:
+        raise SQLParseError(f"A cluster has at most {SNAPSHOT_POLICIES_MAX} snapshot policies")
     return _with_policy(state, policy)
 
 

@@ -6,11 +6,10 @@ node that submits the command has already done that.
 
 from __future__ import annotations
 
-from typing import TypeVar, assert_never
+from typing import Final, TypeVar, assert_never
 
 import msgspec
 
-from cratepy import limits
 from cratepy.cluster.metadata.cold_releases import detach_deletions
 from cratepy.errors import (
     RepositoryAlreadyExists,
@@ -32,6 +31,9 @@ from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
+
+#: Snapshots and restores that have ended and that the cluster state keeps for waiting clients.
+SNAPSHOTS_REMEMBERED: Final = 10
 
 replace = msgspec.structs.replace
 SnapshotOperation = TypeVar("SnapshotOperation", RunningSnapshot, RunningRestore)
@@ -197,5 +199,5 @@ def _report_wait(state: ClusterState, operation_id: str, reason: str) -> Cluster
 def trim_finished(operations: dict[str, SnapshotOperation]) -> dict[str, SnapshotOperation]:
     """Return the running snapshots or restores and the most recent finished ones, dropping the rest."""
     ended = [key for key, operation in operations.items() if not operation.is_running]
-    forgotten = set(ended[: -limits.SNAPSHOTS_REMEMBERED])
+    forgotten = set(ended[:-SNAPSHOTS_REMEMBERED])
     return {key: operation for key, operation in operations.items() if key not in forgotten}

@@ -42,6 +42,9 @@ from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
 from cratepy.storage.io.filesystem import DISK_FULL_ERRNOS, AppendFile, FileSystem, RealFileSystem, is_disk_full
 from cratepy.support.decoders import make_msgpack_decoder
 
+#: The state log is compacted when its changes exceed the size of its first record by this many bytes.
+STATE_LOG_BYTES_MIN: Final = 1 * limits.MIB
+
 _MAGIC: Final = b"cpS1"
 _RECORD: Final = struct.Struct(">4sII")
 STATE_FILE: Final = re.compile(r"state-(\d+)")
@@ -194,7 +197,7 @@ class StateLog:
         self._file = file
         self._end = end
         #: The offset beyond which a new generation is started.
-        self._renew_at = first_bytes + max(first_bytes, limits.STATE_LOG_BYTES_MIN)
+        self._renew_at = first_bytes + max(first_bytes, STATE_LOG_BYTES_MIN)
         self._reserved = self._files.size(self._file_path(self._generation))
         if self.reserved_bytes < limits.STATE_LOG_RESERVE_BYTES // 2:
             self._reserve(0)
@@ -294,7 +297,7 @@ class StateLog:
         try:
             self._begin_generation(term, state)
         except _OutOfResources:
-            self._renew_at = self._end + limits.STATE_LOG_BYTES_MIN
+            self._renew_at = self._end + STATE_LOG_BYTES_MIN
             return False
         return True
 

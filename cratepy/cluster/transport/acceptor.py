@@ -13,12 +13,17 @@ import contextlib
 import errno
 import logging
 import socket
+from typing import Final
 
 import trio
 
-from cratepy import limits
-
 _log = logging.getLogger(__name__)
+
+#: The first and the longest delay between retries of a failing ``accept``. The very first retry is immediate.
+ACCEPT_RETRY_FIRST_S: Final = 0.001
+ACCEPT_RETRY_MAX_S: Final = 0.5
+#: The interval at which a repeated ``accept`` error is logged.
+ACCEPT_ERROR_TOLD_S: Final = 60.0
 
 
 class Acceptor:
@@ -40,7 +45,7 @@ class Acceptor:
             except OSError as error:
                 self._log_error(error)
                 await trio.sleep(self._pause_s)
-                self._pause_s = min(max(self._pause_s * 2, limits.ACCEPT_RETRY_FIRST_S), limits.ACCEPT_RETRY_MAX_S)
+                self._pause_s = min(max(self._pause_s * 2, ACCEPT_RETRY_FIRST_S), ACCEPT_RETRY_MAX_S)
                 # Without a free file descriptor, accept fails even if no client is waiting.
                 await trio.lowlevel.wait_readable(self._listener)
             else:
@@ -61,7 +66,7 @@ class Acceptor:
         """Log an accept error, rate-limited per errno."""
         now = trio.current_time()
         logged_at = self._logged_at.get(error.errno)
-        if logged_at is None or now - logged_at >= limits.ACCEPT_ERROR_TOLD_S:
+        if logged_at is None or now - logged_at >= ACCEPT_ERROR_TOLD_S:
             self._logged_at[error.errno] = now
             name = errno.errorcode.get(error.errno or 0, "no errno")
             port = self._listener.getsockname()[1]

@@ -19,8 +19,8 @@ import re
 import ssl
 from typing import TYPE_CHECKING, Final
 
-from cratepy import limits
 from cratepy.cluster.transport.security import SecurityError, TransportSecurity, tls_context
+from cratepy.limits import MIB
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.portability import private_file
 
@@ -29,6 +29,9 @@ if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
 logger = logging.getLogger(__name__)
+
+#: How long after the last one was seen a node that only knows the transport key of earlier versions may still rejoin.
+EARLIER_NODES_S: Final = 86_400.0
 
 SECRET_CHARS_MIN: Final = 16
 #: What a strong secret needs: this many distinct characters, and this many characters outside well-known words,
@@ -89,7 +92,7 @@ def from_secret(secret: str) -> TransportSecurity:
 
     text = secret.encode("utf-8", "surrogateescape")
     key = Ed25519PrivateKey.from_private_bytes(
-        hashlib.scrypt(text, salt=_SALT, n=_SCRYPT_COST, r=8, p=1, maxmem=64 * limits.MIB, dklen=32)
+        hashlib.scrypt(text, salt=_SALT, n=_SCRYPT_COST, r=8, p=1, maxmem=64 * MIB, dklen=32)
     )
     earlier_key = Ed25519PrivateKey.from_private_bytes(
         HKDF(algorithm=hashes.SHA256(), length=32, salt=None, info=_LEGACY_KEY_INFO).derive(text)
@@ -169,7 +172,7 @@ class LegacyNodeTracker:
     @property
     def are_expected(self) -> bool:
         """True if a legacy node was seen recently enough that legacy nodes may still connect."""
-        return self.age_s < limits.EARLIER_NODES_S
+        return self.age_s < EARLIER_NODES_S
 
     def record_sighting(self, age_s: float | None) -> None:
         """Record that an authenticated peer saw a legacy node ``age_s`` seconds ago.

@@ -8,7 +8,7 @@ streams. Choosing peers and reconnecting is left to :mod:`cratepy.cluster.transp
 A request handler may be a synchronous function, which needs no task. Its reply is sent before the next frame is read
 or, if it returns a :class:`~cratepy.runtime.future.Future`, when that completes. A coroutine
 handler runs in a task, which is cancelled when the request's deadline passes, the requester stops waiting or the
-connection breaks. At most ``limits.TRANSPORT_HANDLERS_MAX`` handlers of both kinds may be in progress per connection.
+connection breaks. At most ``TRANSPORT_HANDLERS_MAX`` handlers of both kinds may be in progress per connection.
 
 One write can cause a request for each of many shards or tables. Such *batched* requests share one system call, and so
 do their replies (:mod:`cratepy.cluster.transport.held_replies`). They stay separate frames, which every version reads.
@@ -57,6 +57,14 @@ from cratepy.support.records import dataclass
 
 logger = logging.getLogger(__name__)
 
+#: Requests sent to one peer and not answered yet.
+TRANSPORT_IN_FLIGHT_MAX: Final = 4_096
+#: Requests from one peer that are handled concurrently. Further requests wait in the socket.
+TRANSPORT_HANDLERS_MAX: Final = 512
+#: A connection asks its peer to confirm the streams that have ended after this many, and otherwise every few seconds.
+STREAMS_PER_CONFIRMATION: Final = 256
+#: Ended streams that a peer may leave unconfirmed before no more are opened to it.
+UNCONFIRMED_STREAMS_MAX: Final = 16_384
 #: Conditions that a handler may raise and that are re-raised on the requesting node.
 _REMOTE_CONDITIONS: Final[dict[str, type[Condition]]] = {
     "StaleRouting": StaleRouting,
@@ -150,7 +158,7 @@ class OutgoingConnection:
 
         Raise PeerUnavailable, RequestTimeout or the handler's error. Cancelling this call cancels the remote handler.
         """
-        if len(self._waiting) >= limits.TRANSPORT_IN_FLIGHT_MAX:
+        if len(self._waiting) >= TRANSPORT_IN_FLIGHT_MAX:
             raise PeerUnavailable(self.peer_id, sent=False)
         if self.wire.is_congested:
             with trio.move_on_after(timeout_s):
@@ -173,7 +181,7 @@ class OutgoingConnection:
         Return None, without sending, if the connection is congested, broken or at its in-flight limit. Timeouts are
         detected by :meth:`expire`.
         """
-        if self.wire.is_congested or self.wire.is_broken or len(self._waiting) >= limits.TRANSPORT_IN_FLIGHT_MAX:
+        if self.wire.is_congested or self.wire.is_broken or len(self._waiting) >= TRANSPORT_IN_FLIGHT_MAX:
             return None
         self._next_number += 1
         reply: Future[Any] = Future()
@@ -273,13 +281,13 @@ class OutgoingConnection:
             self._send_quietly(Kind.STREAM_END, number, _encode(StreamEnd(WireError(*error) if error else None)))
             self._next_number += 1
             self._ended_streams.append((self._next_number, number))
-            if len(self._ended_streams) % limits.STREAMS_PER_CONFIRMATION == 0:
+            if len(self._ended_streams) % STREAMS_PER_CONFIRMATION == 0:
                 self.confirm_streams()
 
         sender = StreamSender(push=push, end=end)
         if (
             len(self._streams) >= limits.TRANSPORT_STREAMS_MAX
-            or len(self._ended_streams) >= limits.UNCONFIRMED_STREAMS_MAX
+            or len(self._ended_streams) >= UNCONFIRMED_STREAMS_MAX
             or self.wire.is_broken
         ):
             raise PeerUnavailable(self.peer_id, sent=False)
@@ -403,7 +411,7 @@ class IncomingConnection:
                 for frame in frames:
                     if frame.kind is Kind.REQUEST or frame.kind is Kind.NOTICE:
                         self._on_request(frame, nursery, group)
-                        if len(self._running) >= limits.TRANSPORT_HANDLERS_MAX:
+                        if len(self._running) >= TRANSPORT_HANDLERS_MAX:
                             self._handlers_free = trio.Event()
                             await self._handlers_free.wait()
                     else:

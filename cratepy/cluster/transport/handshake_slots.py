@@ -4,16 +4,20 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from typing import Final
 
 import trio
 
-from cratepy import limits
+#: Handshakes that a node starts concurrently. If many share the processors, all of them time out and restart.
+TRANSPORT_HANDSHAKES_AT_ONCE: Final = 4
+#: A handshake that takes longer than this lets the next one start.
+TRANSPORT_HANDSHAKE_SLOT_S: Final = 1.0
 
 
 class HandshakeSlots:
     """A first-come, first-served limit on concurrent handshakes.
 
-    A handshake stops counting after ``limits.TRANSPORT_HANDSHAKE_SLOT_S``. A frozen process accepts connections and
+    A handshake stops counting after ``TRANSPORT_HANDSHAKE_SLOT_S``. A frozen process accepts connections and
     never answers, and a few of those would otherwise keep this node from connecting to any other.
     """
 
@@ -28,14 +32,14 @@ class HandshakeSlots:
         """Wait for a free slot, and occupy it during the ``with`` block."""
         slot = object()
         async with self._queue:
-            if len(self._deadlines) >= limits.TRANSPORT_HANDSHAKES_AT_ONCE:
+            if len(self._deadlines) >= TRANSPORT_HANDSHAKES_AT_ONCE:
                 oldest, deadline = next(iter(self._deadlines.items()))
                 self._released = trio.Event()
                 with trio.move_on_at(deadline):
                     await self._released.wait()
                 if not self._released.is_set():
                     del self._deadlines[oldest]
-            self._deadlines[slot] = trio.current_time() + limits.TRANSPORT_HANDSHAKE_SLOT_S
+            self._deadlines[slot] = trio.current_time() + TRANSPORT_HANDSHAKE_SLOT_S
         try:
             yield
         finally:

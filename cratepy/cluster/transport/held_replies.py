@@ -2,19 +2,22 @@
 
 Small writes to several shards are synced one after the other, and the statement that caused them waits for all. A
 reply of its own for each would wake the other node each time. No reply waits longer than
-``limits.TRANSPORT_REPLY_HOLD_S``, so a shard whose disk or replica hangs does not stall the others.
+``TRANSPORT_REPLY_HOLD_S``, so a shard whose disk or replica hangs does not stall the others.
 """
 
 from __future__ import annotations
 
 import contextlib
 import math
+from typing import Final
 
 import trio
 
-from cratepy import limits
 from cratepy.cluster.transport.wire import Wire, WireBroken
 from cratepy.protocols.node.frames import Kind
+
+#: How long a reply waits for the replies to the other writes that arrived with its request.
+TRANSPORT_REPLY_HOLD_S: Final = 0.005
 
 
 class ReplyGroup:
@@ -69,7 +72,7 @@ class HeldReplies:
                 return
         else:
             if not self._held:
-                self._timer.deadline = trio.current_time() + limits.TRANSPORT_REPLY_HOLD_S
+                self._timer.deadline = trio.current_time() + TRANSPORT_REPLY_HOLD_S
             self._held.append((kind, number, body))
             self._count_down(group)
 

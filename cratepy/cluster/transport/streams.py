@@ -1,7 +1,7 @@
 """Streams Arrow batches in order between two nodes or within one, with credit-based flow control. Either side may close
 a stream.
 
-The sender may have ``limits.STREAM_CREDITS`` batches in flight, and each batch that the receiver takes returns one
+The sender may have ``STREAM_CREDITS`` batches in flight, and each batch that the receiver takes returns one
 credit. A slow reader therefore blocks its sender instead of filling memory. Neither end knows whether there is a socket
 between them: they are linked by four callbacks, which a connection or the other end provides.
 
@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import pyarrow as pa
 import trio
@@ -22,6 +22,12 @@ from cratepy import limits
 from cratepy.errors import CrateError, PeerUnavailable, error_from_wire
 from cratepy.protocols.node.frames import FrameError
 
+#: A stream that no receiver has claimed after this time is refused.
+STREAM_UNCLAIMED_S: Final = 60.0
+#: Keys of finished streams that are remembered, so that a late sender is refused immediately.
+STREAM_TOMBSTONES_MAX: Final = 4_096
+#: Batches of a data stream that may be in flight before the receiver has consumed one.
+STREAM_CREDITS: Final = 4
 #: A batch, or its IPC message with the schema it was written with.
 Batch: TypeAlias = "pa.RecordBatch | tuple[pa.Schema, pa.Buffer]"
 
@@ -32,7 +38,7 @@ class StreamSender:
     def __init__(self, *, push: Callable[[Batch], None], end: Callable[[tuple[str, str] | None], None]) -> None:
         self._push = push
         self._end = end
-        self._credits = limits.STREAM_CREDITS
+        self._credits = STREAM_CREDITS
         self._has_credit = trio.Event()
         self._is_finished = False
         #: Makes the error. A stored error would keep the frames through which it was raised, and their batches.
@@ -170,7 +176,7 @@ class StreamReceiver:
     def on_batch(self, batch: Batch) -> None:
         """Buffer an incoming batch. Raise FrameError if the sender had no credit for it."""
         if not self._is_closed:
-            if len(self._batches) >= limits.STREAM_CREDITS:
+            if len(self._batches) >= STREAM_CREDITS:
                 raise FrameError(f"stream {self.key}: a batch without credit")
             self._batches.append(batch)
             self._announce_change()
@@ -226,17 +232,17 @@ class StreamRegistry:
     def expire(self, *, now: float) -> None:
         """Close the streams that no consumer has claimed in time."""
         for receiver in list(self._receivers.values()):
-            if not receiver.is_claimed and now - receiver.opened_at > limits.STREAM_UNCLAIMED_S:
+            if not receiver.is_claimed and now - receiver.opened_at > STREAM_UNCLAIMED_S:
                 receiver.close()
 
     def _forget(self, key: str) -> None:
         """Remove a closed stream's receiver and remember its key, so that no sender can reopen it.
 
-        Only the last ``limits.STREAM_TOMBSTONES_MAX`` keys are remembered.
+        Only the last ``STREAM_TOMBSTONES_MAX`` keys are remembered.
         """
         self._receivers.pop(key, None)
         self._tombstones[key] = None
-        if len(self._tombstones) > limits.STREAM_TOMBSTONES_MAX:
+        if len(self._tombstones) > STREAM_TOMBSTONES_MAX:
             del self._tombstones[next(iter(self._tombstones))]
 
 

@@ -22,7 +22,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from types import NoneType
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 import trio
@@ -47,6 +47,19 @@ from cratepy.runtime.future import Future
 from cratepy.support.decoders import make_msgpack_decoder
 
 logger = logging.getLogger(__name__)
+
+#: The time for connecting to another node, and for the handshake with it.
+TRANSPORT_CONNECT_TIMEOUT_S: Final = 3.0
+TRANSPORT_HANDSHAKE_TIMEOUT_S: Final = 10.0
+#: One-way requests that wait for the first connection to a peer.
+TRANSPORT_UNSENT_MAX: Final = 256
+#: Unauthenticated transport connections. Above this number the oldest is closed.
+TRANSPORT_STRANGERS_MAX: Final = 256
+#: A connection is dropped if sent bytes stay unacknowledged for this long.
+TRANSPORT_SILENCE_S: Final = 10.0
+#: The first and the longest delay between attempts to reconnect to a peer.
+RECONNECT_FIRST_S: Final = 0.05
+RECONNECT_MAX_S: Final = 1.0
 _encode = msgspec.msgpack.Encoder().encode
 #: The polling interval while waiting for a peer to connect.
 _CONNECTED_POLL_S = 0.01
@@ -267,7 +280,7 @@ class Transport:
             return False
         if peer.connection is not None:
             return peer.connection.notify(action, _encode(request))
-        if not peer.is_untried or len(peer.unsent) >= limits.TRANSPORT_UNSENT_MAX:
+        if not peer.is_untried or len(peer.unsent) >= TRANSPORT_UNSENT_MAX:
             return False
         peer.unsent.append((action, _encode(request)))
         self.keep_connected(node_id)
@@ -481,7 +494,7 @@ class Transport:
     ) -> None:
         """Keep a connection to the peer open, reconnecting with back-off, until ``scope`` is cancelled."""
         with scope:
-            backoff_s = limits.RECONNECT_FIRST_S
+            backoff_s = RECONNECT_FIRST_S
             while True:
                 if connection is None:
                     connection = await self._try_open(peer)
@@ -490,13 +503,13 @@ class Transport:
                 if connection is None:
                     self._on_unreachable(peer)
                 else:
-                    backoff_s = limits.RECONNECT_FIRST_S
+                    backoff_s = RECONNECT_FIRST_S
                     await self._serve(peer, connection)
                     connection = None
                 peer.retry_now = trio.Event()
                 with trio.move_on_after(backoff_s * (0.5 + self._clock.random())):
                     await peer.retry_now.wait()
-                backoff_s = min(backoff_s * 2, limits.RECONNECT_MAX_S)
+                backoff_s = min(backoff_s * 2, RECONNECT_MAX_S)
         if connection is not None:
             connection.wire.close("the peer was removed")
 
@@ -551,11 +564,11 @@ class Transport:
 
     async def _open(self, address: Address, *, target_id: str) -> OutgoingConnection:
         """Open a connection to the address and perform the handshake. Raise OSError or HandshakeRefused on failure."""
-        with _fail_after(limits.TRANSPORT_CONNECT_TIMEOUT_S, address):
+        with _fail_after(TRANSPORT_CONNECT_TIMEOUT_S, address):
             wire = Wire(await self._network.connect(address))
         try:
             async with self._handshakes.acquire():
-                with _fail_after(limits.TRANSPORT_HANDSHAKE_TIMEOUT_S, address):
+                with _fail_after(TRANSPORT_HANDSHAKE_TIMEOUT_S, address):
                     if self._security is not None:
                         await wire.start_tls(SecureChannel(self._security.client, is_server=False))
                     welcome = await self._initiate_handshake(wire, target_id)
@@ -598,7 +611,7 @@ class Transport:
             raise FrameError(f"unexpected {frames[0].kind.name} frame in reply to the handshake")
         welcome = decode_body(frames[0].body, Welcome)
         wire.decoder.body_bytes_max = limits.TRANSPORT_FRAME_BYTES_MAX
-        wire.detect_silence(limits.TRANSPORT_SILENCE_S)
+        wire.detect_silence(TRANSPORT_SILENCE_S)
         return welcome
 
     async def _accept(self, listener: Listener, nursery: trio.Nursery) -> None:
@@ -617,8 +630,8 @@ class Transport:
     async def _shake_hands_and_serve(self, wire: Wire) -> None:
         """Perform the TLS and protocol handshakes on an accepted connection, then serve it until it closes."""
         hello: Hello | None = None
-        with trio.move_on_after(limits.TRANSPORT_HANDSHAKE_TIMEOUT_S) as scope:
-            forget = self._unauthenticated.add(scope, at_most=limits.TRANSPORT_STRANGERS_MAX)
+        with trio.move_on_after(TRANSPORT_HANDSHAKE_TIMEOUT_S) as scope:
+            forget = self._unauthenticated.add(scope, at_most=TRANSPORT_STRANGERS_MAX)
             try:
                 if self._security is not None:
                     context = self._security.select_server_context(allow_legacy=self._legacy_nodes.are_expected)
@@ -661,7 +674,7 @@ class Transport:
             wire.send(Kind.REFUSED, 0, _encode(Refused(reason)))
             return None
         wire.decoder.body_bytes_max = limits.TRANSPORT_FRAME_BYTES_MAX
-        wire.detect_silence(limits.TRANSPORT_SILENCE_S)
+        wire.detect_silence(TRANSPORT_SILENCE_S)
         self._legacy_nodes.record_sighting(hello.earlier_node_age_s)
         welcome = Welcome(
             cluster_name=self.cluster_name,

@@ -20,15 +20,19 @@ from typing import Final
 import pyarrow as pa
 import trio
 
-from cratepy import limits
 from cratepy.cluster.transport.network import ByteStream
 from cratepy.cluster.transport.security import SecureChannel, explain_tls_error
+from cratepy.limits import KIB, MIB
 from cratepy.protocols.node.frames import Frame, FrameDecoder, FrameError, Kind, encode_header
 
+#: A frame before the handshake is done.
+TRANSPORT_HANDSHAKE_BYTES_MAX: Final = 4 * KIB
+#: Bytes waiting to be sent to one peer, above which senders wait.
+TRANSPORT_QUEUED_BYTES_MAX: Final = 8 * MIB
 #: Bodies up to this size are joined with their header: one small copy is cheaper than a second buffer in the system
 #: call.
-_JOIN_BYTES_MAX: Final = 16 * limits.KIB
-_READ_BYTES: Final = 256 * limits.KIB
+_JOIN_BYTES_MAX: Final = 16 * KIB
+_READ_BYTES: Final = 256 * KIB
 #: The maximum number of buffers per system call (IOV_MAX is 1,024 on Linux).
 _WRITE_BUFFERS_MAX: Final = 64
 
@@ -45,7 +49,7 @@ class Wire:
 
     def __init__(self, stream: ByteStream) -> None:
         self._stream = stream
-        self.decoder = FrameDecoder(body_bytes_max=limits.TRANSPORT_HANDSHAKE_BYTES_MAX)
+        self.decoder = FrameDecoder(body_bytes_max=TRANSPORT_HANDSHAKE_BYTES_MAX)
         self._queue: deque[memoryview] = deque()
         self._queued_bytes = 0
         #: True if the last write left bytes in the queue. Only the writer task writes until it is empty.
@@ -131,7 +135,7 @@ class Wire:
     @property
     def is_congested(self) -> bool:
         """Return True if more bytes are queued for sending than the limit allows."""
-        return self._queued_bytes > limits.TRANSPORT_QUEUED_BYTES_MAX
+        return self._queued_bytes > TRANSPORT_QUEUED_BYTES_MAX
 
     async def wait_drained(self) -> None:
         """Wait until the send queue is within its size limit. Raise WireBroken if the connection breaks."""
@@ -207,7 +211,7 @@ class Wire:
             try:
                 await self._stream.wait_readable()
                 # Encrypted data is read in small chunks, so that decrypting it does not stall the event loop.
-                wanted = 0 if self._channel is not None else min(self.decoder.missing_bytes, 4 * limits.MIB)
+                wanted = 0 if self._channel is not None else min(self.decoder.missing_bytes, 4 * MIB)
                 data = self._stream.recv(max(_READ_BYTES, wanted))
             except BlockingIOError:
                 continue

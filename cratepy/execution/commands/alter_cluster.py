@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import trio
@@ -32,6 +32,11 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
+
+#: How long a decommissioned node may take to move its shards away; CrateDB's ``cluster.graceful_stop.timeout``.
+GRACEFUL_STOP_S: Final = 7200.0
+#: How long a decommissioned node may take to leave the cluster.
+NODE_STOP_TIMEOUT_S: Final = 60.0
 STOP_ACTION = "node/stop"
 GC_ACTION = "node/gc"
 
@@ -162,13 +167,10 @@ class AlterClusterExecutor:
         except (PeerUnavailable, RequestTimeout):
             logger.info("node %s did not answer the request to stop after decommissioning", node.name)
         try:
-            await self._cluster.wait_for(
-                lambda state: node_ids.isdisjoint(state.nodes), timeout_s=limits.NODE_STOP_TIMEOUT_S
-            )
+            await self._cluster.wait_for(lambda state: node_ids.isdisjoint(state.nodes), timeout_s=NODE_STOP_TIMEOUT_S)
         except RequestTimeout as late:
             raise CrateError(
-                f"node [{node.name}] was asked to stop, and is still in the cluster after "
-                f"{limits.NODE_STOP_TIMEOUT_S:g} s"
+                f"node [{node.name}] was asked to stop, and is still in the cluster after {NODE_STOP_TIMEOUT_S:g} s"
             ) from late
 
     async def _retire(self, node_ids: set[str]) -> None:
@@ -187,7 +189,7 @@ class AlterClusterExecutor:
         Unless ``is_forced`` is set, raise BadRequest if a shard cannot move or the timeout expires.
         """
         timeout_ms = self._cluster.state.setting("cluster.graceful_stop.timeout")
-        timeout_s = limits.GRACEFUL_STOP_S if timeout_ms is None else float(timeout_ms) / 1000
+        timeout_s = GRACEFUL_STOP_S if timeout_ms is None else float(timeout_ms) / 1000
         with trio.move_on_after(timeout_s):
             while True:
                 state = self._cluster.state

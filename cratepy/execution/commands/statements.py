@@ -171,6 +171,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+#: How long a statement waits for the copies that ``wait_for_active_shards`` asks for.
+ACTIVE_SHARDS_WAIT_S: Final = 30.0
+
 _COLD_SETTINGS: Final = (COLD_AFTER, COLD_REPOSITORY, "ingest.cold_after", "ingest.cold_repository")
 _SIZE_SETTINGS: Final = (MAX_SIZE, MAX_LOCAL_SIZE, INGEST_MAX_SIZE, INGEST_MAX_LOCAL_SIZE)
 _UUID: Final = re.compile(r"[0-9a-fA-F]{8}-(?:[0-9a-fA-F]{4}-){3}[0-9a-fA-F]{12}")
@@ -261,12 +264,12 @@ async def _wait_active(command: SwapTables, cluster: ClusterService) -> None:
         return None
 
     try:
-        await cluster.wait_for(lambda state: lacking(state) is None, timeout_s=limits.ACTIVE_SHARDS_WAIT_S)
+        await cluster.wait_for(lambda state: lacking(state) is None, timeout_s=ACTIVE_SHARDS_WAIT_S)
     except RequestTimeout:
         raise ShardUnavailable(
             f"{lacking(cluster.state)} has fewer started copies than wait_for_active_shards = "
             f"{command.active_shards} asks for, "
-            f"waited {limits.ACTIVE_SHARDS_WAIT_S:g}s; nothing was swapped"
+            f"waited {ACTIVE_SHARDS_WAIT_S:g}s; nothing was swapped"
         ) from None
 
 

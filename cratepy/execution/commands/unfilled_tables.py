@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import logging
+from typing import Final
 
 import trio
 
-from cratepy import limits
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, NoMaster, PublicationTimeout
 from cratepy.model.catalog.names import RelationName
@@ -14,6 +14,10 @@ from cratepy.model.cluster.commands import DropUnfilledTable
 from cratepy.protocols.node.capabilities import Capability
 
 log = logging.getLogger(__name__)
+
+#: How long a CREATE TABLE AS that has failed tries to drop its table, and the pause while there is no master.
+UNFILLED_TABLE_DROP_S: Final = 15.0
+UNFILLED_TABLE_RETRY_S: Final = 0.2
 
 
 async def drop_unfilled_table(name: RelationName, uuid: str, cluster: ClusterService) -> bool:
@@ -23,13 +27,13 @@ async def drop_unfilled_table(name: RelationName, uuid: str, cluster: ClusterSer
     earlier version could only drop it by its name, which may belong to another table by now. This cannot be cancelled,
     and takes at most ``UNFILLED_TABLE_DROP_S``.
     """
-    with trio.move_on_after(limits.UNFILLED_TABLE_DROP_S, shield=True):
+    with trio.move_on_after(UNFILLED_TABLE_DROP_S, shield=True):
         while lowest_protocol_level(cluster) >= Capability.UNFILLED_TABLES:
             try:
                 await cluster.submit(DropUnfilledTable(name=name, table_uuid=uuid))
             except (NoMaster, PublicationTimeout):
                 if uuid in cluster.state.tables:
-                    await trio.sleep(limits.UNFILLED_TABLE_RETRY_S)
+                    await trio.sleep(UNFILLED_TABLE_RETRY_S)
                     continue
             except CrateError as error:
                 log.warning("could not drop table [%s]: %s", name, error.message)

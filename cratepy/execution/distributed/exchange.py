@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import Protocol, assert_never
+from typing import Final, Protocol, assert_never
 
 import pyarrow as pa
 import trio
@@ -27,6 +27,9 @@ from cratepy.execution.batches import batch_bytes, compact, serialize_compressed
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output
 from cratepy.shards.lifecycle.workers import Workers
+
+#: Rows of a batch in a hash-partitioned or broadcast exchange.
+EXCHANGED_BATCH_ROWS: Final = 32_768
 
 ErrorPair = tuple[str, str]
 
@@ -119,7 +122,7 @@ class Outbox:
         for piece in (
             split_batch(batch)
             if is_gathered
-            else split_batch(batch, limits.EXCHANGED_BATCH_ROWS, limits.COMPRESSED_BATCH_BYTES_MAX)
+            else split_batch(batch, EXCHANGED_BATCH_ROWS, limits.COMPRESSED_BATCH_BYTES_MAX)
         ):
             message: pa.Buffer | None = None
             for target in targets:

@@ -16,6 +16,9 @@ from cratepy.model.plan.relations import Relation
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.support.decoders import make_msgpack_decoder
 
+#: An encoded fragment takes one entry of its cache for each of this many bytes.
+KEPT_FRAGMENT_BYTES: Final = 4 * limits.KIB
+
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = make_msgpack_decoder(Relation).decode
 
@@ -43,4 +46,4 @@ class KeptFragments:
 
 def _count_entries(data: bytes) -> int:
     """Return how many entries a fragment counts for, so that long lists of literals do not fill the memory."""
-    return 1 + len(data) // limits.KEPT_FRAGMENT_BYTES
+    return 1 + len(data) // KEPT_FRAGMENT_BYTES

@@ -26,6 +26,10 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.execution.engine.partitioning import Parts, Route, choose_partitions, split_by_partition
 
+#: Sampled rows that a node keeps to find the frequent keys of a join. A fuller sample is thinned out.
+SKEW_SAMPLE_ROWS_MAX: Final = 8_192
+#: Frequent keys of a join that one node spreads over all nodes.
+SKEWED_KEYS_MAX: Final = 256
 #: A key is frequent if it has this fraction of the rows that one node should get.
 _FREQUENT_SHARE: Final = 0.25
 #: The initial distance between sampled rows. It is a prime, so that it rarely meets a period of the data.
@@ -93,11 +97,11 @@ class SkewSpreader:
         """Add the keys that are frequent in the sample, and thin the sample out if it is full."""
         hashes, counts = np.unique(self._sample, return_counts=True)
         found = hashes[counts > max(1, _FREQUENT_SHARE * len(self._sample) / self._partitions)]
-        if len(frequent := np.union1d(self._frequent, found)) <= limits.SKEWED_KEYS_MAX:
+        if len(frequent := np.union1d(self._frequent, found)) <= SKEWED_KEYS_MAX:
             self._frequent = frequent
-        while len(self._sample) >= limits.SKEW_SAMPLE_ROWS_MAX:
+        while len(self._sample) >= SKEW_SAMPLE_ROWS_MAX:
             self._sample, self._step = self._sample[::2], 2 * self._step + 1
-        self._next_check = min(2 * len(self._sample), limits.SKEW_SAMPLE_ROWS_MAX)
+        self._next_check = min(2 * len(self._sample), SKEW_SAMPLE_ROWS_MAX)
 
     def summarize(self) -> pa.RecordBatch:
         return _as_summary(self._frequent)

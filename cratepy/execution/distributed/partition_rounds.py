@@ -30,6 +30,8 @@ from cratepy.plan_analysis.partition_order import find_partition_order, order_pa
 from cratepy.plan_analysis.shard_pruning import keep_partitions, prune_phases
 from cratepy.plan_analysis.volatility import is_volatile
 
+#: The bytes of the rows that a query keeps between its rounds. A larger result is streamed from all partitions.
+PARTITION_ROUNDS_BYTES_MAX: Final = 64 * limits.MIB
 #: Each round ends at this many times the partitions of the rounds before it. Up to this many are read at once.
 _GROWTH: Final = 4
 
@@ -70,7 +72,7 @@ class PartitionRounds:
     @property
     def is_too_large(self) -> bool:
         """Return True if the rows take too much memory, so that the query has to stream them from all partitions."""
-        return self._bytes > limits.PARTITION_ROUNDS_BYTES_MAX
+        return self._bytes > PARTITION_ROUNDS_BYTES_MAX
 
     def __iter__(self) -> Iterator[tuple[Phase, ...]]:
         """Yield the phases of each round. The caller passes its rows to :meth:`add` before it asks for the next."""

@@ -26,7 +26,6 @@ from typing import TYPE_CHECKING, Final
 import pyarrow as pa
 import trio
 
-from cratepy import limits
 from cratepy.errors import (
     CrateError,
     InternalError,
@@ -70,6 +69,7 @@ from cratepy.execution.scan.reduction import reduce_scans
 from cratepy.execution.scan.sources import LocalSources, Shards, read_leaf
 from cratepy.execution.scan.top_k import TopKPlan, TopKSearch, as_top_k_plan, create_top_k_search
 from cratepy.execution.short_fragments import ShortFragments
+from cratepy.limits import MIB
 from cratepy.model.plan.plans import Broadcast, Gather, HashPartition, Output, Phase, StatementContext
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -94,6 +94,11 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+#: Bytes that an exchange input keeps in memory before it spills to a file.
+EXCHANGE_MEMORY_BYTES_MAX: Final = 64 * MIB
+#: A phase that only filters, counts or computes up to this many values runs on the event loop. That is faster than
+#: handing it to a thread, and a node with no other work never has to load the engine.
+PHASE_VALUES_HERE_MAX: Final = 32
 #: Receives a batch of the last phase. Returns False if the client wants no more rows.
 Deliver = Callable[[pa.RecordBatch], Awaitable[bool]]
 #: Ends the key of a stream that carries keys between phases, and not rows.
@@ -117,8 +122,8 @@ class NodeServices:
     short_fragments: ShortFragments
     profiles: Profiles = field(default_factory=Profiles)
     clock: Clock = field(default_factory=SystemClock)
-    exchange_memory_bytes: int = limits.EXCHANGE_MEMORY_BYTES_MAX
-    phase_inline_values_max: int = limits.PHASE_VALUES_HERE_MAX
+    exchange_memory_bytes: int = EXCHANGE_MEMORY_BYTES_MAX
+    phase_inline_values_max: int = PHASE_VALUES_HERE_MAX
 
     def list_sources(self, shards: Shards, materialized: Mapping[int, MaterializedRows]) -> LocalSources:
         """Return the local data sources that a phase can read."""

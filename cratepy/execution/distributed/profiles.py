@@ -18,6 +18,9 @@ from cratepy.model.plan.plans import QueryPlan
 from cratepy.runtime.clock import Clock
 from cratepy.storage.cold.reader import PROFILED_FETCHES, FetchCounts
 
+#: Statements for which a node keeps EXPLAIN ANALYZE metrics.
+PROFILES_MAX: Final = 64
+
 PROFILE: Final = "jobs/profile"
 
 
@@ -70,7 +73,7 @@ class Profiles:
             # A failed phase has no execution plan to read metrics from.
             if not isinstance(sys.exception(), Exception):
                 lines += [line for frame in frames for line in profile_lines(*frame)]
-            if len(self._lines) > limits.PROFILES_MAX:
+            if len(self._lines) > PROFILES_MAX:
                 del self._lines[next(iter(self._lines))]
 
     async def collect(self, job_id: str, plan: QueryPlan, cluster: ClusterService) -> list[str]:

@@ -4,7 +4,7 @@ The state includes the plan, the local shards it reads, a cancel scope and the f
 state too. On other nodes the query is stopped by a message from the handler node, or when that node is lost.
 
 A query that has ended leaves a tombstone, so that a start request that arrives after its cancellation does nothing. The
-oldest tombstones are dropped beyond ``limits.JOB_TOMBSTONES_MAX``.
+oldest tombstones are dropped beyond ``JOB_TOMBSTONES_MAX``.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ class QueryRegistry:
     def has_ended(self, execution_id: str) -> bool:
         """Return True if the query has ended here, or was cancelled before it started.
 
-        Only the last ``limits.JOB_TOMBSTONES_MAX`` such queries are remembered.
+        Only the last ``JOB_TOMBSTONES_MAX`` such queries are remembered.
         """
         return execution_id in self._tombstones
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import trio
@@ -33,6 +33,9 @@ from cratepy.model.plan.relations import Values
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+
+#: How often the handler node of a long query polls the other nodes for their status.
+QUERY_WATCH_S: Final = 1.0
 
 
 class RemoteNodes:
@@ -92,7 +95,7 @@ class RemoteNodes:
         A node that cannot reach this one cannot report its failure.
         """
         while True:
-            await trio.sleep(limits.QUERY_WATCH_S)
+            await trio.sleep(QUERY_WATCH_S)
             for node_id in others:
                 try:
                     fate: RunOutcome = await self._transport.request(

@@ -24,6 +24,11 @@ from cratepy.execution.jobs import Job
 from cratepy.execution.results import Result
 from cratepy.model.plan.plans import QueryPlan
 
+#: How often a query that has delivered rows is run again after losing a node.
+QUERY_RESUMES_MAX: Final = 3
+#: The most that such a query may have delivered. Its rows are kept, in a file beyond ``RESULT_HELD_BYTES``.
+RESUMABLE_ROWS_MAX: Final = 4_000_000
+RESUMABLE_BYTES_MAX: Final = 512 * limits.MIB
 #: Runs the query again and returns its plan and its result. The caller finishes the job.
 Rerun = Callable[[], Awaitable[tuple[QueryPlan, Result]]]
 
@@ -118,7 +123,7 @@ class ResumableQuery:
                     f"the {self._rows} rows that were already sent"
                 ) from None
             except _RESUMABLE_ERRORS as error:
-                if not self._owns_job or self._resumes >= limits.QUERY_RESUMES_MAX:
+                if not self._owns_job or self._resumes >= QUERY_RESUMES_MAX:
                     raise
                 if self._delivered is None:
                     raise type(error)(f"{error.message}. Too many rows were sent to run the query again") from error
@@ -143,7 +148,7 @@ class ResumableQuery:
         try:
             plan, result = await self._rerun()
         except _RESUMABLE_ERRORS as error:
-            self._resumes = limits.QUERY_RESUMES_MAX  # It has already waited for other copies.
+            self._resumes = QUERY_RESUMES_MAX  # It has already waited for other copies.
             raise type(lost)(f"{lost.message}. The query cannot be run again: {error.message}") from error
         if result.rows is not None:
             result = Result(columns=plan.columns, batches=[batch_of_rows(result.rows, plan.columns)])
@@ -170,7 +175,7 @@ class ResumableQuery:
         if self._delivered is None:
             return
         self._bytes += batch_bytes(batch)
-        if self._job.is_finished or self._rows > limits.RESUMABLE_ROWS_MAX or self._bytes > limits.RESUMABLE_BYTES_MAX:
+        if self._job.is_finished or self._rows > RESUMABLE_ROWS_MAX or self._bytes > RESUMABLE_BYTES_MAX:
             self._forget_delivered()
             return
         try:

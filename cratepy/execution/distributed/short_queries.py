@@ -16,7 +16,6 @@ import msgspec
 import pyarrow as pa
 import trio
 
-from cratepy import limits
 from cratepy.errors import PeerUnavailable, RequestTimeout, StaleRouting
 from cratepy.execution.distributed import messages
 from cratepy.execution.distributed.fragment_host import list_batches
@@ -41,6 +40,9 @@ from cratepy.runtime.future import Future
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
+#: How often the executions that a plan starts with streams may double, while its rows keep being too many for replies.
+SHORT_QUERY_BACKOFF_DOUBLINGS_MAX: Final = 4
+
 _NO_REPLY: Final = Declined("a node has too many rows, or cannot be asked")
 _RECENTLY_LARGE: Final = Declined("recent executions had too many rows")
 _NO_OPERATORS: Final = Values(rows=(), columns=())
@@ -62,7 +64,7 @@ class _Backoff:
 
     def record_failure(self) -> None:
         self._skips_left = 2**self._failures - 1
-        self._failures = min(self._failures + 1, limits.SHORT_QUERY_BACKOFF_DOUBLINGS_MAX)
+        self._failures = min(self._failures + 1, SHORT_QUERY_BACKOFF_DOUBLINGS_MAX)
 
     def record_success(self) -> None:
         self._failures = 0

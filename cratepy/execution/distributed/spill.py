@@ -2,7 +2,7 @@
 
 Batches are returned in the order they were added. The file is an Arrow IPC stream that never has a name on disk, so
 nothing is left behind however the process ends. It is memory-mapped for reading, so its rows are not copied back to the
-heap. If it would exceed ``limits.EXCHANGE_FILE_BYTES_MAX``, the statement fails with CircuitBreaking.
+heap. If it would exceed ``EXCHANGE_FILE_BYTES_MAX``, the statement fails with CircuitBreaking.
 """
 
 from __future__ import annotations

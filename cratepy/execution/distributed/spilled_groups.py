@@ -48,6 +48,11 @@ from cratepy.runtime.tasks import run_concurrently
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.data_types import BIGINT, IDENTICAL_KINDS, TypeKind
 
+#: The spill files of an aggregation that does not fit in the pool, and the bytes of rows partitioned into them at a
+#: time.
+GROUP_PARTS: Final = 32
+GROUP_CHUNK_BYTES: Final = 16 * limits.MIB
+
 _STRING_KINDS: Final = frozenset({TypeKind.TEXT, TypeKind.IP})
 #: The memory that the engine may need to group a byte of rows.
 _MEMORY_PER_ROW_BYTE: Final = 16
@@ -81,7 +86,7 @@ class SpilledGroups:
         self, context: StatementContext, *, engine: Engine, workers: Workers, new_buffer: Callable[[int], BatchBuffer]
     ) -> None:
         self._context, self._engine, self._workers, self._new_buffer = context, engine, workers, new_buffer
-        self._chunk_bytes = min(limits.GROUP_CHUNK_BYTES, engine.held_bytes_max(context) // 4)
+        self._chunk_bytes = min(GROUP_CHUNK_BYTES, engine.held_bytes_max(context) // 4)
 
     async def replace_aggregation(
         self, grouping: Aggregation, relation: Relation, inputs: Sequence[FragmentInput]
@@ -121,11 +126,11 @@ class SpilledGroups:
         self, rows: Relation, inputs: Sequence[FragmentInput], keys: tuple[int, ...]
     ) -> list[BatchBuffer]:
         """Run ``rows`` and write its output to spill files by the hash of ``keys``. Return the non-empty partitions."""
-        partitions = [self._new_buffer(0) for _ in range(limits.GROUP_PARTS)]
+        partitions = [self._new_buffer(0) for _ in range(GROUP_PARTS)]
         held: list[pa.RecordBatch] = []
         size = 0
         has_strings = any(column.type.kind in _STRING_KINDS for column in output_columns(rows) if column.id in keys)
-        partitioning = Partitioning(keys, limits.GROUP_PARTS, by_engine=has_strings, route=_sort_by_partition)
+        partitioning = Partitioning(keys, GROUP_PARTS, by_engine=has_strings, route=_sort_by_partition)
         async with self._engine.open(rows, inputs, self._context, partitioning=partitioning) as stream:
             while True:
                 if item := await stream.receive():
@@ -259,17 +264,17 @@ def _sort_by_partition(batch: pa.RecordBatch, hashes: np.ndarray) -> Parts:
 
     The numbers come from the low bits of the hashes, because an exchange has chosen the node by the high bits.
     """
-    numbers = (hashes % np.uint32(limits.GROUP_PARTS)).astype(np.uint8)
+    numbers = (hashes % np.uint32(GROUP_PARTS)).astype(np.uint8)
     order = numbers.argsort(kind="stable")
     return [(0, take_rows(batch, order).append_column("partition", pa.array(numbers.take(order))))]
 
 
 def _collect_partitions(batches: Sequence[pa.RecordBatch]) -> list[pa.RecordBatch]:
     """Return one batch for each partition, given batches from `_sort_by_partition`."""
-    slices: list[list[pa.RecordBatch]] = [[] for _ in range(limits.GROUP_PARTS)]
+    slices: list[list[pa.RecordBatch]] = [[] for _ in range(GROUP_PARTS)]
     for batch in batches:
         rows, numbers = batch.drop_columns("partition"), batch.column("partition").to_numpy()
-        ends = numbers.searchsorted(np.arange(limits.GROUP_PARTS, dtype=np.uint8), side="right").tolist()
+        ends = numbers.searchsorted(np.arange(GROUP_PARTS, dtype=np.uint8), side="right").tolist()
         for group_slices, start, end in zip(slices, [0, *ends[:-1]], ends, strict=True):
             group_slices.append(rows.slice(start, end - start))
     return [compact(pa.concat_batches(group_slices)) for group_slices in slices]

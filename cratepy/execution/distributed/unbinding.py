@@ -4,15 +4,17 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import msgspec
 
-from cratepy import limits
 from cratepy.errors import StatementTooComplex
 from cratepy.model.plan.expressions import BIND, BOUND_OPERAND, Call, Expression, Literal
 from cratepy.model.plan.walk import count_nodes, replace_subexpressions
 from cratepy.types.data_types import DataType
+
+#: The nodes of an expression whose operands are copied for a node of an earlier version.
+UNBOUND_NODES_MAX: Final = 10_000
 
 _T = TypeVar("_T")
 
@@ -45,6 +47,6 @@ def _expand(bind: Call) -> Expression:
         return None
 
     body = replace_subexpressions(bind.arguments[-1], operand_for)
-    if count_nodes(body, up_to=limits.UNBOUND_NODES_MAX + 1) > limits.UNBOUND_NODES_MAX:
+    if count_nodes(body, up_to=UNBOUND_NODES_MAX + 1) > UNBOUND_NODES_MAX:
         raise StatementTooComplex("Statement is too complex for the nodes that run an earlier version")
     return body

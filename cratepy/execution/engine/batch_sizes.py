@@ -19,6 +19,10 @@ from cratepy.functions.kernel_utils import to_numbers
 from cratepy.types import lazy_compute as pc
 from cratepy.types.memory_checks import batch_bytes_max, check_result, reserve
 
+#: A kernel gets its arguments in slices that fit into the batch limit this many times.
+KERNEL_ARGUMENT_COPIES: Final = 8
+#: A batch with wider rows counts as large however few rows it has.
+WIDE_ROW_BYTES: Final = 2 * limits.KIB
 #: The number of rows per batch in the last attempt to run a fragment.
 NARROWEST_BATCH_ROWS: Final = 4
 
@@ -117,7 +121,7 @@ def check_repeated_row(columns: Sequence[pa.Array], batch_rows: int) -> None:
 
 def _is_large(size: int, rows: int | None) -> bool:
     """Return True if ``size`` bytes are too many for a batch, in total or per row."""
-    return size >= limits.LARGE_BATCH_BYTES or (rows is not None and size > rows * limits.WIDE_ROW_BYTES)
+    return size >= limits.LARGE_BATCH_BYTES or (rows is not None and size > rows * WIDE_ROW_BYTES)
 
 
 def _slice_arguments(arrays: Sequence[pa.Array], measured: Sequence[int]) -> Iterator[Sequence[pa.Array]]:
@@ -125,7 +129,7 @@ def _slice_arguments(arrays: Sequence[pa.Array], measured: Sequence[int]) -> Ite
     copy.
     """
     rows, size = len(arrays[0]), sum(copied_bytes(arrays[index]) for index in measured)
-    if rows > 1 and size > batch_bytes_max() // limits.KERNEL_ARGUMENT_COPIES:
+    if rows > 1 and size > batch_bytes_max() // KERNEL_ARGUMENT_COPIES:
         for start, count in ((0, rows // 2), (rows // 2, rows - rows // 2)):
             yield from _slice_arguments([array.slice(start, count) for array in arrays], measured)
     else:

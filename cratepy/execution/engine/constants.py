@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from cratepy import limits
 from cratepy.errors import (
     CircuitBreaking,
     ConversionError,
@@ -24,6 +23,7 @@ from cratepy.errors import (
 )
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import SCALARS
+from cratepy.limits import KIB
 from cratepy.model.plan.expressions import Call, Case, Cast, Expression, Literal, Parameter
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.walk import child_expressions, has_columns, map_child_expressions, replace_subexpressions
@@ -35,6 +35,9 @@ from cratepy.types.data_types import DataType, TypeKind, innermost
 from cratepy.types.literal_format import literal_text, type_text
 from cratepy.types.memory_checks import row_bytes_max
 from cratepy.types.value_sizes import value_bytes
+
+#: The largest result of constant folding. A larger constant stays in the plan as an expression.
+FOLDED_BYTES_MAX: Final = 64 * KIB
 
 
 def compute_constants(expressions: Sequence[Expression], context: StatementContext) -> list[Any]:
@@ -113,7 +116,7 @@ def _fold_expression(expression: Expression, large: _LargeValues) -> Expression:
         raise to_constant_error(error) from error
     size_bytes = value_bytes(value.value)
     spend_steps(4 + size_bytes // _BYTES_PER_STEP)
-    if size_bytes <= limits.FOLDED_BYTES_MAX:
+    if size_bytes <= FOLDED_BYTES_MAX:
         return value
     large[id(expression)] = (expression, value)  # Plans are cached, so they must stay small.
     return expression
@@ -127,7 +130,7 @@ def _may_be_large(data_type: DataType) -> bool:
 def _has_large_padding(data_type: DataType) -> bool:
     """Return True if a cast to this type pads its value beyond the size limit for folded constants."""
     leaf = innermost(data_type)
-    return leaf.kind in (TypeKind.CHARACTER, TypeKind.BIT) and (leaf.length or 0) > limits.FOLDED_BYTES_MAX
+    return leaf.kind in (TypeKind.CHARACTER, TypeKind.BIT) and (leaf.length or 0) > FOLDED_BYTES_MAX
 
 
 def _try_fold(expression: Expression, large: _LargeValues) -> Expression:

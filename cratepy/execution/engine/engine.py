@@ -78,6 +78,10 @@ from cratepy.types.memory_checks import Promise
 if TYPE_CHECKING:
     from datafusion import SessionContext
 
+#: The copies that the engine makes of a constant while it plans a fragment, outside its pools.
+ENGINE_CONSTANT_COPIES: Final = 9
+#: The small fragments that run in the engine at once.
+ENGINE_CALLS_MAX: Final = 40
 #: Up to this many rows, evaluate() computes in Python. DataFusion needs a millisecond to start.
 PYTHON_ROWS_MAX: Final = 256
 
@@ -168,7 +172,7 @@ class Engine:
         self._operation_limit = operation_limit
         self._sessions = SessionPool(memory_bytes=memory_bytes, spill_path=spill_path)
         add_lane, heavy_max = (scheduler or Scheduler()).add_lane, memory_bytes // limits.HEAVY_FRAGMENT_BYTES
-        self._small_lane = add_lane("small fragments", Lane(limits.ENGINE_CALLS_MAX, spares=limits.SPARE_TURNS))
+        self._small_lane = add_lane("small fragments", Lane(ENGINE_CALLS_MAX, spares=limits.SPARE_TURNS))
         self._heavy_lane = add_lane("large fragments", Lane(max(2, heavy_max), spares=min(1, heavy_max)))
         self._spilling_lane = add_lane("spilling", Lane(1))
         #: Limits how many aggregations partition their input to spill files at a time, which takes memory outside the
@@ -424,7 +428,7 @@ class Engine:
             ).render_query(flat)
             check_nesting(sql)
             try:
-                promise = Promise("the constants of a statement", limits.ENGINE_CONSTANT_COPIES * ctx.parameter_bytes)
+                promise = Promise("the constants of a statement", ENGINE_CONSTANT_COPIES * ctx.parameter_bytes)
                 break
             except CircuitBreaking:
                 if shares_constants:
@@ -480,7 +484,7 @@ class Engine:
         """Return a statement's memory limit in bytes: ``memory.operation_limit``, at most the node's pool size.
 
         The session's setting takes precedence over the cluster's, and is raised to
-        ``limits.OPERATION_MEMORY_BYTES_MIN`` if lower. If neither is set, the limit is the pool size. The user's
+        ``OPERATION_MEMORY_BYTES_MIN`` if lower. If neither is set, the limit is the pool size. The user's
         ceiling applies in any case.
         """
         asked = int(str(context.settings.get(OPERATION_LIMIT, 0))) or self._operation_limit()

@@ -18,6 +18,10 @@ from cratepy.support.records import dataclass
 if TYPE_CHECKING:
     from datafusion import RuntimeEnvBuilder, ScalarUDF, SessionContext
 
+#: The configurations for which idle sessions of the engine are kept. Each value of a memory limit makes new ones.
+ENGINE_SESSION_KINDS_MAX: Final = 64
+#: How much the nice value of the engine's threads exceeds the node's. When competing, they get a tenth of a processor.
+ENGINE_NICENESS: Final = 10
 #: The renderer refuses deep SQL itself. The parser must never reach its own limit: it then backtracks exponentially.
 _SQL_NESTING_MAX: Final = 8 * limits.RENDERED_NESTING_MAX
 #: How many idle sessions of each configuration are kept for later fragments.
@@ -73,9 +77,7 @@ class SessionPool:
         self._memory_bytes = memory_bytes
         self._spill_path = spill_path
         self._pools: dict[bool, RuntimeEnvBuilder] = {}
-        self._idle = Cache[SessionOptions, list["SessionContext"]](
-            CacheName.ENGINE_SESSIONS, limits.ENGINE_SESSION_KINDS_MAX
-        )
+        self._idle = Cache[SessionOptions, list["SessionContext"]](CacheName.ENGINE_SESSIONS, ENGINE_SESSION_KINDS_MAX)
 
     def take(self, kind: SessionOptions) -> SessionContext:
         """Return a session without tables or kernels, reusing an idle one if possible.
@@ -197,7 +199,7 @@ def _start_threads() -> None:
     def first_use() -> None:
         from datafusion import SessionContext
 
-        portability.lower_thread_priority(limits.ENGINE_NICENESS)
+        portability.lower_thread_priority(ENGINE_NICENESS)
         SessionContext().sql("SELECT 1")
 
     with ThreadPoolExecutor(1) as own_thread:

@@ -12,7 +12,7 @@ import itertools
 import threading
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 import pyarrow.dataset
@@ -25,6 +25,10 @@ from cratepy.execution.engine.rendering.expressions import opaque
 from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema
+
+#: The scans for a wide result go back to whole blocks and the caches once they have read this many times the bytes of
+#: the result so far.
+WIDE_RESULT_SELECTIVITY: Final = 8
 
 
 def register_streamed(
@@ -77,7 +81,7 @@ def _read_for_result(parts: Sequence[LazyRows], status: FragmentStatus, batch_ro
     read_bytes = 0
     for part in parts:
         batches, rows = part.read_slices(batch_rows), 0
-        while read_bytes <= limits.WIDE_RESULT_BYTES + limits.WIDE_RESULT_SELECTIVITY * (status.result_bytes or 0):
+        while read_bytes <= limits.WIDE_RESULT_BYTES + WIDE_RESULT_SELECTIVITY * (status.result_bytes or 0):
             if (batch := status.call_checked(next, batches, None)) is None:
                 break
             read_bytes, rows = read_bytes + batch_bytes(batch), rows + batch.num_rows

@@ -32,6 +32,8 @@ from cratepy.model.plan.walk import child_expressions, operators, subexpressions
 from cratepy.support.records import dataclass
 from cratepy.types.value_sizes import has_variable_size
 
+#: The engine's threads that filter or compute a result with wide rows. Each holds two batches.
+WIDE_RESULT_THREADS_MAX: Final = 8
 #: The size of a value of a fixed width, and the least size of a computed string, such as a hash.
 _FIXED_BYTES, _COMPUTED_BYTES = 8, 32
 #: The blocks or batches of an input whose widths are averaged.
@@ -78,7 +80,7 @@ def limit_result_threads(relation: Relation, threads: int) -> int:
         or (isinstance(operator, Project) and not all(isinstance(item.expression, Column) for item in operator.items))
         for operator in operators(relation)
     )
-    return min(threads, limits.WIDE_RESULT_THREADS_MAX) if is_computed else 1
+    return min(threads, WIDE_RESULT_THREADS_MAX) if is_computed else 1
 
 
 def _estimate(relation: Relation, inputs: Iterator[EngineInput], context: StatementContext) -> _Size:

@@ -60,6 +60,10 @@ from cratepy.types.data_types import (
 from cratepy.types.registry import ORDERED_AS_TEXT, TYPE_NAMES, type_oid
 from cratepy.types.temporal import MILLIS
 
+#: Rows that are fetched from another database at once, and connections of a node to such databases.
+FOREIGN_BATCH_ROWS: Final = 10_000
+FOREIGN_CONNECTIONS_MAX: Final = 32
+
 _COLUMNS: Final = """
     SELECT table_name::text, column_name::text, data_type::text, udt_name::text, numeric_precision::int,
     numeric_scale::int, datetime_precision::int, character_maximum_length::int
@@ -87,7 +91,7 @@ class ForeignDatabases:
     def __init__(self, outside: ExternalAccessPolicy, state: Callable[[], ClusterState]) -> None:
         self._outside, self._state = outside, state
         self._loop = LoopThread("foreign-loop")
-        self._connections = trio.Semaphore(limits.FOREIGN_CONNECTIONS_MAX)
+        self._connections = trio.Semaphore(FOREIGN_CONNECTIONS_MAX)
 
     async def read(
         self,
@@ -196,7 +200,7 @@ async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence
     ]
     sql = adapt_sql(query, remote, values, is_crate=is_crate)
     await connection.fetch(f"DECLARE scan NO SCROLL CURSOR FOR {sql}", *parameters)
-    return await connection.prepare(f"FETCH FORWARD {limits.FOREIGN_BATCH_ROWS} FROM scan")
+    return await connection.prepare(f"FETCH FORWARD {FOREIGN_BATCH_ROWS} FROM scan")
 
 
 async def _describe_result(connection: Any, sql: str) -> list[int]:

@@ -15,7 +15,6 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.column_values import column_of_raw_values
 from cratepy.model.catalog.names import quoted_name
@@ -45,6 +44,8 @@ from cratepy.types.temporal import (
     YEAR_10000,
 )
 
+#: The array types of foreign tables whose decoders are kept.
+FOREIGN_ARRAY_DECODERS_CACHED_MAX: Final = 256
 #: Read in binary, because CrateDB's text of an array or an interval is ambiguous. Other types are read as text.
 _BINARY_KINDS: Final = (
     NUMERIC_KINDS
@@ -215,7 +216,7 @@ def describe_change(cells: Sequence[bytes | None], oid: int, declared: DataType,
     return None
 
 
-@functools.lru_cache(limits.FOREIGN_ARRAY_DECODERS_CACHED_MAX)
+@functools.lru_cache(FOREIGN_ARRAY_DECODERS_CACHED_MAX)
 def _array_decoder(element: DataType, oid: int, dimensions: int) -> Decoder:
     """Return a decoder for binary arrays with the given number of dimensions.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import importlib
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import pyarrow as pa
 import trio
@@ -25,6 +25,8 @@ from cratepy.outbound.access_policy import ExternalAccessPolicy
 if TYPE_CHECKING:
     from cratepy.execution.external.foreign import ForeignDatabases
 
+#: Threads that wait for files and servers, on behalf of queries.
+EXTERNAL_THREADS_MAX: Final = 16
 #: A callback that consumes a batch and returns False if it needs no more.
 BatchConsumer = Callable[[pa.RecordBatch], Awaitable[bool]]
 
@@ -40,7 +42,7 @@ class ExternalData:
         self._foreign: ForeignDatabases | None = None
         self._outside = outside
         self._engine = engine
-        self._threads = trio.CapacityLimiter(limits.EXTERNAL_THREADS_MAX)
+        self._threads = trio.CapacityLimiter(EXTERNAL_THREADS_MAX)
         #: The most recently inferred file schemas, used when statements are recompiled and for the columns of views.
         self.described: dict[FileCall, FileTable] = {}
 

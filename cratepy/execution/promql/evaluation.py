@@ -14,7 +14,6 @@ from typing import Final, Protocol, TypeAlias, TypeVar, assert_never
 
 import numpy as np
 
-from cratepy import limits
 from cratepy.execution.promql.parts import Part, QueryTimes, as_part
 from cratepy.functions.promql import aggregations, boundaries, instant, operators, series
 from cratepy.functions.promql import labels as label_sets
@@ -40,6 +39,9 @@ from cratepy.model.plan.promql import (
     type_of,
 )
 from cratepy.resources.work_budget import spend_work
+
+#: The partial results of an aggregation are combined whenever there are this many.
+PROMQL_STATES_MAX: Final = 16
 
 Value: TypeAlias = Vector | Scalar | str
 _Value = TypeVar("_Value", bound=Value)
@@ -136,7 +138,7 @@ class Evaluator:
         if aggregate.name in _CHOOSING:
             vector = _sort_series(vector)
         states.append(aggregations.partial(aggregate.name, vector, grouping, self._context, parameter))
-        if len(states) >= limits.PROMQL_STATES_MAX:
+        if len(states) >= PROMQL_STATES_MAX:
             joined = series.concat(states, states[0].step_count)
             states[:] = [aggregations.combine(aggregate.name, joined, grouping, self._context, parameter)]
 

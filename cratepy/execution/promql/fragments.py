@@ -23,7 +23,6 @@ import pyarrow as pa
 import trio
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
@@ -67,6 +66,8 @@ if TYPE_CHECKING:
     from cratepy.functions.promql.series import Context
     from cratepy.storage.shard import Shard
 
+#: A query refreshes a shard first if that has rows which were written this long ago and which scans do not see yet.
+PROMQL_STALENESS_S: Final = 0.5
 #: The time in nanoseconds that the calls of NumPy and Arrow between two checks take, however few their values are.
 _STEP_NS: Final = 30_000
 
@@ -113,13 +114,13 @@ def list_stale_shards(relation: Relation, shards: Iterable[Shard]) -> list[Shard
     """
     if _find_evaluation(relation) is None:
         return []
-    return [shard for shard in shards if shard.is_older_than(limits.PROMQL_STALENESS_S)]
+    return [shard for shard in shards if shard.is_older_than(PROMQL_STALENESS_S)]
 
 
 def refresh_stale_shards(shards: Iterable[Shard]) -> None:
     """Refresh those of some shards that no other query has refreshed meanwhile."""
     for shard in shards:
-        shard.refresh_if_older(limits.PROMQL_STALENESS_S)
+        shard.refresh_if_older(PROMQL_STALENESS_S)
 
 
 def _has_leaf(relation: Relation, leaf: Scan) -> bool:

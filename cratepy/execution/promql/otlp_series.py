@@ -30,7 +30,6 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from cratepy import limits
 from cratepy.execution.promql.sample_rows import (
     DerivedRows,
     InputRows,
@@ -47,12 +46,16 @@ from cratepy.execution.promql.sample_rows import (
 from cratepy.functions.promql import otlp_names
 from cratepy.functions.promql.arrays import expand_runs, owners_of, to_offsets
 from cratepy.functions.promql.matchers import list_accepted, select_values
+from cratepy.limits import MIB
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.promql import NAME_LABEL, Selector
 from cratepy.model.plan.relations import Item, SeriesInput
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.resources.work_budget import spend_bytes, spend_work
 from cratepy.types.data_types import BOOLEAN, DOUBLE, TypeKind
+
+#: The label sets that a process keeps, so that it need not read them again.
+PROMQL_LABEL_CACHE_BYTES: Final = 64 * MIB
 
 LabelSet = Mapping[str, str]
 #: Computes a column for the rows at some positions.
@@ -113,7 +116,7 @@ class _Series(msgspec.Struct, frozen=True, eq=False):
 
 #: The key is a segment, the stored columns that were read, and the key of the series.
 _SERIES: Final[Cache[tuple[Hashable, Hashable, Hashable], _Series]] = Cache(
-    CacheName.PROMQL_LABELS, limits.PROMQL_LABEL_CACHE_BYTES
+    CacheName.PROMQL_LABELS, PROMQL_LABEL_CACHE_BYTES
 )
 
 

@@ -8,8 +8,8 @@ compute, chunk by chunk. Everything above them needs all series at once.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Final
 
-from cratepy import limits
 from cratepy.errors import PromqlEvaluationError
 from cratepy.functions.promql.aggregations import MERGEABLE
 from cratepy.functions.promql.boundaries import Reach
@@ -32,6 +32,9 @@ from cratepy.model.plan.promql import (
     type_of,
 )
 from cratepy.support.records import dataclass
+
+#: The steps of a query or of a subquery. The HTTP API allows fewer, as Prometheus does.
+PROMQL_STEPS_MAX: Final = 2_000_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,9 +72,9 @@ class QueryTimes:
 def make_steps(start_ms: int, end_ms: int, step_ms: int) -> Steps:
     """Return the steps from the start up to the end. Raises PromqlEvaluationError if they are too many."""
     count = max(0, (end_ms - start_ms) // step_ms + 1)
-    if count > limits.PROMQL_STEPS_MAX:
+    if count > PROMQL_STEPS_MAX:
         raise PromqlEvaluationError(
-            f"A PromQL query or subquery may have {limits.PROMQL_STEPS_MAX:,} steps, not {count:,}. Use a longer step"
+            f"A PromQL query or subquery may have {PROMQL_STEPS_MAX:,} steps, not {count:,}. Use a longer step"
         )
     return Steps(start_ms, step_ms, count)
 

@@ -8,15 +8,18 @@ For example, ten panels that each need a fifth of the memory then run one after 
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import trio
 
-from cratepy import limits
 from cratepy.resources import machine
 from cratepy.resources.scheduler import Lane
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.memory_checks import NODE_MEMORY
+
+#: Evaluations that have asked for the node's memory divided by this take turns while it uses more than this share.
+PROMQL_LARGE_MEMORY_FRACTION: Final = 64
+PROMQL_FULL_MEMORY_SHARE: Final = 0.5
 
 _T = TypeVar("_T")
 
@@ -56,10 +59,10 @@ class EvaluationTurn:
         """Count memory that the evaluation is about to use. The evaluation must let any exception pass."""
         self._requested_bytes += size_bytes
         limit_bytes = NODE_MEMORY.limit_bytes
-        is_large = 0 < limit_bytes // limits.PROMQL_LARGE_MEMORY_FRACTION < self._requested_bytes
+        is_large = 0 < limit_bytes // PROMQL_LARGE_MEMORY_FRACTION < self._requested_bytes
         if self._is_held or not is_large:
             return
-        if machine.private_memory_bytes() + size_bytes <= limit_bytes * limits.PROMQL_FULL_MEMORY_SHARE:
+        if machine.private_memory_bytes() + size_bytes <= limit_bytes * PROMQL_FULL_MEMORY_SHARE:
             # The node has room, so large evaluations run side by side.
             return
         if not self._is_running or not trio.from_thread.run_sync(self._try_take):

@@ -42,6 +42,10 @@ from cratepy.resources.caches import Cache, CacheName
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_schema, is_text
 
+#: The array executor cannot be cancelled, so it computes at most this many values with NumPy.
+ARRAY_EXECUTOR_VALUES_MAX: Final = 8_388_608
+#: The nodes of all expressions of a plan that the array executor compiles.
+ARRAY_EXECUTOR_NODES_MAX: Final = 1_024
 #: A program counts as one entry of the cache for each this many bytes of its encoded plan.
 _ENTRY_BYTES: Final = 4 * limits.KIB
 #: About how many copies of its input a program holds at a time.
@@ -69,7 +73,7 @@ class ArrayProgram:
         Raise NeedsEngine if the engine has to compute it, which includes every error. On the event loop,
         raise NeedsWorkerThread before the rows multiply or many values are computed in Python.
         """
-        if sum([batch.num_rows for batch in batches]) * self.weight > limits.ARRAY_EXECUTOR_VALUES_MAX:
+        if sum([batch.num_rows for batch in batches]) * self.weight > ARRAY_EXECUTOR_VALUES_MAX:
             raise NeedsEngine
         ceiling = context.memory_bytes_max
         if ceiling and sum(batch.nbytes for batch in batches) * _MEMORY_PER_INPUT_BYTE > ceiling:
@@ -98,8 +102,8 @@ def compile_arrays(relation: Relation) -> ArrayProgram | None:
 def _compile(relation: Relation) -> ArrayProgram | None:
     steps, weight = list(operators(relation)), 0
     for expression in (computed for step in steps for computed in expressions_of(step) if type(computed) is not Column):
-        weight += count_nodes(expression, up_to=limits.ARRAY_EXECUTOR_NODES_MAX + 1)
-        if weight > limits.ARRAY_EXECUTOR_NODES_MAX:
+        weight += count_nodes(expression, up_to=ARRAY_EXECUTOR_NODES_MAX + 1)
+        if weight > ARRAY_EXECUTOR_NODES_MAX:
             return None
     try:
         produce = compile_operators(relation)

@@ -20,7 +20,6 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.execution.batches import array_bytes, batch_of
 from cratepy.execution.rows.array_executor import needs_engine
 from cratepy.execution.rows.arrays.aggregates import find_reduction
@@ -36,6 +35,7 @@ from cratepy.execution.rows.arrays.vectors import NUMBER_KINDS, WHOLE_KINDS, Vec
 from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.execution.scan.pre_execution import PreExecution
+from cratepy.limits import MIB
 from cratepy.model.plan.expressions import Aggregate, Column, Expression
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, Filter, Item, Relation, output_columns
 from cratepy.model.plan.walk import expression_key, substitute
@@ -45,6 +45,12 @@ from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.arrow import arrow_schema, arrow_type
 from cratepy.types.data_types import BIGINT, DOUBLE, DataType, TypeKind
 
+#: A scan is aggregated block by block, on one thread, if its blocks have at most this many keys and aggregated values.
+BLOCK_GROUPS_VALUES_MAX: Final = 16_777_216
+#: The groups of all those blocks together. With more, the engine aggregates the scan.
+BLOCK_GROUPS_MAX: Final = 65_536
+#: The memory of those groups. A quarter of it is the limit for one block's column of strings that serve as a key.
+BLOCK_GROUPS_BYTES_MAX: Final = 8 * MIB
 #: The kinds of keys, whose values are equal if their bytes are.
 _GROUPED_KINDS: Final = WHOLE_KINDS | {TypeKind.TEXT, TypeKind.BOOLEAN}
 #: The memory of an Arrow array as a Python object, beyond its buffers.
@@ -80,7 +86,7 @@ def find_obstacle(step: Aggregation, blocks: Sequence[BlockRows]) -> str:
     if not all(map(_is_plain_aggregate, _list_aggregates(step))):
         return "an aggregate is not the count, min, max, sum or avg of a column"
     rows = sum([max(_weigh_rows(block), _BLOCK_COST_ROWS) for block in blocks])
-    is_small = rows * (len(step.keys) + len(step.aggregates)) <= limits.BLOCK_GROUPS_VALUES_MAX
+    is_small = rows * (len(step.keys) + len(step.aggregates)) <= BLOCK_GROUPS_VALUES_MAX
     return "" if is_small else "the scan is too large to be grouped on one thread"
 
 
@@ -110,7 +116,7 @@ def group_blocks(step: Aggregation, blocks: Sequence[BlockRows]) -> pa.RecordBat
                 parts.append(_group_block(step, block)[0])
             found, rows = found + len(parts[-1][0]), rows + block.row_count
             size += sum(map(array_bytes, parts[-1]))
-            if found * total > limits.BLOCK_GROUPS_MAX * rows or size > limits.BLOCK_GROUPS_BYTES_MAX:
+            if found * total > BLOCK_GROUPS_MAX * rows or size > BLOCK_GROUPS_BYTES_MAX:
                 return None  # At this rate there would be too many groups, or their keys are too long.
         return _merge(step, [pa.concat_arrays(column) for column in zip(*parts, strict=True)], found)
     except NeedsEngine:
@@ -212,7 +218,7 @@ def _encode_key(key: Expression, block: BlockRows) -> KeyCodes:
         source = block.source_of(key.id)
         if key.type.kind == TypeKind.TEXT:
             chunk = block.statistics(source)
-            if chunk is None or max(chunk.size, chunk.raw_size) > limits.BLOCK_GROUPS_BYTES_MAX // 4:
+            if chunk is None or max(chunk.size, chunk.raw_size) > BLOCK_GROUPS_BYTES_MAX // 4:
                 raise NeedsEngine
         if (stored := block.codes(source)) is None:
             return encode_key(from_array(block.column(source)))

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.execution.batches import distinct_values
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.model.plan.expressions import Column, SortKey
@@ -29,6 +28,8 @@ from cratepy.types.temporal import TICKS_PER_DAY
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
 
+#: A block with more distinct groups is not summarized, because its groups become Python values.
+LEADING_GROUPS_MAX: Final = 16_384
 #: The blocks, and the rows of each, in which the first buckets are looked for.
 SAMPLE_BLOCKS_MAX: Final = 16
 _SAMPLE_ROWS_PER_BLOCK: Final = 1_024
@@ -251,7 +252,7 @@ def _group_rows(block: LiveBlock, sources: Sequence[str]) -> tuple[tuple[np.ndar
             columns = [*(take_rows(column, earlier) for column in columns), take_rows(values, latest)]
         else:
             numbers, columns = key_codes, [values]
-        if len(columns[0]) > limits.LEADING_GROUPS_MAX:
+        if len(columns[0]) > LEADING_GROUPS_MAX:
             return None, _GROUP_BYTES
     lists = [column.to_pylist() for column in columns]
     size = numbers.nbytes + sum(column.nbytes + _GROUP_BYTES * len(column) for column in columns)

@@ -10,7 +10,6 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.execution.batches import distinct_values
 from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.model.plan.plans import StatementContext
@@ -18,6 +17,9 @@ from cratepy.model.settings.access_paths import is_forced
 from cratepy.storage.chunks.dictionary_codes import Codes
 from cratepy.support.records import dataclass
 
+#: Dictionary entries, over all blocks of a column, up to which a condition or key is computed per entry instead of per
+#: row.
+DICTIONARY_VALUES_MAX: Final = 500_000
 #: A dictionary is worthwhile if the scan has at least this many rows per value.
 _ROWS_PER_VALUE_MIN: Final = 8
 #: Even a forced dictionary has only this many more numbers than the scan has rows. Two times can be millions apart.
@@ -44,7 +46,7 @@ def build_scan_dictionary(blocks: Sequence[BlockRows], source: str, context: Sta
 
     In a block that has no codes, such as a small new one, each row counts as a value.
     """
-    values_left = limits.DICTIONARY_VALUES_MAX
+    values_left = DICTIONARY_VALUES_MAX
     if not is_forced(context):
         values_left = min(values_left, row_count(blocks) // _ROWS_PER_VALUE_MIN)
     all_codes: list[Codes] = []

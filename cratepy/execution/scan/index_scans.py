@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Final
 
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import BadRequest, CrateError
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.functions.analysis.match_options import match_options
@@ -38,6 +37,18 @@ from cratepy.types.data_types import TypeKind
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
+
+#: The largest k, in rows per shard, for which ORDER BY _score LIMIT k reads the top k from the full-text index. Above
+#: it all matching rows are sorted.
+BEST_ROWS_MAX: Final = 10_000
+#: When a filter is combined with MATCH, this many top-scoring rows are tested one by one before all matches are read.
+BEST_FILTERED_ROWS: Final = 320
+#: A filter uses an exact index only in shards with at least this many rows. Scanning a smaller shard is faster.
+INDEXED_SCAN_ROWS_MIN: Final = 4_096
+#: Values of an IN list that are looked up in an exact index.
+INDEXED_TERMS_MAX: Final = 1_024
+#: Longer values are left out of an exact index. This is tantivy's limit for a term, less a margin.
+INDEXED_TERM_BYTES_MAX: Final = 65_000
 
 SCORE: Final = "_score"
 #: Extra rows requested beyond the top k, so that most searches see the end of the ties in one attempt.
@@ -81,7 +92,7 @@ def build_scan_reader(scan: Scan, context: StatementContext, ranges: Sequence[Co
     queries = _exact_index_queries(scan, context)
 
     def selective_in(shard: Shard) -> tuple[TextQuery, ...]:
-        if not queries or (rows := shard.row_count()) < limits.INDEXED_SCAN_ROWS_MIN:
+        if not queries or (rows := shard.row_count()) < INDEXED_SCAN_ROWS_MIN:
             return ()
         selective = tuple(query for query in queries if shard.estimate_hits(query) * _ROWS_PER_HIT_MIN <= rows)
         take_path(AccessPath.TEXT_INDEX, context, unless="" if selective else "too many rows have the value")
@@ -185,7 +196,7 @@ def _build_search(scan: Scan, request: SearchRequest, wanted: int | None) -> Rea
 
 def _top_k_request(scan: Scan, request: SearchRequest, wanted: int | None) -> SearchRequest | None:
     """Return the request limited to the top ``wanted`` rows, or None if the scan needs all matching rows."""
-    if scan.best is None or not request.required or wanted is None or not 0 < wanted <= limits.BEST_ROWS_MAX:
+    if scan.best is None or not request.required or wanted is None or not 0 < wanted <= BEST_ROWS_MAX:
         # A count of zero or less is left to the LIMIT operator, which validates it.
         return None
     # Ranges are omitted: if the index alone decides, the rows that statistics would skip do not match anyway.
@@ -202,9 +213,9 @@ def _build_filtered_top_k_search(
     It fetches more top rows than are wanted, and falls back to all matches if too few of them pass. This is only tried
     where many rows match, because the filter is evaluated row by row here.
     """
-    attempt = limits.BEST_FILTERED_ROWS if wanted is None else max(wanted * 16, _TIES_EXPECTED)
+    attempt = BEST_FILTERED_ROWS if wanted is None else max(wanted * 16, _TIES_EXPECTED)
     condition = scan.filter
-    if wanted is None or condition is None or not 0 < wanted <= attempt <= limits.BEST_FILTERED_ROWS:
+    if wanted is None or condition is None or not 0 < wanted <= attempt <= BEST_FILTERED_ROWS:
         return lambda shard: shard.search(request)
     best = replace(request, limit=attempt, ranges=())
     named = column_ids(condition)
@@ -276,7 +287,7 @@ def _search_with_ties(shard: Shard, best: SearchRequest, wanted: int) -> list[pa
     The statement's other sort keys break those ties.
     """
     asked = wanted + _TIES_EXPECTED
-    while asked <= limits.BEST_ROWS_MAX:
+    while asked <= BEST_ROWS_MAX:
         batches = shard.search(replace(best, limit=asked))
         if sum(batch.num_rows for batch in batches) < asked:
             return batches
@@ -305,7 +316,7 @@ def _exact_index_queries(scan: Scan, context: StatementContext) -> list[TextQuer
     bounds = [compute_bounds(part, indexes, context) for part in restrictions_of(scan).parts]
     for key, domain in (item for bound in bounds for item in bound.domains.items()):
         values = () if domain.allows_null else domain.values or ()
-        if 0 < len(values) <= limits.INDEXED_TERMS_MAX and all(map(_is_term, values)):
+        if 0 < len(values) <= INDEXED_TERMS_MAX and all(map(_is_term, values)):
             found.append(TermsQuery(source=indexes[key], values=tuple(sorted(values))))
         elif _is_term(domain.prefix):
             found.append(PrefixQuery(source=indexes[key], prefix=domain.prefix))
@@ -315,4 +326,4 @@ def _exact_index_queries(scan: Scan, context: StatementContext) -> list[TextQuer
 def _is_term(text: str) -> bool:
     """Return True if the string is neither empty nor too long to be looked up as a term of an exact index."""
     # The index holds only a prefix of longer strings, and the empty string is not a token.
-    return 0 < len(text) * 4 <= limits.INDEXED_TERM_BYTES_MAX // 2
+    return 0 < len(text) * 4 <= INDEXED_TERM_BYTES_MAX // 2

@@ -8,9 +8,8 @@ in the engine.
 from __future__ import annotations
 
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
-from cratepy import limits
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.top_k import TopKPlan, as_top_k_plan
@@ -23,6 +22,11 @@ from cratepy.support.records import dataclass
 if TYPE_CHECKING:
     from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
     from cratepy.storage.text.top_k import Hit, ShortSearch
+
+#: A full-text search that reads at most this many index entries in all shards runs on the event loop, in about 0.3 ms.
+SEARCH_INLINE_ENTRIES: Final = 16_384
+#: The values that such a search may return, at 1 to 2 µs each.
+SEARCH_INLINE_VALUES: Final = 256
 
 _BY_SCORE = itemgetter(0)
 
@@ -71,7 +75,7 @@ class InlineSearches:
         request = reader.top_k_request
         if request is None or request.limit is None or count is None or count < 0 or offset < 0:
             return None
-        if (count + offset) * len(request.sources) > limits.SEARCH_INLINE_VALUES:
+        if (count + offset) * len(request.sources) > SEARCH_INLINE_VALUES:
             return None
         found: list[ShortSearch] = []
         cost = 0
@@ -81,7 +85,7 @@ class InlineSearches:
             if short is None:
                 return None
             cost += short.cost
-            if cost > limits.SEARCH_INLINE_ENTRIES:
+            if cost > SEARCH_INLINE_ENTRIES:
                 return None
             found.append(short)
         return run_if_warm(_merge_hits, found, best, reader, slice(offset, offset + count))

@@ -36,6 +36,8 @@ from cratepy.support.records import dataclass
 from cratepy.types.data_types import innermost
 from cratepy.types.equal_values import FindEqual, make_equal_finder
 
+#: The keys that all the doubles of one read by key may stand for in that way.
+ROUNDED_KEYS_PER_READ_MAX: Final = 100_000
 #: Types of key values whose string form is the row id.
 _ID_TYPES: Final = frozenset({int, str, type(None)})
 
@@ -320,7 +322,7 @@ def _find_stored_keys(finders: Sequence[FindEqual | None], values: list[Any], wi
     """
     parts = list(map(_find_equal, itertools.cycle(finders), values))
     keys = [parts[start : start + width] for start in range(0, len(parts), width)]
-    if sum(math.prod(map(len, key)) for key in keys) > 2**width * len(keys) + limits.ROUNDED_KEYS_PER_READ_MAX:
+    if sum(math.prod(map(len, key)) for key in keys) > 2**width * len(keys) + ROUNDED_KEYS_PER_READ_MAX:
         raise UnsupportedFeature("Floating point values equal too many primary keys. Send them as exact numbers")
     return [value for key in keys for stored in itertools.product(*key) for value in stored]
 

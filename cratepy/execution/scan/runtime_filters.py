@@ -10,6 +10,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Iterator, Sequence
 from functools import partial
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
@@ -42,6 +43,9 @@ from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.storage.operations import ColumnRange
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TEXT
+
+#: A runtime filter is a byte table if its keys span at most this range, and a sorted list otherwise.
+JOIN_FILTER_SPAN_MAX: Final = 32 * limits.MIB
 
 
 async def filter_probe_side(join: Join, steps: PreExecution) -> Relation | Declined | None:
@@ -182,8 +186,8 @@ class _IntegerKeys:
         least, most = self._bounds
         self._table: np.ndarray | None = None
         # The first and last entries of the table stand for all numbers outside its range.
-        self._first = 0 if least > 0 and most < limits.JOIN_FILTER_SPAN_MAX else max(least - 1, -(2**63))
-        if most - least < limits.JOIN_FILTER_SPAN_MAX:
+        self._first = 0 if least > 0 and most < JOIN_FILTER_SPAN_MAX else max(least - 1, -(2**63))
+        if most - least < JOIN_FILTER_SPAN_MAX:
             self._table = np.zeros(most - self._first + 2, bool)
             self._table[self._keys - self._first] = True
         else:

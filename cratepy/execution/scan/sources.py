@@ -69,6 +69,8 @@ if TYPE_CHECKING:
     from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
     from cratepy.storage.shard import Shard
 
+#: The matches of a text index that are listed in one step for an aggregation, which takes up to a fifth of a second.
+AGGREGATED_MATCHES_EAGER_MAX: Final = 524_288
 #: The time in nanoseconds that a scan spends on a shard without any block to read.
 _SHARD_NS: Final = 15_000
 #: Up to this many rows are read immediately, without the cost of estimating their size.
@@ -236,7 +238,7 @@ def _read_matches(scan: BlockScan, match_count: int) -> FragmentInput:
         return _read_kept(scan, leading)
     is_limited = scan.request.find_limit(0) is not None
     # An aggregation gets to every block, and the other indexes may then leave few of the matches.
-    eager_max = limits.AGGREGATED_MATCHES_EAGER_MAX if scan.program.is_aggregated else limits.EAGER_SCAN_ROWS_MAX
+    eager_max = AGGREGATED_MATCHES_EAGER_MAX if scan.program.is_aggregated else limits.EAGER_SCAN_ROWS_MAX
     are_many = not is_limited and pays(scan.context, min(match_count, row_count(scan.list_blocks())) > eager_max)
     if are_many or is_closed(AccessPath.TEXT_INDEX, scan.context):
         # The matches of a block are listed on the worker threads, and only if the statement gets to that block.

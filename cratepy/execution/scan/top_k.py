@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from cratepy import limits
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.sources import LocalSources, local_shards
@@ -25,6 +24,9 @@ from cratepy.support.records import dataclass
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
 
+#: If the first shards of a full-text search take longer than this, the rest run on one thread each. A thread costs
+#: about 0.1 ms.
+SEARCH_ALONE_S: Final = 0.000_5
 #: Larger results are sorted by the engine.
 _ROWS_MAX: Final = 256
 #: Sources whose values a shard returns as JSON strings.
@@ -96,7 +98,7 @@ class TopKSearch:
 
         Their rows are kept for the merge; :meth:`finish` reads the shards that are left. Call this on a worker thread.
         """
-        until = self._clock.monotonic() + limits.SEARCH_ALONE_S
+        until = self._clock.monotonic() + SEARCH_ALONE_S
         while self.unread_shards:
             self.read_shard(self.unread_shards.pop())
             if self._clock.monotonic() > until:

@@ -25,6 +25,8 @@ from cratepy.model.plan.unique_keys import UniqueKeyProver
 from cratepy.model.plan.walk import map_relations, operators
 from cratepy.model.settings.access_paths import Declined, pays
 
+#: Rows of a join's input whose keys are compared to prove that they are unique.
+UNDECLARED_KEY_ROWS_MAX: Final = 2_000_000
 #: With fewer rows in every input, the checks of a join cost less than the comparison.
 _INPUT_ROWS_MIN: Final = 16_384
 #: An input is compared only if that reads at most this many times the rows of the fragment's largest input.
@@ -42,7 +44,7 @@ async def mark_key_joins(relation: Relation, steps: PreExecution) -> Relation | 
     largest = max((given.row_count for given in steps.inputs), default=0)
     if not pays(steps.context, largest >= _INPUT_ROWS_MIN):
         return Declined("the inputs are small")
-    rows_max = min(limits.UNDECLARED_KEY_ROWS_MAX, _EXTRA_ROWS_FACTOR * largest)
+    rows_max = min(UNDECLARED_KEY_ROWS_MAX, _EXTRA_ROWS_FACTOR * largest)
 
     def is_unique_leaf(leaf: Relation, ids: set[int]) -> bool:
         if not isinstance(leaf, ExchangeInput):

@@ -47,6 +47,13 @@ from cratepy.model.settings.cluster_settings import AUDIT_ENABLED, BACKUP_WARN_A
 from cratepy.runtime.background import Task, TaskStatus
 from cratepy.support.records import dataclass
 
+#: A subscription that lags by more than this is reported.
+SUBSCRIPTION_LAG_WARNING_MS: Final = 60_000
+#: How long a failed snapshot is reported if no other follows it.
+SNAPSHOT_FAILURE_WARNING_MS: Final = 24 * 3_600_000
+#: The number of tables or nodes that a row of sys.checks names.
+CHECK_NAMES_MAX: Final = 10
+
 LOW, MEDIUM, HIGH = 1, 2, 3
 #: More voting nodes than this slow down every publication without adding useful safety.
 VOTERS_RECOMMENDED_MAX: Final = 9
@@ -317,7 +324,7 @@ def _check_repositories(state: ClusterState, names: ShownNames, now_ms: int) -> 
     failed = [
         name
         for name, outcomes in backups.items()
-        if outcomes.failures and now_ms - (outcomes.failed_ms or 0) < limits.SNAPSHOT_FAILURE_WARNING_MS
+        if outcomes.failures and now_ms - (outcomes.failed_ms or 0) < SNAPSHOT_FAILURE_WARNING_MS
     ]
     rule = f"The latest snapshot in every repository should succeed; see sys.backups. Repositories: {ages}."
     return _report(112, MEDIUM, rule, failed)
@@ -348,7 +355,7 @@ def _check_subscriptions(state: ClusterState, names: ShownNames, now_ms: int) ->
         f"{names.show('subscription', subscription.subscription.name)} ({subscription.state.lower()}"
         + (")" if subscription.lag_ms is None else f", {_format_duration(subscription.lag_ms)} behind)")
         for subscription in list_subscriptions(state, now_ms)
-        if subscription.state == "FAILING" or (subscription.lag_ms or 0) > limits.SUBSCRIPTION_LAG_WARNING_MS
+        if subscription.state == "FAILING" or (subscription.lag_ms or 0) > SUBSCRIPTION_LAG_WARNING_MS
     ]
     return _report(113, MEDIUM, "Every subscription should keep up with its publisher; see sys.subscriptions.", behind)
 
@@ -451,8 +458,8 @@ def _format_duration(duration_ms: int) -> str:
 
 def _list_names(names: Sequence[str]) -> str:
     """Join names with commas, abbreviating a long list with "and N more"."""
-    omitted = len(names) - limits.CHECK_NAMES_MAX
-    return ", ".join(names[: limits.CHECK_NAMES_MAX]) + (f" and {omitted} more" if omitted > 0 else "")
+    omitted = len(names) - CHECK_NAMES_MAX
+    return ", ".join(names[:CHECK_NAMES_MAX]) + (f" and {omitted} more" if omitted > 0 else "")
 
 
 def _cluster_check_rows(view: SystemView) -> Iterator[Row]:

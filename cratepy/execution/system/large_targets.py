@@ -4,15 +4,20 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
+from typing import Final
 
 import numpy as np
 
-from cratepy import limits
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.series_placement import SeriesPlacement, find_series_placement, place_target
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.shard import Shard
+
+#: A grouped target is reported if it has so many series and this share of a shard's, judged by a sample of this size.
+LARGE_TARGET_SERIES: Final = 5_000
+LARGE_TARGET_SHARE: Final = 1 / 3
+LARGE_TARGET_SAMPLE: Final = 512
 
 
 def list_large_targets(shards: Iterable[Shard], access: Access) -> list[str]:
@@ -30,12 +35,12 @@ def list_large_targets(shards: Iterable[Shard], access: Access) -> list[str]:
 def _find_in_head(head: SeriesHead, placement: SeriesPlacement) -> list[str]:
     """Return the large targets of a head, judged by a sample of its series."""
     series_count, source = head.series_count, f"c{placement.target.oid}"
-    if series_count < limits.LARGE_TARGET_SERIES or source not in head.series.schema.names:
+    if series_count < LARGE_TARGET_SERIES or source not in head.series.schema.names:
         return []
     assert placement.target.subcolumn is not None
-    numbers = np.random.default_rng(0).integers(series_count, size=limits.LARGE_TARGET_SAMPLE)
+    numbers = np.random.default_rng(0).integers(series_count, size=LARGE_TARGET_SAMPLE)
     (targets,) = shred(head.read_series(source, np.sort(numbers)), [placement.target.subcolumn])
-    share = max(limits.LARGE_TARGET_SHARE, limits.LARGE_TARGET_SERIES / series_count)
+    share = max(LARGE_TARGET_SHARE, LARGE_TARGET_SERIES / series_count)
     return [
         target
         for target, count in Counter(targets.drop_null().to_pylist()).items()

@@ -8,12 +8,14 @@ from typing import Final
 
 import psutil
 
-from cratepy import limits
 from cratepy.execution.job_metrics import DurationHistogram
 from cratepy.resources import machine
 from cratepy.runtime.background import Pause, Task, TaskSupervisor
 from cratepy.runtime.clock import Clock
 
+#: sys.load_history keeps one hour of samples on each node.
+LOAD_SAMPLE_INTERVAL_MS: Final = 10_000
+LOAD_SAMPLES_MAX: Final = 360
 #: The statement classifications that count as reads and as writes.
 _GROUPS: Final = {"read": ("SELECT",), "write": ("INSERT", "UPDATE", "DELETE", "COPY")}
 
@@ -24,7 +26,7 @@ class LoadHistory:
     def __init__(self, durations: Mapping[str, DurationHistogram], clock: Clock) -> None:
         """``durations`` holds the running totals of finished statements, by classification."""
         self._durations, self._clock = durations, clock
-        self._samples: deque[Mapping[str, float]] = deque(maxlen=limits.LOAD_SAMPLES_MAX)
+        self._samples: deque[Mapping[str, float]] = deque(maxlen=LOAD_SAMPLES_MAX)
         self._totals = self._read_totals()
 
     def list_samples(self) -> list[Mapping[str, float]]:
@@ -33,7 +35,7 @@ class LoadHistory:
 
     async def run(self, tasks: TaskSupervisor) -> None:
         """Take a sample at each multiple of the interval on the wall clock, so that all nodes' samples line up."""
-        interval_ms = limits.LOAD_SAMPLE_INTERVAL_MS
+        interval_ms = LOAD_SAMPLE_INTERVAL_MS
         sampled_ms = self._clock.wall_ms() // interval_ms * interval_ms
 
         async def sample_if_due() -> Pause:

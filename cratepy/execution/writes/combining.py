@@ -15,21 +15,28 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import field
 from itertools import accumulate, pairwise
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError, OutcomeUnknown, StaleRouting
 from cratepy.execution.results import BulkItem
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_expressions import is_deterministic
+from cratepy.limits import KIB
 from cratepy.model.plan.parameter_columns import ObjectTexts, ParameterColumns, concat_parameters
 from cratepy.model.plan.plans import InsertPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
 from cratepy.runtime.future import Future
 from cratepy.support.records import dataclass
 
+#: The largest bulk request that is written together with concurrent ones, and the largest such batch.
+COMBINED_REQUEST_ROWS_MAX: Final = 2_048
+COMBINED_REQUEST_BYTES_MAX: Final = 512 * KIB
+COMBINED_REQUESTS_MAX: Final = 16
+COMBINED_ROWS_MAX: Final = 4_096
+#: How long such requests wait for the previous batch of their statement to be built.
+COMBINED_WAIT_S: Final = 0.05
 #: Writes rows that have been built, and returns an item for each row of parameters.
 FinishBulk: TypeAlias = Callable[[], Awaitable[list[BulkItem]]]
 #: Builds the rows for some rows of parameters. If it raises CrateError or StaleRouting, nothing was written.
@@ -52,7 +59,7 @@ def can_combine(plan: InsertPlan, _layout: TableLayout) -> bool:
 
 def may_join(rows: ParameterColumns, context: StatementContext, *, is_combinable: bool) -> bool:
     """Return True if a request may wait for others. ``is_combinable`` is the answer of `can_combine` for its plan."""
-    if len(rows) > limits.COMBINED_REQUEST_ROWS_MAX or not 0 < rows.source_bytes <= limits.COMBINED_REQUEST_BYTES_MAX:
+    if len(rows) > COMBINED_REQUEST_ROWS_MAX or not 0 < rows.source_bytes <= COMBINED_REQUEST_BYTES_MAX:
         return False
     if is_combinable and not context.calls_user_functions:
         return may_try(AccessPath.COMBINED_INSERTS, context)
@@ -74,7 +81,7 @@ class _Group:
         """Return True if the group has room, and was started by the same user with the same settings."""
         is_alike = context.user == self.context.user and context.settings == self.context.settings
         row_count = len(rows) + sum(map(len, self.requests.values()))
-        return is_alike and len(self.requests) < limits.COMBINED_REQUESTS_MAX and row_count <= limits.COMBINED_ROWS_MAX
+        return is_alike and len(self.requests) < COMBINED_REQUESTS_MAX and row_count <= COMBINED_ROWS_MAX
 
     async def wait(self, answer: _Answer) -> list[BulkItem] | None:
         """Wait for the answer to one request.
@@ -126,7 +133,7 @@ class InsertCombiner:
             if (built := self._building.get(key)) is None:
                 await trio.lowlevel.checkpoint()
             else:
-                with trio.move_on_after(limits.COMBINED_WAIT_S):
+                with trio.move_on_after(COMBINED_WAIT_S):
                     await built.wait()
         except trio.Cancelled:
             for answer in group.requests.keys() - {first_answer}:

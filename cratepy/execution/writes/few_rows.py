@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import field, replace
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 
@@ -39,6 +39,11 @@ from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.rows.tuple_rows import TupleRows, tuples_to_batch
 from cratepy.storage.shard import Shard
 from cratepy.support.records import dataclass
+
+#: The values of an INSERT that is written as tuples on the event loop.
+FEW_ROWS_VALUES_MAX: Final = 1_024
+#: Up to this many tuples travel to other nodes one by one, which is cheaper than making a block of them.
+FEW_ROWS_SENT_SINGLY_MAX: Final = 8
 
 
 @dataclass(slots=True)
@@ -102,7 +107,7 @@ class FewRowsWriter:
         of generated ones, and a row whose id exists is skipped.
         """
         count = len(parameter_rows) * len(plan.rows or ())
-        if not 0 < count <= limits.FEW_ROWS_MAX or count * len(plan.targets) > limits.FEW_ROWS_VALUES_MAX:
+        if not 0 < count <= limits.FEW_ROWS_MAX or count * len(plan.targets) > FEW_ROWS_VALUES_MAX:
             return None
         if (insert := self.find_program(plan)) is None:
             return NEEDS_COLUMNS
@@ -117,7 +122,7 @@ class FewRowsWriter:
                 others.append((shard_key, indexes))
             else:
                 self._write_locally(started, copy, term, indexes)
-        is_sent_singly = count - len(started.decided) <= limits.FEW_ROWS_SENT_SINGLY_MAX
+        is_sent_singly = count - len(started.decided) <= FEW_ROWS_SENT_SINGLY_MAX
         for shard_key, indexes in others:
             sent = self._send_singly(started, shard_key, indexes) if is_sent_singly else 0
             started.unwritten += indexes[sent:]

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import field
+from typing import Final
 
 import pyarrow as pa
 
@@ -17,6 +18,10 @@ from cratepy.execution.writes.updater import ReadRows
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.support.records import dataclass
+
+#: The bytes of new rows that an UPDATE by predicate holds in memory, and the rows in its first batch.
+UPDATE_BYTES: Final = 16 * limits.MIB
+UPDATE_FIRST_ROWS: Final = 1024
 
 
 @dataclass(slots=True)
@@ -51,7 +56,7 @@ class BatchSizer:
     """
 
     def __init__(self) -> None:
-        self._rows = limits.UPDATE_FIRST_ROWS
+        self._rows = UPDATE_FIRST_ROWS
 
     def split(self, found: FoundRows) -> Iterator[FoundRows]:
         """Yield slices of the found rows, each sized by the current estimate."""
@@ -64,7 +69,7 @@ class BatchSizer:
     def record_batch_size(self, rows: int, size: int) -> None:
         """Update the batch size, given that ``rows`` rows took ``size`` bytes."""
         if rows:
-            self._rows = max(1, min(limits.WRITE_BATCH_ROWS, limits.UPDATE_BYTES * rows // max(size, 1)))
+            self._rows = max(1, min(limits.WRITE_BATCH_ROWS, UPDATE_BYTES * rows // max(size, 1)))
 
 
 def returning_rows_from_search(found: FoundRows, indexes: list[int], layout: TableLayout) -> WrittenRows:

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 import trio
@@ -57,6 +57,10 @@ from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, run_path_async
 from cratepy.runtime.future import Future
 from cratepy.shards.primary.writer import PrimaryWriter
+
+#: INSERT … SELECT writes consecutive batches of at most this size together, up to this many.
+WRITE_SMALL_BATCH_BYTES: Final = 16 * limits.KIB
+WRITE_SMALL_BATCHES_MAX: Final = 64
 
 
 class InsertExecutor:
@@ -397,8 +401,8 @@ async def _combine_small_batches(result: Result) -> AsyncGenerator[pa.RecordBatc
     """Yield the batches of a result, with runs of small ones concatenated, because each batch costs a durable write."""
     held: list[pa.RecordBatch] = []
     while (batch := await result.receive()) is not None:
-        is_small = batch.get_total_buffer_size() <= limits.WRITE_SMALL_BATCH_BYTES
-        if held and (not is_small or len(held) == limits.WRITE_SMALL_BATCHES_MAX or batch.schema != held[0].schema):
+        is_small = batch.get_total_buffer_size() <= WRITE_SMALL_BATCH_BYTES
+        if held and (not is_small or len(held) == WRITE_SMALL_BATCHES_MAX or batch.schema != held[0].schema):
             yield pa.concat_batches(held)
             held = []
         if is_small:

@@ -11,7 +11,7 @@ module wires the components together. A write passes through these layers:
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from typing import Any, Final
 
 import trio
 
@@ -77,6 +77,8 @@ from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
+#: How long OPTIMIZE waits for a node to rewrite its shards of the tables.
+OPTIMIZE_TIMEOUT_S: Final = 6 * 3600.0
 #: Asks a node to perform an action on shards, and returns the shards that it does not have.
 _Ask = Callable[[str, list[tuple[str, int]]], Awaitable[list[tuple[str, int]]]]
 
@@ -277,7 +279,7 @@ class WriteService:
             )
             if node_id == self._cluster.node_id:
                 return (await self._on_optimize(node_id, request)).missing
-            return await self._request_shard_action(node_id, OPTIMIZE, request, timeout_s=limits.OPTIMIZE_TIMEOUT_S)
+            return await self._request_shard_action(node_id, OPTIMIZE, request, timeout_s=OPTIMIZE_TIMEOUT_S)
 
         return await self._on_all_shards(plan.tables, ask, with_replicas=True)
 

@@ -14,7 +14,6 @@ from typing import Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.errors import BadRequest, UnsupportedFeature
 from cratepy.functions.analysis.filters import (
     CHAR_FILTERS,
@@ -27,6 +26,9 @@ from cratepy.functions.analysis.filters import (
 from cratepy.functions.analysis.languages import ELISIONS, LANGUAGES, STEMMERS, STOP_LANGUAGES
 from cratepy.functions.analysis.tokenizers import COSTLY_TOKENIZERS, TOKENIZER_ALIASES, TOKENIZERS, Tokenizer
 from cratepy.model.catalog.full_text import AnalyzerDefinition
+
+#: Filters of an analyzer that CREATE ANALYZER makes, of each kind.
+ANALYZER_FILTERS_MAX: Final = 64
 
 DEFAULT_ANALYZER: Final = "standard"
 LOGS_ANALYZER: Final = "logs"
@@ -138,10 +140,8 @@ def check_analyzer(definition: AnalyzerDefinition) -> None:
     """
     build_tokenizer(definition)
     for filters in (definition.token_filters, definition.char_filters):
-        if len(filters) > limits.ANALYZER_FILTERS_MAX:
-            raise BadRequest(
-                f"an analyzer may have {limits.ANALYZER_FILTERS_MAX} filters of a kind, not {len(filters)}"
-            )
+        if len(filters) > ANALYZER_FILTERS_MAX:
+            raise BadRequest(f"an analyzer may have {ANALYZER_FILTERS_MAX} filters of a kind, not {len(filters)}")
     for name, settings in definition.token_filters:
         build_token_filter(name, dict(settings))
     for name, settings in definition.char_filters:

@@ -26,6 +26,10 @@ from cratepy.functions.scalar.text.regex_timeout import match_within
 from cratepy.runtime.clock import SystemClock
 from cratepy.types.memory_checks import reserve
 
+#: The tokens (and regex matches), and their total characters, that all steps of an analyzer may produce from one
+#: string.
+ANALYSIS_TOKENS_MAX: Final = 4_000_000
+ANALYSIS_CHARACTERS_MAX: Final = 128 * limits.MIB
 #: The free time allowance for one regex call, in addition to the allowance per character.
 _CALL_S: Final = 0.000_005
 #: The Python objects of a token, without its characters.
@@ -54,8 +58,8 @@ class _Budget:
     def __init__(self, patience: float, reserves_for: str | None = None) -> None:
         self.reserves_for = reserves_for
         self.seconds = limits.REGEX_S * patience
-        self.tokens = limits.ANALYSIS_TOKENS_MAX
-        self.characters = limits.ANALYSIS_CHARACTERS_MAX
+        self.tokens = ANALYSIS_TOKENS_MAX
+        self.characters = ANALYSIS_CHARACTERS_MAX
 
 
 _current_budget: ContextVar[_Budget | None] = ContextVar("spent", default=None)
@@ -87,8 +91,7 @@ def collect_within_budget(made: Iterable[_T], length: Callable[[_T], int]) -> li
         characters -= length(token)
         if characters < 0 or len(found) > tokens:
             raise AnalysisTooCostly(
-                f"a text became more than {limits.ANALYSIS_TOKENS_MAX} words or "
-                f"{limits.ANALYSIS_CHARACTERS_MAX} characters of words"
+                f"a text became more than {ANALYSIS_TOKENS_MAX} words or {ANALYSIS_CHARACTERS_MAX} characters of words"
             )
     budget.tokens, budget.characters = tokens - len(found), characters
     return found

@@ -29,7 +29,6 @@ from typing import Any, Final, Literal
 import pyarrow as pa
 import tantivy
 
-from cratepy import limits
 from cratepy.functions.analysis.analyzers import build_tokenizer, may_be_costly, tokenizer_kind
 from cratepy.functions.analysis.budget import AnalysisTooCostly, bounded_analysis
 from cratepy.functions.analysis.column_tokenizer import LOGS, STANDARD, separate_column_words
@@ -44,6 +43,12 @@ from cratepy.functions.analysis.filters import (
 from cratepy.functions.analysis.tokenizers import Token, count_log_tokens
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 
+#: The text analyzers that stay built.
+ANALYZERS_CACHED_MAX: Final = 256
+#: The words whose filtered form each token filter remembers.
+FILTERED_WORDS_CACHED_MAX: Final = 16_384
+#: The factor by which an index build extends the regex timeout that applied when the text was written.
+ANALYSIS_BUILD_PATIENCE: Final = 4.0
 #: Elasticsearch's ``position_increment_gap``.
 _POSITION_GAP: Final = 100
 #: The tokenizers whose tokens never contain spaces.
@@ -127,7 +132,7 @@ class Analyzer:
             return self._bounded_value(texts[0])
         tokens: list[Token] = []
         first = 0
-        with contextlib.suppress(AnalysisTooCostly), bounded_analysis(patience=limits.ANALYSIS_BUILD_PATIENCE):
+        with contextlib.suppress(AnalysisTooCostly), bounded_analysis(patience=ANALYSIS_BUILD_PATIENCE):
             for text in texts:
                 found = self._tokens(text)
                 tokens.extend(Token(token.text, token.position + first) for token in found)
@@ -148,7 +153,7 @@ class Analyzer:
     def _bounded_value(self, text: str) -> Value | None:
         """Return the value to pass to tantivy for a text, or None if its analysis exceeds the limits."""
         try:
-            with bounded_analysis(patience=limits.ANALYSIS_BUILD_PATIENCE):
+            with bounded_analysis(patience=ANALYSIS_BUILD_PATIENCE):
                 return self._value(text)
         except AnalysisTooCostly:
             return None
@@ -210,7 +215,7 @@ class Analyzer:
         return text
 
 
-@functools.lru_cache(limits.ANALYZERS_CACHED_MAX)
+@functools.lru_cache(ANALYZERS_CACHED_MAX)
 def get_analyzer(definition: AnalyzerDefinition) -> Analyzer:
     """Return the cached analyzer for a definition.
 
@@ -259,7 +264,7 @@ def _as_token_filter(token_filter: NativeFilter | TokenFilter) -> TokenFilter:
 def _word_by_word(native: tantivy.TextAnalyzer) -> Callable[[str], str | None]:
     """Return a cached function that runs one word through a tantivy analyzer, returning None if the word is dropped."""
 
-    @functools.lru_cache(limits.FILTERED_WORDS_CACHED_MAX)
+    @functools.lru_cache(FILTERED_WORDS_CACHED_MAX)
     def change(word: str) -> str | None:
         found = native.analyze(word)
         return found[0] if found else None

@@ -13,10 +13,12 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.functions.analysis.tokenizers import TOKEN_CHARS_MAX
 from cratepy.support.records import dataclass
+
+#: The combinations of options of MATCH that stay validated.
+MATCH_OPTIONS_CACHED_MAX: Final = 1_024
 
 KINDS: Final = ("best_fields", "most_fields", "cross_fields", "phrase", "phrase_prefix")
 #: A match type that only ``search`` uses. Its text is a ``model.catalog.full_text.Formula``.
@@ -110,7 +112,7 @@ def check_option_names(kind: str | None, names: Sequence[str]) -> str:
     return kind
 
 
-@functools.lru_cache(limits.MATCH_OPTIONS_CACHED_MAX)
+@functools.lru_cache(MATCH_OPTIONS_CACHED_MAX)
 def _match_options(kind: str | None, options: tuple[tuple[str, str], ...]) -> MatchOptions:
     """Validate the match type and options of a MATCH predicate, and fill in the defaults."""
     kind = check_option_names(kind, [name for name, _ in options])

@@ -34,6 +34,14 @@ from cratepy.types.memory_checks import reserve
 if TYPE_CHECKING:
     from cratepy.functions.analysis.word_offsets import LocatedToken
 
+#: The characters of a text that ``highlight`` looks at, and the analyzed queries that it remembers.
+HIGHLIGHT_CHARS_MAX: Final = 1_000_000
+HIGHLIGHT_QUERIES_MAX: Final = 16
+#: The occurrences of each term of ``search`` that ``highlight`` finds in one text.
+HIGHLIGHT_OCCURRENCES_MAX: Final = 1_000
+#: The words that ``highlight`` compares to find one phrase in one text. It does not look for the phrase beyond them.
+HIGHLIGHT_PHRASE_STEPS_MAX: Final = 5_000_000
+
 HIGHLIGHT: Final = "highlight"
 #: The characters of the text that a snippet has unless the call says otherwise.
 DEFAULT_LENGTH: Final = 200
@@ -96,12 +104,12 @@ def highlight(text: str, length: int = DEFAULT_LENGTH, searches: str = "{}", *va
     """
     from cratepy.functions.analysis.word_offsets import strip_markup  # imports tantivy
 
-    if not 0 < length <= limits.HIGHLIGHT_CHARS_MAX:
-        raise BadRequest(f"The length of highlight must be from 1 to {limits.HIGHLIGHT_CHARS_MAX}, not {length}")
+    if not 0 < length <= HIGHLIGHT_CHARS_MAX:
+        raise BadRequest(f"The length of highlight must be from 1 to {HIGHLIGHT_CHARS_MAX}, not {length}")
     leave_event_loop()
     queries, terms = _analyze_queries(searches, values)
     analyzers = dict.fromkeys(query.analyzer for query in queries)
-    is_cut, text = len(text) > limits.HIGHLIGHT_CHARS_MAX, text[: limits.HIGHLIGHT_CHARS_MAX]
+    is_cut, text = len(text) > HIGHLIGHT_CHARS_MAX, text[:HIGHLIGHT_CHARS_MAX]
     text = min((strip_markup(text, analyzer) for analyzer in analyzers), key=len, default=text)
     tokens_max = len(text) * (_COSTLY_TOKENS if any(map(may_be_costly, analyzers)) else 1)
     with _LONG_TEXT_LOCK if tokens_max >= limits.LARGE_VALUE_BYTES else contextlib.nullcontext():
@@ -110,7 +118,7 @@ def highlight(text: str, length: int = DEFAULT_LENGTH, searches: str = "{}", *va
         return "…" * (start > 0) + _mark_hits(text, hits, start, end) + "…" * (is_cut or end < len(text))
 
 
-@functools.lru_cache(maxsize=limits.HIGHLIGHT_QUERIES_MAX)
+@functools.lru_cache(maxsize=HIGHLIGHT_QUERIES_MAX)
 def _analyze_queries(encoded: str, values: tuple[str, ...]) -> tuple[tuple[_Query, ...], tuple[str, ...]]:
     """Return the analyzed searches of a call, and its terms. Raises BadRequest for an invalid option."""
     from cratepy.functions.analysis.index_analyzers import get_analyzer
@@ -156,7 +164,7 @@ def _find_hits(text: str, queries: Sequence[_Query], terms: Sequence[str]) -> li
                 found[span] = found.get(span, 0) | origins
         del by_term
     for bit, term in enumerate(terms, first_bit):
-        for occurrence in find_matches(term, "", text, count=limits.HIGHLIGHT_OCCURRENCES_MAX):
+        for occurrence in find_matches(term, "", text, count=HIGHLIGHT_OCCURRENCES_MAX):
             found[occurrence.span(1)] = found.get(occurrence.span(1), 0) | 1 << bit
     hits = [_Hit(*span, origins) for span, origins in (found.popitem() for _ in range(len(found)))]
     hits.sort()
@@ -231,7 +239,7 @@ def _find_phrases(found: dict[int, list[LocatedToken]], slop: int) -> Iterator[t
             phrase.append((nearest, position))
         else:
             yield from phrase
-        if (steps := steps + len(phrase)) >= limits.HIGHLIGHT_PHRASE_STEPS_MAX:
+        if (steps := steps + len(phrase)) >= HIGHLIGHT_PHRASE_STEPS_MAX:
             return
 
 

@@ -18,15 +18,18 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.functions.promql import histograms, series
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import Indexes, Mask, expand_runs, owners_of, to_offsets
 from cratepy.functions.promql.histograms import FIELD_COUNT, HistogramCells, Histograms
 from cratepy.functions.promql.labels import EMPTY, FEW_SERIES, Labels
 from cratepy.functions.promql.series import Samples, Vector
+from cratepy.limits import MIB
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, to_numpy
+
+#: The labels in a batch of another node's series are cached up to this size.
+PROMQL_RECEIVED_LABEL_BYTES_MAX: Final = MIB
 
 _STRINGS: Final = pa.list_(pa.string_view())
 _DOUBLES: Final = pa.list_(pa.float64())
@@ -133,7 +136,7 @@ def _from_batch(batch: pa.RecordBatch, width: int) -> Vector:
 
 def _read_labels(lists: pa.RecordBatch) -> Labels:
     """Return the label sets of a batch that has only their names and their values."""
-    if lists.get_total_buffer_size() > limits.PROMQL_RECEIVED_LABEL_BYTES_MAX:
+    if lists.get_total_buffer_size() > PROMQL_RECEIVED_LABEL_BYTES_MAX:
         return _decode_labels(*lists.columns)
     # Users choose labels, and must not be able to make those of another user's query collide with theirs.
     identity = hashlib.sha256(lists.serialize()).digest()

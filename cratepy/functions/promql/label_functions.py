@@ -12,15 +12,17 @@ from typing import Final
 
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import PromqlEvaluationError
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql import series
 from cratepy.functions.promql.labels import EMPTY
 from cratepy.functions.promql.matchers import announce_pattern
 from cratepy.functions.promql.series import Context, Vector
+from cratepy.limits import MIB
 from cratepy.types import lazy_compute as pc
 
+#: The values of a label that label_replace or label_join makes, over all series.
+PROMQL_LABEL_BYTES_MAX: Final = 256 * MIB
 #: Matches the start of a capturing group, or a part of a pattern in which a parenthesis starts none.
 _TOKEN: Final = re.compile(
     r"\\Q.*?(?:\\E|\Z)|\\.|\[\^?\]?(?:\[:\^?[a-z]+:\]|\\.|[^\]\\])*(?:\]|\\?\Z)"
@@ -93,9 +95,9 @@ def _concatenate(pieces: Sequence[pa.Array | pa.Scalar], separator: str, context
     count = len(pieces[0])
     sizes = (piece.nbytes if isinstance(piece, pa.Array) else count * piece.as_buffer().size for piece in pieces)
     size = sum(sizes) + count * len(pieces) * len(separator.encode())
-    if size > limits.PROMQL_LABEL_BYTES_MAX:
+    if size > PROMQL_LABEL_BYTES_MAX:
         raise PromqlEvaluationError(
-            f"The values of a label would take {size} bytes, and the limit is {limits.PROMQL_LABEL_BYTES_MAX}"
+            f"The values of a label would take {size} bytes, and the limit is {PROMQL_LABEL_BYTES_MAX}"
         )
     context.reserve(size)
     return pc.binary_join_element_wise(*pieces, pa.scalar(separator, pa.string()))

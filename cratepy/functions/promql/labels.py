@@ -17,12 +17,15 @@ import numpy as np
 import pyarrow as pa
 import xxhash
 
-from cratepy import limits
 from cratepy.functions.promql.arrays import Indexes
+from cratepy.limits import MIB
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, view_numbers
+
+#: The labels of the series that recent selectors have found, with their groups, orders and texts.
+PROMQL_SELECTION_BYTES: Final = 32 * MIB
 
 NAME: Final = "__name__"
 #: The labels that describe a metric. An operation that changes the meaning of the values drops them.
@@ -43,7 +46,7 @@ _LONG_SET_BYTES: Final = 1_024
 _ENTRY_BYTES: Final = 1_024
 _ARRAY_BYTES: Final = 512
 #: The label sets that selectors have found, and what has been computed from them.
-SELECTIONS: Final[Cache[Hashable, Any]] = Cache(CacheName.PROMQL_SELECTIONS, limits.PROMQL_SELECTION_BYTES)
+SELECTIONS: Final[Cache[Hashable, Any]] = Cache(CacheName.PROMQL_SELECTIONS, PROMQL_SELECTION_BYTES)
 
 _T = TypeVar("_T")
 
@@ -218,7 +221,7 @@ def number_keys(keys: Iterable[Hashable]) -> Indexes:
 def _find_groups(labels: Labels) -> tuple[Indexes, Indexes]:
     if labels.count <= FEW_SERIES:
         ids = number_keys(zip(*[column.to_pylist() for column in labels.columns.values()], strict=True))
-    elif count_bytes(labels) > max(_LONG_SET_BYTES * labels.count, limits.MIB):
+    elif count_bytes(labels) > max(_LONG_SET_BYTES * labels.count, MIB):
         ids = _number_long_sets(labels)
     else:
         columns = [column.view(pa.binary()) for column in labels.columns.values()]

@@ -23,6 +23,9 @@ from cratepy.model.plan.promql import LabelMatcher
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.resources.work_budget import leave_event_loop, spend_work
 
+#: The values in a matcher such as ``=~"a|b"`` that become a list in the filter of a scan.
+PROMQL_LISTED_VALUES_MAX: Final = 1_000
+
 _ESCAPED: Final = r"\\[!-/:-@\[-`{-~]"
 _PLAIN: Final = r"[^\\.+*?()|\[\]{}^$]"
 _ALTERNATIVE: Final = re.compile(rf"((?:{_PLAIN}|{_ESCAPED})*)(?:\||\Z)")
@@ -93,7 +96,7 @@ def list_values(matcher: LabelMatcher) -> list[str] | None:
     values: list[str] = []
     while position <= len(pattern):
         found = _ALTERNATIVE.match(pattern, position)
-        if found is None or len(values) >= limits.PROMQL_LISTED_VALUES_MAX:
+        if found is None or len(values) >= PROMQL_LISTED_VALUES_MAX:
             return None
         values.append(_ESCAPE.sub(r"\1", found[1]))
         position = found.end(1) + 1

@@ -19,6 +19,8 @@ from cratepy.functions.promql.series import Context, Samples, Scalar, Steps
 from cratepy.resources.work_budget import spend_work
 from cratepy.support.records import dataclass
 
+#: The series in one round. Their spans of time, laid end to end, must fit into 63 bits of milliseconds.
+PROMQL_CHUNK_SERIES: Final = 16_384
 #: One round of bisection for one time costs as much as shifting this many samples.
 _BISECTION_COST: Final = 4
 #: Rough times in nanoseconds for a window of floats, and for a sample that is a native histogram.
@@ -48,7 +50,7 @@ class Windows:
 
 def split_series(samples: Samples, step_count: int, context: Context) -> Iterator[tuple[slice, Samples]]:
     """Yield the rows and the samples of chunks of series, without labels, and check the context before each."""
-    size = min(max(1, limits.PROMQL_CHUNK_CELLS // max(1, step_count)), limits.PROMQL_CHUNK_SERIES)
+    size = min(max(1, limits.PROMQL_CHUNK_CELLS // max(1, step_count)), PROMQL_CHUNK_SERIES)
     start, count, offsets = 0, samples.labels.count, samples.offsets
     while start < count:
         context.check()

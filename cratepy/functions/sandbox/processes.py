@@ -20,6 +20,13 @@ from cratepy import limits
 from cratepy.errors import ScriptFailed, ScriptStopped, UnsupportedFeature
 from cratepy.runtime import portability
 
+#: The time for a function's process to import its libraries. It has a low priority, so a busy machine delays it a lot.
+FUNCTION_START_S: Final = 120.0
+#: The largest result of a user-defined function for one batch.
+FUNCTION_RESULT_BYTES_MAX: Final = 64 * limits.MIB
+#: How often a UDF call checks whether its statement was cancelled.
+FUNCTION_POLL_S: Final = 0.02
+
 _WORKER: Final = Path(__file__).with_name("worker.py")
 #: A minimal environment, because the node's may hold secrets. It selects one thread and an allocator that reserves
 #: nothing.
@@ -44,7 +51,7 @@ class _Process:
                 stderr=subprocess.DEVNULL,
                 env=_ENVIRONMENT,
             )
-        self._socket.settimeout(limits.FUNCTION_POLL_S)
+        self._socket.settimeout(FUNCTION_POLL_S)
 
     @property
     def is_usable(self) -> bool:
@@ -56,7 +63,7 @@ class _Process:
 
         Raises ScriptFailed for an error in the function, and ScriptStopped if it exceeds a limit.
         """
-        limit_s = limits.FUNCTION_START_S if is_start else limits.FUNCTION_CALL_S
+        limit_s = FUNCTION_START_S if is_start else limits.FUNCTION_CALL_S
         deadline, head = time.monotonic() + limit_s, bytearray(4)
 
         def transfer(move: Callable[[memoryview], int], data: bytes | bytearray) -> None:
@@ -73,10 +80,8 @@ class _Process:
 
         transfer(self._socket.send, len(request).to_bytes(4) + request)
         transfer(self._socket.recv_into, head)
-        if int.from_bytes(head) > limits.FUNCTION_RESULT_BYTES_MAX:
-            raise ScriptStopped(
-                f"it gave more than the limit of {limits.FUNCTION_RESULT_BYTES_MAX} bytes for a batch of rows"
-            )
+        if int.from_bytes(head) > FUNCTION_RESULT_BYTES_MAX:
+            raise ScriptStopped(f"it gave more than the limit of {FUNCTION_RESULT_BYTES_MAX} bytes for a batch of rows")
         reply = bytearray(int.from_bytes(head))
         transfer(self._socket.recv_into, reply)
         if reply == b"-memory":
@@ -107,7 +112,7 @@ class ProcessPool:
         """
         if not portability.IS_LINUX:
             raise UnsupportedFeature("User-defined functions in Python and JavaScript need Linux for their sandbox")
-        while not self._slots.acquire(timeout=limits.FUNCTION_POLL_S):
+        while not self._slots.acquire(timeout=FUNCTION_POLL_S):
             check()
         process, is_sound = self._take_idle(definition), False
         try:

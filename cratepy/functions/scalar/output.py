@@ -12,7 +12,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from cratepy import limits
 from cratepy.functions.scalar.json.json_documents import to_document
 from cratepy.functions.scalar.text.java_format import java_format
 from cratepy.functions.scalar.text.string_kernels import array_text_kernel
@@ -26,6 +25,8 @@ from cratepy.types.postgres_output import output_text
 from cratepy.types.time_formatting import postgres_interval_text
 from cratepy.types.time_zones import require_zone
 
+#: The parsed lists of display scales for each row function. One call has the same list in every row.
+DISPLAY_SCALES_CACHED_MAX: Final = 1
 #: ``_output(value, zone, scales)`` gives text or JSON, or an array of them, as the type of the call says.
 OUTPUT: Final = "_output"
 #: ``_format_output(zone, scales, template, value, …)`` is PostgreSQL's ``format``.
@@ -50,7 +51,7 @@ def _text_sql(arguments: tuple[DataType, ...], _result: DataType) -> str | None:
 def _scaled_types(types: tuple[DataType, ...]) -> Callable[[str], list[DataType]]:
     """Return a function that puts encoded display scales on the types. It parses them only once."""
 
-    @functools.lru_cache(limits.DISPLAY_SCALES_CACHED_MAX)
+    @functools.lru_cache(DISPLAY_SCALES_CACHED_MAX)
     def apply(encoded: str) -> list[DataType]:
         scales = ((digits, zero) for digits, zero in json.loads(encoded))
         return [with_display_scales(data_type, scales) for data_type in types]

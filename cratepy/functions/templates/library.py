@@ -10,13 +10,17 @@ from urllib.parse import quote_plus
 
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.functions.promql.label_functions import REFERENCE, name_groups
 from cratepy.functions.promql.matchers import announce_pattern
 from cratepy.functions.templates import humanizing
 from cratepy.functions.templates.printing import join_texts, print_formatted, print_value, print_values
 from cratepy.functions.templates.values import Arguments, Failure, Struct, name_type, read_field
+from cratepy.limits import MIB
 from cratepy.types import lazy_compute as pc
+
+#: The steps that a regular expression counts as, and its length with the replacement, times that of its text.
+ALERT_TEMPLATE_PATTERN_STEPS: Final = 200
+ALERT_TEMPLATE_PATTERN_WORK_MAX: Final = MIB
 
 _SECONDS: Final = {"y": 31_536_000, "w": 604_800, "d": 86_400, "h": 3_600, "m": 60, "s": 1, "ms": 0.001}
 _DURATION: Final = re.compile("".join(f"(?:([0-9]{{1,18}}){unit})?" for unit in _SECONDS) + "|0")
@@ -100,7 +104,7 @@ def _sort_by_label(name: str, samples: list[Struct]) -> list[Struct]:
 
 def _run_pattern(kernel: Callable[..., pa.Array], text: str, pattern: str, *options: str) -> Any:
     """Apply one of Arrow's kernels for RE2, which has Go's syntax and does not backtrack."""
-    if len(text) * (len(pattern) + sum(map(len, options))) > limits.ALERT_TEMPLATE_PATTERN_WORK_MAX:
+    if len(text) * (len(pattern) + sum(map(len, options))) > ALERT_TEMPLATE_PATTERN_WORK_MAX:
         raise Failure("the text is too long for this regular expression")
     announce_pattern(pattern, values := pa.array([text], pa.string()))
     try:
@@ -188,9 +192,9 @@ FUNCTIONS: Final[Mapping[str, Function]] = {
     "match": Function(
         lambda pattern, text: _run_pattern(pc.match_substring_regex, text, pattern),
         (str, str),
-        steps=limits.ALERT_TEMPLATE_PATTERN_STEPS,
+        steps=ALERT_TEMPLATE_PATTERN_STEPS,
     ),
-    "reReplaceAll": Function(_replace_all, (str, str, str), steps=limits.ALERT_TEMPLATE_PATTERN_STEPS),
+    "reReplaceAll": Function(_replace_all, (str, str, str), steps=ALERT_TEMPLATE_PATTERN_STEPS),
     "stripPort": Function(lambda address: _split_address(address)[0], _TEXT),
     "stripDomain": Function(_strip_domain, _TEXT),
     "graphLink": Function(lambda query: f"/graph?g0.expr={quote_plus(query)}&g0.tab=0", _TEXT),

@@ -5,12 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any, Final, Literal
 
-from cratepy import limits
 from cratepy.functions.templates.library import FUNCTIONS, SPECIAL_FUNCTIONS
 from cratepy.functions.templates.printing import check_format
 from cratepy.functions.templates.tokens import Token, read_literal, split_tokens
 from cratepy.functions.templates.values import Failure
 
+#: The nesting of a template's blocks and parentheses.
+ALERT_TEMPLATE_DEPTH_MAX: Final = 50
 #: The variables that Prometheus declares, with the fields of the alert that they stand for.
 ALERT_VARIABLES: Final = {
     "$labels": "Labels",
@@ -205,5 +206,5 @@ class Parser:
 
 def check_depth(depth: int) -> None:
     """Raise Failure if blocks, parentheses and calls of templates are nested too deeply."""
-    if depth > limits.ALERT_TEMPLATE_DEPTH_MAX:
-        raise Failure(f"the nesting is deeper than {limits.ALERT_TEMPLATE_DEPTH_MAX} levels")
+    if depth > ALERT_TEMPLATE_DEPTH_MAX:
+        raise Failure(f"the nesting is deeper than {ALERT_TEMPLATE_DEPTH_MAX} levels")

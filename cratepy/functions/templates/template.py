@@ -21,6 +21,9 @@ from cratepy.functions.templates.syntax import Branch, Inclusion, Jump, Node, Op
 from cratepy.functions.templates.values import Failure, Struct, check_length, name_type, read_field
 from cratepy.resources.work_budget import spend_work
 
+#: The steps of one expansion, of about two microseconds each, and its calls of ``query``.
+ALERT_TEMPLATE_STEPS_MAX: Final = 50_000
+ALERT_TEMPLATE_QUERIES_MAX: Final = 32
 #: Returns the labels and the value of each series of an instant query. What it raises passes through the expansion.
 RunQuery = Callable[[str], Sequence[tuple[Mapping[str, str], float]]]
 #: The variables in scope. The dot is one of them.
@@ -104,8 +107,8 @@ class _Expansion:
 
     def _spend(self, steps: int) -> None:
         self._steps += steps
-        if self._steps > limits.ALERT_TEMPLATE_STEPS_MAX:
-            raise Failure(f"the template takes more than {limits.ALERT_TEMPLATE_STEPS_MAX} steps")
+        if self._steps > ALERT_TEMPLATE_STEPS_MAX:
+            raise Failure(f"the template takes more than {ALERT_TEMPLATE_STEPS_MAX} steps")
         spend_work(steps * _STEP_NS)
 
     def _write(self, text: str) -> None:
@@ -186,8 +189,8 @@ class _Expansion:
         self._queries += 1
         if self._query is None:
             raise Failure("no queries can be run here")
-        if self._queries > limits.ALERT_TEMPLATE_QUERIES_MAX:
-            raise Failure(f"the template runs more than {limits.ALERT_TEMPLATE_QUERIES_MAX} queries")
+        if self._queries > ALERT_TEMPLATE_QUERIES_MAX:
+            raise Failure(f"the template runs more than {ALERT_TEMPLATE_QUERIES_MAX} queries")
         self._spend(len(series := self._query(text)))
         return [Struct({"Labels": dict(labels), "Value": float(value)}) for labels, value in series]
 

@@ -11,7 +11,6 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex
 from cratepy.functions.kernel_utils import is_repeated, null_mask, row_of_kernel, to_mask
 from cratepy.functions.signatures import Declaration, signatures
@@ -20,6 +19,9 @@ from cratepy.types.arrow import arrow_type, from_arrow
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.memory_checks import reserve
 from cratepy.types.temporal import TICKS_PER_DAY
+
+#: The most rows that ``time_bucket_gapfill`` generates: its buckets times its series.
+GAP_FILL_ROWS_MAX: Final = 2_000_000
 
 Types = tuple[DataType, ...]
 _LOWEST: Final = -(2**63)
@@ -46,10 +48,10 @@ def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
         if low is None or high is None or None in definition:
             raise SQLParseError("The bucket width, time zone, start and finish of time_bucket_gapfill cannot be NULL")
         buckets = make_buckets(types[0], *definition)
-        if (count := len(buckets.numbers_between(low, high))) * max(series or 0, 1) > limits.GAP_FILL_ROWS_MAX:
+        if (count := len(buckets.numbers_between(low, high))) * max(series or 0, 1) > GAP_FILL_ROWS_MAX:
             raise StatementTooComplex(
                 f"time_bucket_gapfill would generate {count} buckets for each of {series} series, which is more than "
-                f"the limit of {limits.GAP_FILL_ROWS_MAX} rows. Use wider buckets or a shorter range"
+                f"the limit of {GAP_FILL_ROWS_MAX} rows. Use wider buckets or a shorter range"
             )
         bucket_bytes = max(
             _ROW_WORK_BYTES * min(series or 1, len(row_buckets)), _ZONE_WORK_BYTES if buckets.zone else 0
@@ -66,7 +68,7 @@ def _make_gap_kernel(types: Types, result: DataType) -> Callable[..., Any]:
         after_count = np.maximum(np.searchsorted(grid, ends) - after, 0)
         sizes = np.stack((before_count, has_own, after_count), axis=1).ravel()
         offsets: np.ndarray = np.append(0, np.cumsum(sizes))
-        if offsets[-1] > limits.GAP_FILL_ROWS_MAX + len(row_buckets):
+        if offsets[-1] > GAP_FILL_ROWS_MAX + len(row_buckets):
             return None  # Only a direct call with a wrong number of series gets here.
         positions = np.arange(offsets[-1]) + np.repeat(firsts - offsets[:-1], sizes)
         values = from_ticks(np.concatenate((grid, starts))[positions], row_buckets.type)

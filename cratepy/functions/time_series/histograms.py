@@ -11,12 +11,14 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import RowOverflow, SQLParseError
 from cratepy.functions.kernel_utils import null_mask, to_mask, to_numbers
 from cratepy.functions.time_series.summaries import number_groups
 from cratepy.types import lazy_compute as pc
 from cratepy.types.memory_checks import check_result
+
+#: The most buckets of the aggregate ``histogram``.
+HISTOGRAM_BUCKETS_MAX: Final = 100_000
 
 _COUNT_MAX: Final = 2**31 - 1
 #: The memory of one count as a double, and as the integer that it becomes.
@@ -33,8 +35,8 @@ def build_histograms(*lists: Any) -> Any:
     is_null = null_mask(*arrays)
     kept = slice(None) if is_null is None else ~is_null
     value, low, high, buckets = (to_numbers(array)[kept] for array in arrays)
-    if ((buckets < 1) | (buckets > limits.HISTOGRAM_BUCKETS_MAX)).any():
-        raise SQLParseError(f"The number of buckets of a histogram must be from 1 to {limits.HISTOGRAM_BUCKETS_MAX}")
+    if ((buckets < 1) | (buckets > HISTOGRAM_BUCKETS_MAX)).any():
+        raise SQLParseError(f"The number of buckets of a histogram must be from 1 to {HISTOGRAM_BUCKETS_MAX}")
     with np.errstate(all="ignore"):
         if not ((low < high) & np.isfinite((high - low) * buckets)).all():
             raise SQLParseError("The bounds of a histogram must be finite, and the lower must be below the upper")

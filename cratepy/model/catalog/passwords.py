@@ -21,6 +21,9 @@ from cratepy.errors import BadRequest
 from cratepy.support.records import dataclass
 from cratepy.types.normal_forms import normalize
 
+#: The longest password.
+PASSWORD_CHARS_MAX: Final = 1_024
+
 MECHANISM: Final = "SCRAM-SHA-256"
 _SALT_BYTES: Final = 16
 _PROHIBITED: Final = (
@@ -68,8 +71,8 @@ def make_verifier(password: str, like: str | None = None) -> Verifier:
     """
     if not password:
         raise BadRequest("A password must not be empty")
-    if len(password) > limits.PASSWORD_CHARS_MAX:
-        raise BadRequest(f"A password has at most {limits.PASSWORD_CHARS_MAX} characters, this one has {len(password)}")
+    if len(password) > PASSWORD_CHARS_MAX:
+        raise BadRequest(f"A password has at most {PASSWORD_CHARS_MAX} characters, this one has {len(password)}")
     if like is not None:
         model = parse_verifier(like)
         return _derive_verifier(_saslprep(password), model.salt, model.iterations)
@@ -78,12 +81,12 @@ def make_verifier(password: str, like: str | None = None) -> Verifier:
 
 def verify_password(password: str, verifier: Verifier) -> bool:
     """Return True if the password matches the verifier. The comparison takes constant time."""
-    given = password[: limits.PASSWORD_CHARS_MAX]
+    given = password[:PASSWORD_CHARS_MAX]
     # A verifier from an earlier version may be of the other form. Nearly all passwords have only one.
     forms = {_saslprep(given), _saslprep(given, is_as_postgres=False)}
     found = [_derive_verifier(form, verifier.salt, verifier.iterations) for form in forms]
     is_right = any(hmac.compare_digest(known.stored_key, verifier.stored_key) for known in found)
-    return is_right and len(password) <= limits.PASSWORD_CHARS_MAX
+    return is_right and len(password) <= PASSWORD_CHARS_MAX
 
 
 def _derive_verifier(prepared: bytes, salt: bytes, iterations: int) -> Verifier:

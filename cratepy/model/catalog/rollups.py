@@ -17,6 +17,12 @@ from cratepy import limits
 from cratepy.model.catalog.expiry import Boundary
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, Spans, subtract
 
+#: The rows that a refresh of a rollup has replaced stay this long for queries that are being planned, unless those of
+#: this many refreshes are waiting.
+ROLLUP_REPLACED_KEPT_MS: Final = 2_000
+ROLLUP_REPLACED_GENERATIONS_MAX: Final = 8
+#: The expired partitions that a rollup without a boundary remembers, so that their rows are not counted twice.
+ROLLUP_EXPIRED_PARTITIONS_KEPT: Final = 4_096
 #: The names of the columns of a rollup's table that statements do not see begin with this.
 HIDDEN_PREFIX: Final = "_rollup_"
 #: The start of the row's time bucket.
@@ -115,8 +121,8 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
 
     def start_generation(self, now_ms: int, *, revises: bool = False) -> RollupProgress:
         """Return the progress with the generations of a new refresh, which may delete the rows that no longer count."""
-        is_recent = 0 <= now_ms - self.replaced_ms < limits.ROLLUP_REPLACED_KEPT_MS
-        keeps_rows = is_recent and len(self.replaced) < limits.ROLLUP_REPLACED_GENERATIONS_MAX
+        is_recent = 0 <= now_ms - self.replaced_ms < ROLLUP_REPLACED_KEPT_MS
+        keeps_rows = is_recent and len(self.replaced) < ROLLUP_REPLACED_GENERATIONS_MAX
         return replace(
             self,
             started=self.started + limits.ROLLUP_WRITE_ATTEMPTS_MAX,
@@ -174,7 +180,7 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
     def with_expired_partitions(self, values: Iterable[tuple[str | None, ...]]) -> RollupProgress:
         """Return the progress that also remembers the partitions with these values as expired."""
         known = tuple(dict.fromkeys((*self.expired_partitions, *values)))
-        return replace(self, expired_partitions=known[-limits.ROLLUP_EXPIRED_PARTITIONS_KEPT :])
+        return replace(self, expired_partitions=known[-ROLLUP_EXPIRED_PARTITIONS_KEPT:])
 
     def list_obsolete_rows(self, failed: tuple[tuple[int, int], ...]) -> list[ObsoleteRows]:
         """Return the rows that were replaced, were removed by retention, or are of the ``failed`` generations."""

@@ -12,7 +12,6 @@ from typing import Final
 import msgspec
 
 from cratepy.errors import Obstacle, SQLParseError
-from cratepy.limits import TABLE_COLUMNS_MAX
 from cratepy.model.catalog.cold_tier import ColdTier
 from cratepy.model.catalog.expiry import Seal, TableExpiry
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
@@ -23,6 +22,8 @@ from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.types.data_types import BIGINT, OBJECT, REAL, TEXT, VARCHAR, DataType, TypeKind, innermost, with_element
 
+#: Columns of a table; CrateDB's ``mapping.total_fields.limit``.
+TABLE_COLUMNS_MAX: Final = 1_000
 #: Values a table setting can have.
 SettingValue = bool | int | float | str | None
 #: The path from a column to a key of its objects; empty for the column itself.
@@ -231,7 +232,7 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     #: For a mirror, the source of its rows.
     mirror_of: MirrorSource | None = None
     resize: Resize | None = None
-    #: Its identities before resizes: the last ``limits.FORMER_IDENTITIES_KEPT``, with the newest at the end.
+    #: Its identities before resizes: the last ``FORMER_IDENTITIES_KEPT``, with the newest at the end.
     formerly: tuple[FormerIdentity, ...] = ()
     rewrite: Rewrite | None = None
     #: Its uuids before rewrites. Unlike ``formerly``, they do not lead a running statement to this table.

@@ -9,13 +9,15 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import is_scalar_subcolumn_type, split_path, subcolumn_at
 from cratepy.types.data_types import UNDEFINED, DataType, TypeKind
+
+#: The columns of a declared sort key.
+SORT_KEY_COLUMNS_MAX: Final = 16
 
 SORT_KEY: Final = "sort_key"
 
@@ -44,8 +46,8 @@ def parse_sort_key(table: TableDefinition, value: object) -> tuple[str, ...] | N
         if path in paths:
             raise SQLParseError(f"The {SORT_KEY} names the column {path} more than once")
         paths.append(path)
-        if len(paths) > limits.SORT_KEY_COLUMNS_MAX:
-            raise SQLParseError(f"A {SORT_KEY} can have at most {limits.SORT_KEY_COLUMNS_MAX} columns")
+        if len(paths) > SORT_KEY_COLUMNS_MAX:
+            raise SQLParseError(f"A {SORT_KEY} can have at most {SORT_KEY_COLUMNS_MAX} columns")
         position = part.end() + 1
     return tuple(paths)
 

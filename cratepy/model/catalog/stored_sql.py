@@ -16,13 +16,14 @@ from collections.abc import Iterator
 from dataclasses import field
 from typing import Final
 
-from cratepy import limits
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.stored_compatibility import find_mark_end
 from cratepy.model.masking import MASK, is_secret_option, mask_address
 from cratepy.support.records import dataclass
 
+#: The number of stored definitions whose printed text is cached.
+PRINTED_DEFINITIONS_MAX: Final = 4096
 #: The file format of each function that reads files. None means that the format is detected from the files.
 FILE_FUNCTIONS: Final = {
     "read_csv": "csv",
@@ -72,7 +73,7 @@ class _Node:
         return self.text.lower() if self.kind == "word" else self.text[1:-1] if self.kind == "quoted" else ""
 
 
-@functools.lru_cache(maxsize=limits.PRINTED_DEFINITIONS_MAX)
+@functools.lru_cache(maxsize=PRINTED_DEFINITIONS_MAX)
 def print_stored_sql(sql: str) -> str:
     """Return a stored query or expression for a catalog, SHOW CREATE or a dump.
 

@@ -6,10 +6,14 @@ is left alone, because it is often a developer's.
 
 from __future__ import annotations
 
-from cratepy import limits
+from typing import Final
+
 from cratepy.model.cluster.machines import count_machines
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.settings.cluster_settings import BACKUP_WARN_AFTER
+
+#: The default of ``cluster.backups.warn_after``.
+NO_BACKUP_WARNING_MS: Final = 2 * 24 * 3_600_000
 
 
 def find_data_since_ms(state: ClusterState, now_ms: int) -> int | None:
@@ -26,6 +30,6 @@ def find_time_without_backup_ms(state: ClusterState, now_ms: int) -> int | None:
     if state.data_since_ms is None or any(outcomes.last_good for outcomes in state.backups.values()):
         return None
     setting = state.setting(BACKUP_WARN_AFTER)
-    allowed_ms = limits.NO_BACKUP_WARNING_MS if setting is None else float(setting)
+    allowed_ms = NO_BACKUP_WARNING_MS if setting is None else float(setting)
     age_ms = now_ms - state.data_since_ms
     return age_ms if allowed_ms and age_ms >= allowed_ms else None

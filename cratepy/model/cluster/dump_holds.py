@@ -10,13 +10,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import FULL_DISK_BLOCK, TableDefinition
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.retention_progress import DumpHold
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import list_materialized_views
+
+#: The default of ``cluster.retention.max_dump_wait``.
+RETENTION_DUMP_WAIT_MS: Final = 6 * 3_600_000
 
 DUMP_WAIT: Final = "cluster.retention.max_dump_wait"
 
@@ -53,7 +55,7 @@ def is_held_by_dump(state: ClusterState, source: TableDefinition, now_ms: int) -
     if not holds or _needs_disk_space(state, source):
         return False
     given = state.setting(DUMP_WAIT)
-    earliest_ms = now_ms - (limits.RETENTION_DUMP_WAIT_MS if given is None else float(given))
+    earliest_ms = now_ms - (RETENTION_DUMP_WAIT_MS if given is None else float(given))
     is_overdue = _find_wait_start_ms(state, source, now_ms) <= earliest_ms
     return any(
         (not is_overdue or Access(state.roles, user).may("AL"))

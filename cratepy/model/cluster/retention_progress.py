@@ -50,5 +50,5 @@ class RetentionProgress(msgspec.Struct, frozen=True, kw_only=True, omit_defaults
     #: The size that the last round has counted, with and without cold partitions, if the table has a limit on it.
     size_bytes: int | None = None
     local_bytes: int | None = None
-    #: The last ``limits.RETENTION_LOG_ENTRIES_MAX`` entries, oldest first.
+    #: The last ``RETENTION_LOG_ENTRIES_MAX`` entries, oldest first.
     log: tuple[RetentionLogEntry, ...] = ()

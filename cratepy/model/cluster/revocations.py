@@ -8,11 +8,14 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.model.catalog.named_tokens import NamedToken
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Privilege
 
+#: The dropped tokens that the cluster state lists. Beyond that, no older token is restored from another cluster.
+DROPPED_TOKENS_KEPT: Final = 2_000
+#: The denials on dropped relations that the cluster state keeps for a restore.
+DROPPED_DENIALS_KEPT: Final = 2_000
 #: The beginning of a digest is enough to recognize a token.
 _DIGEST_CHARS: Final = 16
 
@@ -47,14 +50,14 @@ class Revocations(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     def add_tokens(self, dropped: Iterable[NamedToken]) -> Revocations:
         """Return the record with these tokens. Those that no longer fit move ``forgotten_until_ms`` instead."""
         tokens = (*self.tokens, *(DroppedToken(token.digest[:_DIGEST_CHARS], token.created_ms) for token in dropped))
-        forgotten = (token.created_ms for token in tokens[: -limits.DROPPED_TOKENS_KEPT])
+        forgotten = (token.created_ms for token in tokens[:-DROPPED_TOKENS_KEPT])
         until_ms = max((self.forgotten_until_ms, *forgotten))
-        return replace(self, tokens=tokens[-limits.DROPPED_TOKENS_KEPT :], forgotten_until_ms=until_ms)
+        return replace(self, tokens=tokens[-DROPPED_TOKENS_KEPT:], forgotten_until_ms=until_ms)
 
     def add_denials(self, dropped: Iterable[DroppedDenial]) -> Revocations:
         """Return the record with these denials, and without the oldest ones if they do not all fit."""
         denials = tuple(dict.fromkeys((*self.denials, *dropped)))
-        return replace(self, denials=denials[-limits.DROPPED_DENIALS_KEPT :])
+        return replace(self, denials=denials[-DROPPED_DENIALS_KEPT:])
 
     def exclude_dropped(self, tokens: Iterable[NamedToken]) -> list[NamedToken]:
         """Return those of the tokens that have certainly not been dropped."""

@@ -21,6 +21,9 @@ from cratepy.model.catalog.rules import Rule
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.settings.cluster_settings import EXTERNAL_LABELS, EXTERNAL_URL
 
+#: The failures in a row after which a rule shows in sys.checks.
+RULE_FAILURES_REPORTED: Final = 2
+
 _HIDDEN_ERROR: Final = "The rule has failed. Its owner can see why."
 
 
@@ -94,7 +97,7 @@ class RuleState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def needs_attention(self) -> bool:
         """True if it keeps failing or has a warning. A single failure may be due to a failover."""
-        return bool(self.error) and not 0 < self.failures < limits.RULE_FAILURES_REPORTED
+        return bool(self.error) and not 0 < self.failures < RULE_FAILURES_REPORTED
 
     @property
     def health(self) -> str:

@@ -18,12 +18,14 @@ import numpy as np
 import pyarrow as pa
 import xxhash
 
-from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, find_key_column
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT
+
+#: The characters of the patterns that choose the targets whose series share a shard.
+TARGET_PATTERN_CHARS_MAX: Final = 1_000
 
 SERIES_PLACEMENT: Final = "series_placement"
 #: A million values fill any number of shards evenly, and keep the ids of rows short.
@@ -58,8 +60,8 @@ def find_series_placement(definition: TableDefinition) -> SeriesPlacement | None
 
 def check_patterns(patterns: str) -> None:
     """Raise SQLParseError if the patterns are too long to be matched for every request."""
-    if len(patterns) > limits.TARGET_PATTERN_CHARS_MAX:
-        raise SQLParseError(f"The patterns of targets may have {limits.TARGET_PATTERN_CHARS_MAX:,} characters in all")
+    if len(patterns) > TARGET_PATTERN_CHARS_MAX:
+        raise SQLParseError(f"The patterns of targets may have {TARGET_PATTERN_CHARS_MAX:,} characters in all")
 
 
 def place_target(target: str, patterns: str) -> int | None:

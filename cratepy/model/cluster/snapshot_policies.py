@@ -20,6 +20,11 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.cluster.schedules import find_next_slot
 
+#: The delay before a policy repeats failed work. It doubles with every further failure, up to the maximum.
+SNAPSHOT_POLICY_RETRY_FIRST_MS: Final = 10_000
+SNAPSHOT_POLICY_RETRY_MAX_MS: Final = 15 * 60_000
+#: How long after two missed runs a policy is reported as overdue.
+SNAPSHOT_POLICY_GRACE_MS: Final = 10_000
 #: The number of digits of a policy's id in the names of its snapshots. The number of the execution follows them.
 _ID_DIGITS: Final = 6
 
@@ -140,7 +145,7 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
             return False
         try:
             missed_ms = self.options.find_next_slot(since_ms)
-            return now_ms > self.options.find_next_slot(missed_ms) + limits.SNAPSHOT_POLICY_GRACE_MS
+            return now_ms > self.options.find_next_slot(missed_ms) + SNAPSHOT_POLICY_GRACE_MS
         except SQLParseError:  # A policy whose schedule cannot be read takes no snapshots.
             return True
 
@@ -170,7 +175,7 @@ class OwnSnapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 def compute_retry_delay_ms(failures: int) -> int:
     """Return how long to wait after this many consecutive failures."""
-    return min(limits.SNAPSHOT_POLICY_RETRY_FIRST_MS << min(failures - 1, 32), limits.SNAPSHOT_POLICY_RETRY_MAX_MS)
+    return min(SNAPSHOT_POLICY_RETRY_FIRST_MS << min(failures - 1, 32), SNAPSHOT_POLICY_RETRY_MAX_MS)
 
 
 def find_last_good(snapshots: Iterable[OwnSnapshot]) -> OwnSnapshot | None:

@@ -20,9 +20,11 @@ from typing import Final, Protocol, Self, TypeVar, TypeVarTuple
 
 import msgspec
 
-from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.schema import SettingValue
+
+#: The values of ``closed_access_paths`` that a node keeps in parsed form.
+CLOSED_PATH_LISTS_MAX: Final = 256
 
 _T = TypeVar("_T")
 _Arguments = TypeVarTuple("_Arguments")
@@ -487,7 +489,7 @@ def _note_outcome(
     return result
 
 
-@functools.lru_cache(maxsize=limits.CLOSED_PATH_LISTS_MAX)
+@functools.lru_cache(maxsize=CLOSED_PATH_LISTS_MAX)
 def _parse_closed_paths(text: SettingValue) -> frozenset[AccessPath]:
     """Return the paths that a canonical value closes, including the members of its groups."""
     named = _parse_named_paths(text)

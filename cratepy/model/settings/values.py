@@ -10,9 +10,10 @@ import math
 import re
 from typing import Any, Final
 
-from cratepy import limits
 from cratepy.errors import SQLParseError
 
+#: The replicas of one shard. The cluster state lists each of them, even if no node is left for it.
+SHARD_REPLICAS_MAX: Final = 10_000
 #: The integers that MessagePack can hold, and so the cluster state and the messages between nodes.
 STORABLE_MIN: Final = -(2**63)
 STORABLE_MAX: Final = 2**64 - 1
@@ -93,7 +94,7 @@ def parse_replicas(value: Any) -> str:
     found = _REPLICAS.match(text) if len(text) <= _DIGITS_MAX else None
     if found is None or (found[2] not in (None, "all") and int(found[2]) < int(found[1])):
         raise SQLParseError(f'The "number_of_replicas" range "{text}" isn\'t valid')
-    _check_range("number_of_replicas", text, int(found[1]), 0, limits.SHARD_REPLICAS_MAX)
+    _check_range("number_of_replicas", text, int(found[1]), 0, SHARD_REPLICAS_MAX)
     return text
 
 

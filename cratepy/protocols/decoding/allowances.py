@@ -6,11 +6,17 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from typing import Final
 
 from cratepy import limits
 from cratepy.errors import BodyTooLarge, TooManyRequests
 from cratepy.resources.work_budget import spend_work
 from cratepy.runtime.loop_priority import give_way
+
+#: A request takes this much more from its pool than it needs, so that it does not take the pool's lock for each row.
+INGEST_RESERVE_STEP_BYTES: Final = 256 * limits.KIB
+#: The work that a decoder announces for each byte of memory that it takes.
+INGEST_BUILT_BYTE_NS: Final = 4
 
 
 class MemoryPool:
@@ -65,7 +71,7 @@ class Allowance:
         Raises BodyTooLarge if the request could never have them, and TooManyRequests if other requests have them now.
         """
         if self.announces_work:
-            spend_work(limits.INGEST_BUILT_BYTE_NS * size_bytes)
+            spend_work(INGEST_BUILT_BYTE_NS * size_bytes)
         else:
             give_way()
         self.set_aside(size_bytes)
@@ -76,7 +82,7 @@ class Allowance:
         if self.used_bytes > self._reserved_bytes:
             if self.used_bytes > self.bytes_max:
                 raise too_large_for_memory(self.bytes_max)
-            if not self.try_reserve(self.used_bytes + limits.INGEST_RESERVE_STEP_BYTES):
+            if not self.try_reserve(self.used_bytes + INGEST_RESERVE_STEP_BYTES):
                 raise TooManyRequests("The node holds too much data of other requests. Try again later.")
 
     def check(self, size_bytes: int) -> None:

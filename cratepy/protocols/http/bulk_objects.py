@@ -15,9 +15,13 @@ from typing import Any, Final
 
 import msgspec
 
-from cratepy import limits
+from cratepy.limits import KIB
 from cratepy.protocols.http import json_numbers
 from cratepy.support.decoders import make_json_decoder
+
+#: The beginning of a large bulk request in which its first row must end; and the row shapes whose decoders are kept.
+HTTP_FIRST_ROW_BYTES_MAX: Final = 16 * KIB
+HTTP_ROW_DECODERS_MAX: Final = 64
 
 _ROWS_START: Final = re.compile(rb'"bulk_args"\s*:\s*\[\s*')
 _decode_prefix: Final = json.JSONDecoder().raw_decode
@@ -28,7 +32,7 @@ def parse_with_object_texts(body: bytes) -> tuple[str, list[Any]] | None:
 
     Return None if the first row has no object, or if the body needs the general parser.
     """
-    head = body[: limits.HTTP_FIRST_ROW_BYTES_MAX]
+    head = body[:HTTP_FIRST_ROW_BYTES_MAX]
     start = _ROWS_START.search(head)
     if start is None:
         return None
@@ -45,7 +49,7 @@ def parse_with_object_texts(body: bytes) -> tuple[str, list[Any]] | None:
     return (request.stmt, request.bulk_args) if request.stmt else None
 
 
-@functools.lru_cache(limits.HTTP_ROW_DECODERS_MAX)
+@functools.lru_cache(HTTP_ROW_DECODERS_MAX)
 def _make_decoder(are_objects: tuple[bool, ...]) -> msgspec.json.Decoder[Any]:
     """Return a decoder for requests whose rows have this length, which leaves the marked arguments undecoded."""
     row = types.GenericAlias(tuple, tuple(msgspec.Raw if is_object else Any for is_object in are_objects))

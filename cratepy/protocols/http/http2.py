@@ -26,6 +26,16 @@ from cratepy import limits
 from cratepy.protocols.http.requests import Request
 from cratepy.support.records import dataclass
 
+#: The closed streams that a connection remembers, and the different settings that its client may send.
+HTTP2_CLOSED_STREAMS_MAX: Final = 128
+HTTP2_SETTINGS_MAX: Final = 64
+#: The credit of an HTTP/2 client, of which each frame takes 1, and what a second and an authenticated call add to it.
+HTTP2_CREDIT_MAX: Final = 4_000
+HTTP2_CREDIT_PER_S: Final = 100
+HTTP2_CREDIT_PER_REQUEST: Final = 80
+#: This many bytes of a body add 1 to the credit, and as many bytes of any other frame take 1.
+HTTP2_CREDIT_BYTES: Final = 256
+
 _PREFACE_BYTES: Final = 24
 _FRAME_HEADER_BYTES: Final = 9
 #: The protocol's defaults for the payload of a frame and for the window of a new stream, which are both kept.
@@ -77,7 +87,7 @@ class ConnectionEnded(Exception):
 
 
 class _Connection(H2Connection):
-    MAX_CLOSED_STREAMS = limits.HTTP2_CLOSED_STREAMS_MAX
+    MAX_CLOSED_STREAMS = HTTP2_CLOSED_STREAMS_MAX
 
 
 class Http2Server:
@@ -98,7 +108,7 @@ class Http2Server:
         self._input = bytearray()
         self._has_preface = self._is_closed = False
         self._header_block_bytes = 0
-        self._credit, self._credited_at = float(limits.HTTP2_CREDIT_MAX), -float("inf")
+        self._credit, self._credited_at = float(HTTP2_CREDIT_MAX), -float("inf")
         #: The streams that have no reply yet, each with True if its request is complete.
         self._unanswered: dict[int, bool] = {}
         #: The rest of each reply that waits for the client's window, and its trailers.
@@ -109,7 +119,7 @@ class Http2Server:
 
         The caller may use the other methods between two frames.
         """
-        self._earn((now - self._credited_at) * limits.HTTP2_CREDIT_PER_S)
+        self._earn((now - self._credited_at) * HTTP2_CREDIT_PER_S)
         self._credited_at = now
         self._input += data
         if not self._has_preface:
@@ -152,7 +162,7 @@ class Http2Server:
 
     def reward(self) -> None:
         """Give the client back the credit for the frames of a request that was worth serving."""
-        self._earn(limits.HTTP2_CREDIT_PER_REQUEST)
+        self._earn(HTTP2_CREDIT_PER_REQUEST)
 
     def close(self) -> None:
         """Tell the client that the connection ends."""
@@ -163,16 +173,16 @@ class Http2Server:
         return self._h2.data_to_send()
 
     def _earn(self, credit: float) -> None:
-        self._credit = min(self._credit + credit, limits.HTTP2_CREDIT_MAX)
+        self._credit = min(self._credit + credit, HTTP2_CREDIT_MAX)
 
     def _charge(self, kind: int, payload_bytes: int) -> None:
         """Take the credit for a frame. Raises ConnectionEnded if there is none, or if a head is too large."""
         self._header_block_bytes = payload_bytes + (self._header_block_bytes if kind == _CONTINUATION else 0)
         if self._header_block_bytes > limits.HTTP_HEADER_BYTES_MAX:
             raise self._end(ErrorCodes.ENHANCE_YOUR_CALM, "the headers are too large")
-        units = payload_bytes // limits.HTTP2_CREDIT_BYTES
+        units = payload_bytes // HTTP2_CREDIT_BYTES
         self._earn((units if kind == _DATA else -units) - 1)
-        if self._credit < 0 or len(self._h2.remote_settings) > limits.HTTP2_SETTINGS_MAX:
+        if self._credit < 0 or len(self._h2.remote_settings) > HTTP2_SETTINGS_MAX:
             raise self._end(ErrorCodes.ENHANCE_YOUR_CALM, "too many frames without data")
 
     def _end(self, code: ErrorCodes, reason: str) -> ConnectionEnded:

@@ -27,6 +27,10 @@ from cratepy import limits
 from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.support.records import dataclass
 
+#: The gzip members in one compressed body, and the bytes that are decompressed in one step.
+HTTP_GZIP_MEMBERS_MAX: Final = 10_000
+HTTP_INFLATE_STEP_BYTES: Final = 4 * limits.KIB
+
 _INFLATE_AUTO: Final = 47
 _INFLATE_RAW: Final = -15
 #: Headers that a request must not repeat, because a proxy in front of this server might have used the other value.
@@ -403,14 +407,14 @@ def _inflate(body: bytes, window_bits: int, bytes_max: int) -> bytes:
     """Decompress all members of a body, up to ``bytes_max``. Gzip files may be concatenated (RFC 1952, 2.2)."""
     result, members, is_open = io.BytesIO(), 0, False
     remaining = bytes_max
-    for start in range(0, len(body), limits.HTTP_INFLATE_STEP_BYTES):
-        data = body[start : start + limits.HTTP_INFLATE_STEP_BYTES]
+    for start in range(0, len(body), HTTP_INFLATE_STEP_BYTES):
+        data = body[start : start + HTTP_INFLATE_STEP_BYTES]
         while data:
             if not is_open:
                 members += 1
                 decompressor, is_open = zlib.decompressobj(wbits=window_bits), True
             remaining -= result.write(decompressor.decompress(data, remaining + 1))
-            if remaining < 0 or members > limits.HTTP_GZIP_MEMBERS_MAX:
+            if remaining < 0 or members > HTTP_GZIP_MEMBERS_MAX:
                 result.close()  # The traceback would keep it.
                 raise BodyRefused(Refusal(413, _too_large_text(bytes_max)))
             is_open = not decompressor.eof

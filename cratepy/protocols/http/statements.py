@@ -38,6 +38,9 @@ from cratepy.types.data_types import (
 from cratepy.types.memory_checks import nested_too_deeply, reserve_for_parsing
 from cratepy.types.numeric_keys import LONG_NUMBER, decode_exactly, quote_long_numbers, restore_digits
 
+#: From this size on, the objects of a bulk request are left as JSON texts until a statement needs their values.
+HTTP_OBJECT_TEXTS_BYTES_MIN: Final = 8 * limits.KIB
+
 _KEYS: Final = frozenset({"stmt", "args", "bulk_args"})
 #: Words in the JSON parser's messages that name a cause which is hard to see in the body itself.
 _HIDDEN_REASONS: Final = ("surrogate", "infinity", "UTF-8", "depth limit", "control character", "escaped sequence")
@@ -74,7 +77,7 @@ def parse_body(body: bytes) -> SqlRequest:
     if not body or body.isspace():
         raise SQLParseError("Missing request body")
     reserve_for_parsing("the body of the request", body, b",[{")
-    if len(body) >= limits.HTTP_OBJECT_TEXTS_BYTES_MIN and (found := parse_with_object_texts(body)) is not None:
+    if len(body) >= HTTP_OBJECT_TEXTS_BYTES_MIN and (found := parse_with_object_texts(body)) is not None:
         return SqlRequest(text=found[0], arguments=(), bulk_rows=found[1], body=body)
     parsed = _parse_json(body)
     if not isinstance(parsed, dict) or "stmt" not in parsed:

@@ -11,9 +11,13 @@ from typing import Any, Final
 
 import msgspec
 
-from cratepy import limits
+from cratepy.limits import KIB
 from cratepy.protocols.log_reader.fields import Fields, flatten, has_long_number, is_deeper, spell_long_integers
 from cratepy.protocols.log_reader.line_heads import LineHead, read_head
+
+#: The length and the nesting of a body of JSON or logfmt whose fields become attributes.
+LOG_BODY_CHARS_MAX: Final = 128 * KIB
+LOG_BODY_DEPTH_MAX: Final = 16
 
 _KEY: Final = r"[A-Za-z_@][\w./@-]*+"
 _VALUE: Final = r'"(?>[^"\\]++|\\.)*+"|[^\s"]*+'
@@ -41,7 +45,7 @@ def split_body(body: str) -> tuple[LineHead, Fields]:
 
 
 def _read_fields(text: str) -> Fields:
-    if len(text) > limits.LOG_BODY_CHARS_MAX:
+    if len(text) > LOG_BODY_CHARS_MAX:
         return {}
     if text.startswith("{"):
         document = decode_object(text) or {}
@@ -60,7 +64,7 @@ def decode_object(text: str) -> Fields | None:
         document: Fields = _decode_leniently(text)
     except (ValueError, RecursionError):
         return None
-    if text.count("{") + text.count("[") > limits.LOG_BODY_DEPTH_MAX and is_deeper(document, limits.LOG_BODY_DEPTH_MAX):
+    if text.count("{") + text.count("[") > LOG_BODY_DEPTH_MAX and is_deeper(document, LOG_BODY_DEPTH_MAX):
         return None
     return spell_long_integers(document) if has_long_number(text.encode()) else document
 

@@ -11,8 +11,8 @@ from collections.abc import Callable, Sequence
 from itertools import chain, repeat
 from typing import Any, Final, TypeVar
 
-from cratepy import limits
-
+#: The longest dotted name of an object that is still flattened.
+LOG_FLAT_PREFIX_CHARS_MAX: Final = 128
 #: The fields of a record or of a resource by name.
 Fields = dict[str, Any]
 
@@ -94,7 +94,7 @@ def _copy_flat(source: Fields, prefix: str, flat: Fields) -> int:
     """Copy the values of an object and of those within it, and return their number."""
     count = len(source)
     for key, value in source.items():
-        if type(value) is dict and value and len(prefix) + len(key) < limits.LOG_FLAT_PREFIX_CHARS_MAX:
+        if type(value) is dict and value and len(prefix) + len(key) < LOG_FLAT_PREFIX_CHARS_MAX:
             count += _copy_flat(value, f"{prefix}{key}.", flat) - 1
         else:
             flat[prefix + key] = value

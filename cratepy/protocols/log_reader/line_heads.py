@@ -10,9 +10,11 @@ from __future__ import annotations
 import re
 from typing import Final, NamedTuple
 
-from cratepy import limits
 from cratepy.protocols.log_reader.time_notations import ANY_TIME
 from cratepy.protocols.log_reader.usual_fields import LEVEL_WORDS, name_level
+
+#: The beginning of a plain line in which its time and its level are looked for.
+LOG_HEAD_CHARS_MAX: Final = 256
 
 _COLOR: Final = re.compile(r"\x1b\[[0-9;]*+[mK]")
 _UPPER: Final = "|".join(sorted(map(str.upper, LEVEL_WORDS), key=lambda word: (-len(word), word)))
@@ -90,7 +92,7 @@ class LineHead(NamedTuple):
 
 def read_head(line: str) -> LineHead:
     """Return the head of a line, or of the first of several."""
-    end = limits.LOG_HEAD_CHARS_MAX
+    end = LOG_HEAD_CHARS_MAX
     if "\x1b" in line:
         line = _COLOR.sub("", line[: 2 * end]) + line[2 * end :]
     wrapper = _WRAPPER.match(line, 0, end)
@@ -107,7 +109,7 @@ def read_head(line: str) -> LineHead:
 
 def _read_payload(payload: str, time: str | None, container: str | None) -> LineHead:
     """Return the head of what a program has written. ``time`` is that of its collector."""
-    level, time_end, found, end = None, 0, None, limits.LOG_HEAD_CHARS_MAX
+    level, time_end, found, end = None, 0, None, LOG_HEAD_CHARS_MAX
     if timed := _TIME.match(payload, 0, end):
         letter, initial, redis, own_time = timed.groups()
         time, time_end = time or own_time, timed.end()

@@ -11,7 +11,6 @@ from functools import partial
 from itertools import compress, count
 from typing import Any, Final
 
-from cratepy import limits
 from cratepy.protocols.log_reader import usual_fields as usual
 from cratepy.protocols.log_reader.bodies import begins_with_fields, split_body
 from cratepy.protocols.log_reader.context import FieldNames, ReadContext
@@ -21,6 +20,8 @@ from cratepy.protocols.log_reader.times import read_head_time_ns, restore_hidden
 from cratepy.runtime.loop_priority import give_way
 from cratepy.support.records import dataclass
 
+#: How far the time in the body of a shipper's record may be ahead of its arrival, and still become the record's time.
+LOG_BODY_TIME_AHEAD_S: Final = 5
 #: The memory of a field that is read from a body, apart from its text.
 _FIELD_BYTES: Final = 150
 _USUAL_NAMES: Final = FieldNames()
@@ -175,7 +176,7 @@ def _read_bodies(read: ReadRecords, indexes: list[int], context: ReadContext) ->
     allowance.used_bytes -= size_bytes  # The caller counts the attributes in the form in which it keeps them.
     if not context.is_file and None in read.sent_ns:
         # A local time east of UTC seems to lie ahead, and could get its record refused.
-        latest_ns = (context.now_us + limits.LOG_BODY_TIME_AHEAD_S * 10**6) * 1000
+        latest_ns = (context.now_us + LOG_BODY_TIME_AHEAD_S * 10**6) * 1000
         for index in indexes:
             if not read.sent_ns[index] and (read.times_ns[index] or 0) > latest_ns:
                 read.times_ns[index] = None

@@ -17,6 +17,9 @@ from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.model.settings.client_encodings import find_copy_encoding
 from cratepy.types.memory_checks import reserve_for_parsing
 
+#: The longest row of COPY FROM STDIN.
+COPY_STREAM_ROW_BYTES_MAX: Final = 64 * limits.MIB
+
 Row = list[bytes | None]
 
 BINARY_SIGNATURE: Final = b"PGCOPY\n\xff\r\n\0"
@@ -95,8 +98,8 @@ class _LineInput:
             reserve_for_parsing("a row of COPY", data, self._delimiter + self._line_end)
         lines = data.split(self._line_end) if self._line_end else [data]
         self._rest = lines.pop()
-        if len(self._rest) > limits.COPY_STREAM_ROW_BYTES_MAX:
-            raise BadCopyData(f"a row has more than {limits.COPY_STREAM_ROW_BYTES_MAX} bytes")
+        if len(self._rest) > COPY_STREAM_ROW_BYTES_MAX:
+            raise BadCopyData(f"a row has more than {COPY_STREAM_ROW_BYTES_MAX} bytes")
         if self._pending_lines or self._is_in_header or self._has_ended or any(mark in data for mark in self._marks):
             return self._parse_lines(lines)
         # Fast path: no value is quoted or escaped.
@@ -148,8 +151,8 @@ class _LineInput:
             return line
         self._pending_lines.append(line)
         self._pending_bytes += len(line) + 1
-        if self._pending_bytes > limits.COPY_STREAM_ROW_BYTES_MAX:
-            raise BadCopyData(f"a row has more than {limits.COPY_STREAM_ROW_BYTES_MAX} bytes")
+        if self._pending_bytes > COPY_STREAM_ROW_BYTES_MAX:
+            raise BadCopyData(f"a row has more than {COPY_STREAM_ROW_BYTES_MAX} bytes")
         if goes_on:
             return None
         whole = self._line_end.join(self._pending_lines)
@@ -313,8 +316,8 @@ class _BinaryInput:
             else:
                 rows.append(row)
         self._buffer = self._buffer[position:]
-        if len(self._buffer) > limits.COPY_STREAM_ROW_BYTES_MAX:
-            raise BadCopyData(f"a row has more than {limits.COPY_STREAM_ROW_BYTES_MAX} bytes")
+        if len(self._buffer) > COPY_STREAM_ROW_BYTES_MAX:
+            raise BadCopyData(f"a row has more than {COPY_STREAM_ROW_BYTES_MAX} bytes")
         return rows
 
     def end(self) -> list[Row]:

@@ -41,6 +41,9 @@ from cratepy.protocols.postgres.messages import (
 )
 from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, find_repeated_binds, locate_parameters
 
+#: A PostgreSQL message before authentication, as in CrateDB.
+PG_STARTUP_BYTES_MAX: Final = 10_000
+
 _INT4 = struct.Struct(">i").unpack_from
 _COUNT = struct.Struct(">H").unpack_from
 _CANCEL_CODE: Final = 80_877_102
@@ -145,7 +148,7 @@ class FrontendDecoder:
         if available < 4:
             return None
         length = _INT4(self._buffer, self._position)[0]
-        if not 8 <= length <= limits.PG_STARTUP_BYTES_MAX:
+        if not 8 <= length <= PG_STARTUP_BYTES_MAX:
             raise ProtocolViolation("invalid length of startup packet")
         if available < length:
             self._wanted_bytes = length

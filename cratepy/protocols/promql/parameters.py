@@ -12,10 +12,13 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 from urllib.parse import parse_qsl
 
-from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.protocols.decoding.batches import shorten
 
+#: The parameters of a request.
+PROMQL_API_PARAMETERS_MAX: Final = 1_000
+#: The steps of a range query after its first. This is Prometheus' limit.
+PROMQL_API_POINTS_MAX: Final = 11_000
 #: The largest time or duration. A double holds every millisecond up to it, and sums of a few fit into 64 bits.
 MILLISECONDS_MAX: Final = 2**53
 
@@ -46,14 +49,14 @@ class Parameters:
         try:
             for text in (form.decode(), query.encode("latin-1").decode()):
                 pairs = parse_qsl(
-                    text, keep_blank_values=True, errors="strict", max_num_fields=limits.PROMQL_API_PARAMETERS_MAX
+                    text, keep_blank_values=True, errors="strict", max_num_fields=PROMQL_API_PARAMETERS_MAX
                 )
                 for name, value in pairs:
                     self._values.setdefault(name, []).append(value)
         except UnicodeError:
             raise BadRequest("error parsing form values: they are not UTF-8") from None
         except ValueError:
-            raise BadRequest(f"A request may have {limits.PROMQL_API_PARAMETERS_MAX:,} parameters") from None
+            raise BadRequest(f"A request may have {PROMQL_API_PARAMETERS_MAX:,} parameters") from None
 
     def list_values(self, name: str) -> list[str]:
         """Return all values of a parameter that may be repeated."""
@@ -93,9 +96,9 @@ class Parameters:
         if (step := self.duration_ms("step")) <= 0:
             reason = "zero or negative query resolution step widths are not accepted. Try a positive integer"
             raise invalid_parameter("step", reason)
-        if (end - start) // step > limits.PROMQL_API_POINTS_MAX:
+        if (end - start) // step > PROMQL_API_POINTS_MAX:
             raise BadRequest(
-                f"exceeded maximum resolution of {limits.PROMQL_API_POINTS_MAX:,} points per timeseries. "
+                f"exceeded maximum resolution of {PROMQL_API_POINTS_MAX:,} points per timeseries. "
                 "Try decreasing the query resolution (?step=XX)"
             )
         return start, end, step

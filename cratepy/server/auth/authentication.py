@@ -37,6 +37,21 @@ from cratepy.server.auth.tokens import TokenChecker
 from cratepy.statements.logins import Login, TokenIndex, admit, admit_by_secret
 from cratepy.support.records import dataclass
 
+#: Passwords that are checked concurrently. Further checks wait.
+PASSWORD_CHECKS_MAX: Final = 2
+#: The delay after a wrong password, which doubles with each failure up to the maximum, and the time after which
+#: failures are forgotten.
+LOGIN_DELAY_FIRST_S: Final = 0.05
+LOGIN_DELAY_MAX_S: Final = 3.0
+LOGIN_FAILURES_FORGOTTEN_S: Final = 600.0
+#: Users and addresses whose login failures are remembered, and verified passwords that are cached.
+LOGIN_FAILURES_MAX: Final = 10_000
+PROVEN_PASSWORDS_MAX: Final = 1_000
+#: How long an authentication rule with a host name waits for DNS. After that the rule does not match.
+RESOLVER_WAIT_S: Final = 2.0
+#: Concurrent DNS lookups.
+RESOLVER_LOOKUPS_MAX: Final = 8
+
 Roles = Callable[[], Mapping[str, Role]]
 _NONCE_BYTES: Final = 18
 
@@ -79,11 +94,11 @@ class Authenticator:
         self._failures: OrderedDict[tuple[str, str], _Failures] = OrderedDict()
         #: Keyed digests of verified passwords, with their verifiers, so that a client that reconnects for each request
         #: pays for the hashing once.
-        self._verified_passwords: Cache[bytes, str] = Cache(CacheName.PASSWORDS, limits.PROVEN_PASSWORDS_MAX)
+        self._verified_passwords: Cache[bytes, str] = Cache(CacheName.PASSWORDS, PROVEN_PASSWORDS_MAX)
         self._key = secrets.token_bytes(32)
         #: Logins have their own thread limits, so that they cannot delay statements.
-        self._checks = trio.CapacityLimiter(limits.PASSWORD_CHECKS_MAX)
-        self._lookups = trio.CapacityLimiter(limits.RESOLVER_LOOKUPS_MAX)
+        self._checks = trio.CapacityLimiter(PASSWORD_CHECKS_MAX)
+        self._lookups = trio.CapacityLimiter(RESOLVER_LOOKUPS_MAX)
 
     async def select_method(self, client: Client) -> str:
         """Return the authentication method of the first rule that matches the client.
@@ -97,7 +112,7 @@ class Authenticator:
             if client.is_other_user and rule.method == "trust":
                 continue
             if rule.needs_dns_lookup:
-                with trio.move_on_after(limits.RESOLVER_WAIT_S) as scope:
+                with trio.move_on_after(RESOLVER_WAIT_S) as scope:
                     found = await trio.to_thread.run_sync(
                         rule.matches, client, abandon_on_cancel=True, limiter=self._lookups
                     )
@@ -245,11 +260,11 @@ class Authenticator:
         now = self._clock.monotonic()
         key = (client.user, client.address)
         failures = self._failures.pop(key, None)
-        if failures is None or now - failures.last_at > limits.LOGIN_FAILURES_FORGOTTEN_S:
+        if failures is None or now - failures.last_at > LOGIN_FAILURES_FORGOTTEN_S:
             failures = _Failures(0, now)
         failures.count, failures.last_at = failures.count + 1, now
         self._failures[key] = failures
-        if len(self._failures) > limits.LOGIN_FAILURES_MAX:
+        if len(self._failures) > LOGIN_FAILURES_MAX:
             self._failures.popitem(last=False)
-        await trio.sleep(min(limits.LOGIN_DELAY_FIRST_S * 2 ** min(failures.count - 1, 16), limits.LOGIN_DELAY_MAX_S))
+        await trio.sleep(min(LOGIN_DELAY_FIRST_S * 2 ** min(failures.count - 1, 16), LOGIN_DELAY_MAX_S))
         return Unauthorized(f'password authentication failed for user "{client.user}"')

@@ -6,12 +6,16 @@ A limited number of lines is written per minute, and the remaining refusals are 
 from __future__ import annotations
 
 import logging
+from typing import Final
 
 from cratepy import limits
 from cratepy.model.masking import mask_tokens
 from cratepy.runtime.clock import Clock
 
 log = logging.getLogger("cratepy.node")
+
+#: The rejected logins that are logged per minute.
+REFUSED_LOGINS_TOLD_MAX: Final = 30
 
 
 class RefusedLogins:
@@ -29,11 +33,11 @@ class RefusedLogins:
         """
         now = self._clock.monotonic()
         if now - self._since >= 60:
-            left_out = self._count - limits.REFUSED_LOGINS_TOLD_MAX
+            left_out = self._count - REFUSED_LOGINS_TOLD_MAX
             if left_out > 0:
                 log.warning("%d more logins were refused", left_out)
             self._since, self._count = now, 0
         self._count += 1
-        if self._count <= limits.REFUSED_LOGINS_TOLD_MAX:
+        if self._count <= REFUSED_LOGINS_TOLD_MAX:
             shown = mask_tokens(reason[: limits.LOG_TEXT_CHARS_MAX])  # A client may send its token as the user name.
             log.warning("refused a login from %s: %s", address or "this machine", shown)

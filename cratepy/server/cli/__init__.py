@@ -22,7 +22,7 @@ import sys
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from cratepy import CRATEDB_VERSION, __version__, limits
 from cratepy.errors import CrateError
@@ -42,6 +42,18 @@ if TYPE_CHECKING:
     from cratepy.server.processes.supervisor import Assignment
 
 log = logging.getLogger("cratepy.node")
+
+#: The rows that ``cratepy import-postgres`` copies and compares at a time.
+POSTGRES_IMPORT_BATCH_ROWS: Final = 250_000
+#: New containers that start a garbage collection. At Python's 700, the rows of each bulk request are traversed and
+#: promoted although they die with it.
+GC_YOUNG_OBJECTS: Final = 10_000
+#: How long ``cratepy rules`` waits for the answer to one statement.
+RULE_FILE_TIMEOUT_S: Final = 120.0
+#: The C library's allocator gets an arena for each thread that can compute, but at least this many.
+MALLOC_ARENAS_MIN: Final = 2
+#: A node with at most this much memory returns freed memory immediately, which slows large aggregations and joins.
+TIGHT_MEMORY_BYTES: Final = 4_096 * limits.MIB
 _FIRST_STEPS = """first steps:
   cratepy start                    one node, with its data in ./data
   http://127.0.0.1:4200            its console, in a browser
@@ -150,7 +162,7 @@ def _add_postgres_parser(commands: argparse._SubParsersAction[argparse.ArgumentP
     parser.add_argument(
         "--batch-rows",
         type=int,
-        default=limits.POSTGRES_IMPORT_BATCH_ROWS,
+        default=POSTGRES_IMPORT_BATCH_ROWS,
         metavar="N",
         help="the rows that are copied and compared at a time (default: %(default)s)",
     )
@@ -221,7 +233,7 @@ def _run_client_command(parsed: argparse.Namespace) -> int:
             with contextlib.closing(NodeClient(*login)) as client:
                 _import_postgres(parsed, client)
         elif parsed.command == "rules":
-            with contextlib.closing(NodeClient(*login, limits.RULE_FILE_TIMEOUT_S)) as client:
+            with contextlib.closing(NodeClient(*login, RULE_FILE_TIMEOUT_S)) as client:
                 _load_rules(parsed, client)
         else:
             wait_until_ready(NodeClient(*login, limits.JOB_MESSAGE_TIMEOUT_S), parsed.level, parsed.timeout)
@@ -314,10 +326,10 @@ def _run_node(
         machine.divide_among(assignment.sharing)
         for variable in ("OMP_NUM_THREADS", "TOKIO_WORKER_THREADS"):  # The thread pools of Arrow and of the engine.
             os.environ.setdefault(variable, str(machine.compute_threads()))
-    portability.limit_malloc_arenas(max(limits.MALLOC_ARENAS_MIN, machine.compute_threads()))
+    portability.limit_malloc_arenas(max(MALLOC_ARENAS_MIN, machine.compute_threads()))
     # Nothing here multiplies matrices. NumPy's BLAS threads would compete with the imports and use memory.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
-    if machine.memory_bytes(limit=config.memory_limit) <= limits.TIGHT_MEMORY_BYTES:
+    if machine.memory_bytes(limit=config.memory_limit) <= TIGHT_MEMORY_BYTES:
         os.environ.setdefault(
             "MIMALLOC_PURGE_DELAY", "0"
         )  # Read by Arrow's and the engine's allocators when they are loaded.
@@ -330,7 +342,7 @@ def _run_node(
     NODE_MEMORY.limit_bytes = machine.memory_bytes(limit=config.memory_limit)
     import_packages_first()
     gc.freeze()
-    gc.set_threshold(limits.GC_YOUNG_OBJECTS)
+    gc.set_threshold(GC_YOUNG_OBJECTS)
     gc.enable()
     if assignment is not None:
         own_name = format_process_name(name, assignment.number)

@@ -15,16 +15,19 @@ from typing import Any, Final
 
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError, ResourceUnknown
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
+from cratepy.limits import KIB
 from cratepy.model.catalog.names import BLOB_SCHEMA, quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import Request
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.statements.session.session import Session, SessionServices
+
+#: A blob is stored in rows of this size. It is part of the format on disk.
+BLOB_PART_BYTES: Final = 256 * KIB
 
 BLOB_PATH: Final = re.compile(r"/_blobs/([^/]+)/([0-9a-f]{40})")
 _RANGE: Final = re.compile(r"bytes=(\d{1,18})-(\d{0,18})")
@@ -88,8 +91,8 @@ class _Blob:
             return 409
         upload = self._session.services.clock.new_id()
         insert = f"INSERT INTO {self._table} VALUES ($1, now(), $2, $3, $4) ON CONFLICT DO NOTHING"
-        for start in range(0, len(data), limits.BLOB_PART_BYTES):
-            content = base64.b64encode(data[start : start + limits.BLOB_PART_BYTES]).decode()
+        for start in range(0, len(data), BLOB_PART_BYTES):
+            content = base64.b64encode(data[start : start + BLOB_PART_BYTES]).decode()
             await self._run(insert, f"{upload}/{start}", len(data), content)
         if (await self._run(insert, "", len(data), upload)).rowcount:
             return 201
@@ -114,9 +117,7 @@ class _Blob:
             extra += f"content-range: bytes {start}-{end - 1}/{size}\r\n"
         await reserve(end - start)
         pieces = [f"HTTP/1.1 {status}\r\ncontent-length: {end - start}\r\n{_HEADERS}{extra}\r\n".encode()]
-        for offset in range(
-            start - start % limits.BLOB_PART_BYTES, end if request.method == "GET" else 0, limits.BLOB_PART_BYTES
-        ):
+        for offset in range(start - start % BLOB_PART_BYTES, end if request.method == "GET" else 0, BLOB_PART_BYTES):
             part = await self._read_row(f"{upload}/{offset}")
             if part is None:
                 raise ResourceUnknown("The blob was deleted while it was read")
@@ -134,7 +135,7 @@ class _Blob:
 
     async def _delete_chunks(self, size: int, upload: str) -> None:
         """Delete the rows that hold the chunks of one upload of ``size`` bytes."""
-        for start in range(0, size, limits.BLOB_PART_BYTES):
+        for start in range(0, size, BLOB_PART_BYTES):
             await self._run(f"DELETE FROM {self._table} WHERE digest = $1 AND part = $2", f"{upload}/{start}")
 
     async def _read_row(self, part: str) -> tuple[Any, ...] | None:

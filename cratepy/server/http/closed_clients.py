@@ -12,9 +12,11 @@ from typing import Final, TypeVar
 
 import trio
 
-from cratepy import limits
 from cratepy.runtime.tasks import run_concurrently
 from cratepy.server.net.sockets import ClientSocket
+
+#: How often a query tests whether a client that had closed its side of the connection beforehand still listens.
+CLOSED_CLIENT_PROBE_S: Final = 0.5
 
 CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
 _T = TypeVar("_T")
@@ -35,7 +37,7 @@ async def run_while_client_listens(
         with probing:
             data = CONTINUE
             while True:
-                await trio.sleep(limits.CLOSED_CLIENT_PROBE_S)
+                await trio.sleep(CLOSED_CLIENT_PROBE_S)
                 if not client.has_unsent_data:
                     client.write(b"" if client.pending_bytes or has_begun_reply() else data)
                     client.send_nowait()  # Even an empty send fails after a reset.

@@ -70,6 +70,15 @@ from cratepy.telemetry.ingest.endpoint import Endpoint, Reply, serve, turn_away
 from cratepy.telemetry.ingest.shippers import is_rsyslog
 from cratepy.telemetry.ingest.unsupported import count_unserved
 
+#: How long the server goes on discarding a refused body that keeps arriving.
+REFUSED_BODY_LINGER_S: Final = 60.0
+#: A body of unknown size reserves this many times what it has so far, whenever it outgrows its reservation.
+UNKNOWN_SIZE_FACTOR: Final = 8
+#: A large body of ``/_sql`` reserves this many times its size while it is parsed and its statement runs.
+SQL_BODY_MEMORY_FACTOR: Final = 24
+#: The length of the header ``traceparent``.
+TRACEPARENT_CHARS_MAX: Final = 64
+
 LIVE_BODY: Final = b'{"status":"live"}'
 _CONNECTION_CLOSE: Final = "connection: close\r\n"
 
@@ -157,7 +166,7 @@ class HttpConnection:
             client.end_request()
             await client.flush()
             self._is_serving = False
-            await client.linger(limits.REFUSED_BODY_LINGER_S if is_body_refused else limits.CONNECTION_LINGER_S)
+            await client.linger(REFUSED_BODY_LINGER_S if is_body_refused else limits.CONNECTION_LINGER_S)
             return
         self._is_serving = False
         await client.flush()
@@ -212,7 +221,7 @@ class HttpConnection:
         present_bytes = self._parser.body_bytes
         wanted_bytes = self._parser.announced_bytes or max(present_bytes, self._client.request_memory.size_bytes)
         if wanted_bytes == present_bytes > limits.SMALL_TRANSFER_BYTES:
-            wanted_bytes = min(present_bytes * limits.UNKNOWN_SIZE_FACTOR, self._settings.body_bytes_max)
+            wanted_bytes = min(present_bytes * UNKNOWN_SIZE_FACTOR, self._settings.body_bytes_max)
         return await self._client.receive_rest(present_bytes=present_bytes, wanted_bytes=wanted_bytes)
 
     async def aclose(self) -> None:
@@ -489,7 +498,7 @@ class HttpConnection:
         """
         started = self._services.clock.monotonic()
         session = await self._get_session(request, user)
-        session.traceparent = request.headers.get("traceparent", "")[: limits.TRACEPARENT_CHARS_MAX]
+        session.traceparent = request.headers.get("traceparent", "")[:TRACEPARENT_CHARS_MAX]
         reply = SqlReply(
             client=self._client,
             session=session,
@@ -539,7 +548,7 @@ class HttpConnection:
         allowance = Allowance(load.decoded)
         try:
             # A statement may run for long, so it leaves half of the pool to the agents.
-            size_bytes = min(limits.SQL_BODY_MEMORY_FACTOR * len(body), allowance.bytes_max // 2)
+            size_bytes = min(SQL_BODY_MEMORY_FACTOR * len(body), allowance.bytes_max // 2)
             with trio.move_on_after(limits.CLIENT_MEMORY_WAIT_S) as scope:
                 await load.wait_reserved(allowance, size_bytes)
             if scope.cancelled_caught:
@@ -560,7 +569,7 @@ class HttpConnection:
         if not encoding or encoding == "identity":
             return request.body
         memory, bytes_max, size_bytes = self._client.request_memory, self._settings.body_bytes_max, len(request.body)
-        guess = max(size_bytes * limits.UNKNOWN_SIZE_FACTOR, limits.SMALL_TRANSFER_BYTES - size_bytes)
+        guess = max(size_bytes * UNKNOWN_SIZE_FACTOR, limits.SMALL_TRANSFER_BYTES - size_bytes)
         while True:
             await memory.reserve(size_bytes + min(guess, bytes_max), present_bytes=size_bytes)
             step = partial(inflate, request.body, encoding, bytes_max=min(guess, bytes_max))
@@ -570,7 +579,7 @@ class HttpConnection:
                 if refused.refusal.status != 413 or guess >= bytes_max:
                     raise
                 drop_tracebacks(refused)
-                guess *= limits.UNKNOWN_SIZE_FACTOR
+                guess *= UNKNOWN_SIZE_FACTOR
             else:
                 memory.hold(size_bytes + len(body))
                 return body

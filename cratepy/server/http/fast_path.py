@@ -8,11 +8,11 @@ reply. Whatever is not a cached statement that ``Session.start`` takes is left f
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 import msgspec
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.pending_jobs import Answer, Unanswered
 from cratepy.model.plan.plans import CompiledStatement
@@ -21,6 +21,9 @@ from cratepy.protocols.http.statements import SqlRequest, parse_body, restore_ke
 from cratepy.server.http.arguments import argument_types, bind_arguments, find_cut_keys
 from cratepy.server.http.sql_reply import SqlReply
 from cratepy.server.net.sockets import ClientGone, ClientSocket
+
+#: The largest body of a request that may be started in the socket's read callback.
+HTTP_CALLBACK_BODY_BYTES: Final = 16_384
 
 
 class HttpFastPath:
@@ -44,7 +47,7 @@ class HttpFastPath:
         self.awaits_answer = False
         self._client = client
         self._parser = parser
-        self._bytes_max = min(body_bytes_max, limits.HTTP_CALLBACK_BODY_BYTES)
+        self._bytes_max = min(body_bytes_max, HTTP_CALLBACK_BODY_BYTES)
         self._may_repeat = may_repeat
         self._write_error = write_error
         #: The last request that the task has passed here, with its reply, unless the task has served another since.

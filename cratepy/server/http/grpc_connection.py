@@ -45,6 +45,9 @@ from cratepy.telemetry.ingest.endpoint import Endpoint, Reply, serve, turn_away
 
 _log = logging.getLogger(__name__)
 
+#: The memory that a call is counted with, beside its request.
+HTTP2_STREAM_BYTES: Final = 8 * limits.KIB
+
 _ONLY_GRPC: Final = b"HTTP/2 is served only for gRPC. Use HTTP/1.1.\n"
 
 
@@ -61,7 +64,7 @@ class _Stream:
         self._progress = trio.Event()
         self._pace = Pace()
         self._memory = Holding(share, self._pace)
-        self._head_bytes = limits.HTTP2_STREAM_BYTES + sum(map(len, [head.path, *head.headers, *head.headers.values()]))
+        self._head_bytes = HTTP2_STREAM_BYTES + sum(map(len, [head.path, *head.headers, *head.headers.values()]))
         self._memory.hold(self._head_bytes)
         self._pace.begin_wait(self._evict)
 

@@ -25,6 +25,13 @@ from cratepy.server.net.sockets import ClientSocket
 from cratepy.statements.session.session import SessionServices
 from cratepy.telemetry.ingest.calls import IngestLoad
 
+#: How long an HTTP client beyond the connection limit has to show that it only checks the node's liveness.
+LIVENESS_REQUEST_S: Final = 0.25
+#: The timeout for the TLS handshake of an HTTPS client.
+TLS_HANDSHAKE_S: Final = 10.0
+#: The new connections that are served in one turn of the event loop beside large writes. Those need many turns, which a
+#: crowd must not make long.
+NEW_CLIENTS_PER_TURN: Final = 2
 #: The first byte of a TLS handshake.
 _TLS_HANDSHAKE: Final = b"\x16"
 #: The first line of an HTTP/2 connection, with or without TLS.
@@ -82,7 +89,7 @@ class HttpServer(ClientListener):
     def _count_new_clients(self) -> int:
         """Return how many new connections may be served in this turn, which is few beside large writes."""
         is_busy = self._settings.ingest_load.admission.is_busy
-        return limits.NEW_CLIENTS_PER_TURN if is_busy else super()._count_new_clients()
+        return NEW_CLIENTS_PER_TURN if is_busy else super()._count_new_clients()
 
     def _encode_internal_error(self) -> bytes:
         """Return a 503, because the client may be an agent that would drop its data after any other status."""
@@ -105,7 +112,7 @@ class HttpServer(ClientListener):
         """
         reply = replies.reply(503, b"too many connections", content_type=None, extra=_CONNECTION_CLOSE)
         may_wait = self.counts.open <= self._connections_max + limits.CONNECTIONS_KEPT // 2
-        with trio.move_on_after(limits.LIVENESS_REQUEST_S if may_wait and not client.uses_reserved_descriptor else 0):
+        with trio.move_on_after(LIVENESS_REQUEST_S if may_wait and not client.uses_reserved_descriptor else 0):
             if await client.starts_with(_LIVENESS_REQUEST):
                 reply = replies.reply(200, LIVE_BODY, extra=_CONNECTION_CLOSE)
         client.write(reply)
@@ -116,7 +123,7 @@ class HttpServer(ClientListener):
 
         Return False on timeout, or after rejecting a plaintext request with status 400.
         """
-        with trio.move_on_after(limits.TLS_HANDSHAKE_S):
+        with trio.move_on_after(TLS_HANDSHAKE_S):
             first = await client.receive()
             if first.startswith(_TLS_HANDSHAKE):
                 await client.start_tls(tls.context, first)

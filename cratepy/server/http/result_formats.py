@@ -13,7 +13,6 @@ from typing import Any, Final, Protocol
 
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.model.plan.relations import OutputColumn
@@ -22,6 +21,9 @@ from cratepy.protocols.http.arrow_results import convert_column, result_field
 from cratepy.protocols.postgres.copy_output import LineOutput
 from cratepy.server.net.slices import inline_rows_by_value
 from cratepy.types.time_zones import TimeZone
+
+#: The Accept headers whose result format is remembered.
+HTTP_ACCEPT_HEADERS_MAX: Final = 32
 
 JSON: Final = "application/json"
 ARROW: Final = "application/vnd.apache.arrow.stream"
@@ -39,7 +41,7 @@ _ZERO_LENGTH: Final = bytes(4)
 _CSV_FORMAT: Final = CopyFormat(name="csv", delimiter=",", null="", has_header=True)
 
 
-@functools.lru_cache(maxsize=limits.HTTP_ACCEPT_HEADERS_MAX)
+@functools.lru_cache(maxsize=HTTP_ACCEPT_HEADERS_MAX)
 def choose_format(accept: str) -> str:
     """Return the media type of the format that an Accept header prefers, or JSON if it names none (RFC 9110, 12.5.1).
 

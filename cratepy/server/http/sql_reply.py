@@ -1,6 +1,6 @@
 """Executes the statement of one ``/_sql`` request and writes its result.
 
-A small result is sent with a Content-Length. A result larger than ``limits.HTTP_STREAM_BYTES`` is streamed in chunks as
+A small result is sent with a Content-Length. A result larger than ``HTTP_STREAM_BYTES`` is streamed in chunks as
 it is produced, so a client that does not read pauses the query. An error after the first chunk aborts the connection,
 because the status has already been sent.
 """
@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 import trio
@@ -42,6 +42,13 @@ from cratepy.server.net.sockets import ClientSocket
 from cratepy.statements.session.session import Session, SessionServices
 from cratepy.support.records import dataclass
 from cratepy.types.time_zones import UTC
+
+#: The slices of a result that is sent as Arrow. Encoding fewer rows would cost less than the change of threads.
+ENCODE_ARROW_ROWS: Final = 32_768
+#: A larger result is streamed in chunks. Up to this size an error can still set the HTTP status.
+HTTP_STREAM_BYTES: Final = limits.MIB
+#: The warnings in a response header. Proxies refuse large headers, and an escaped character takes up to 12 bytes.
+HTTP_WARNINGS_CHARS_MAX: Final = 300
 
 
 @dataclass(slots=True, kw_only=True)
@@ -225,7 +232,7 @@ class SqlReply:
         """Encode and write the batches of a result. Return False if the connection has to close to end the response."""
         self._encoder = encoder
         parts = [encoder.encode_head()]
-        rows_max = limits.ENCODE_ARROW_ROWS if isinstance(encoder, ArrowEncoder) else limits.ENCODE_SLICE_ROWS
+        rows_max = ENCODE_ARROW_ROWS if isinstance(encoder, ArrowEncoder) else limits.ENCODE_SLICE_ROWS
         count = size = 0
         while (batch := await result.receive()) is not None:
             step = rows_per_slice(batch, limits.ENCODE_SLICE_BYTES, rows_max=rows_max)
@@ -235,7 +242,7 @@ class SqlReply:
             for start in range(0, batch.num_rows, step):
                 parts.append(await _encode(encoder, batch.slice(start, step)))
                 size += len(parts[-1])
-                if size >= limits.HTTP_STREAM_BYTES:
+                if size >= HTTP_STREAM_BYTES:
                     self._stream(b"".join(parts), result, encoder)
                     parts.clear()
                     await self.client.flush(result_bytes=result_bytes)
@@ -283,7 +290,7 @@ def _warnings_header(result: Result, encoder: ResultEncoder) -> str:
     """Return the header with a result's first warnings, if it has any and the format has no place for them."""
     if not isinstance(encoder, CsvEncoder | JsonLinesEncoder) or not (warnings := _collect_warnings(result)):
         return ""
-    return f"X-Cratepy-Warnings: {json.dumps(' '.join(warnings)[: limits.HTTP_WARNINGS_CHARS_MAX])}\r\n"
+    return f"X-Cratepy-Warnings: {json.dumps(' '.join(warnings)[:HTTP_WARNINGS_CHARS_MAX])}\r\n"
 
 
 def _collect_warnings(result: Result) -> tuple[str, ...]:

@@ -14,7 +14,6 @@ from urllib.parse import parse_qsl
 
 import trio
 
-from cratepy import limits
 from cratepy.errors import BadRequest, ColumnUnknown, RelationAlreadyExists, RequestTimeout
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.results import Result
@@ -41,6 +40,11 @@ from cratepy.statements.session.session import Session
 from cratepy.telemetry.decoders.otlp.tables import LOGS
 from cratepy.telemetry.ingest.tables import create_table, session_catalog
 from cratepy.types.data_types import DataType, TypeKind, is_undetermined
+
+#: The number of rows in the preview of an upload.
+UPLOAD_PREVIEW_ROWS: Final = 10
+#: How long an upload waits for its node to learn of a table that another upload has just created.
+UPLOAD_TABLE_WAIT_S: Final = 5.0
 
 UPLOAD_PATH: Final = "/_upload/"
 _EXTENSIONS: Final = re.compile(
@@ -70,7 +74,7 @@ async def upload(session: Session, request: Request) -> Result:
         name = catalog.new_name(parts)
         with contextlib.suppress(RequestTimeout):
             await session.services.cluster.wait_for(
-                lambda state: name in state.list_relation_names(name.schema), timeout_s=limits.UPLOAD_TABLE_WAIT_S
+                lambda state: name in state.list_relation_names(name.schema), timeout_s=UPLOAD_TABLE_WAIT_S
             )
         if session_catalog(session).find(parts) is None:
             raise
@@ -116,7 +120,7 @@ async def _load(session: Session, request: Request, parts: tuple[str, ...], warn
         if is_preview:
             # This reports a bad table name, unknown columns and missing privileges without reading the file again.
             await session.compile(f"{head} {stand_in}")
-            result = await run_text(session, f"{query} LIMIT {limits.UPLOAD_PREVIEW_ROWS}")
+            result = await run_text(session, f"{query} LIMIT {UPLOAD_PREVIEW_ROWS}")
             rows = await collect_rows(result)
             return Result(columns=result.columns, rows=rows, warnings=(*warnings, *result.notices, *result.warnings))
         result = await run_text(session, f"{head} {query}")

@@ -19,7 +19,6 @@ import psutil
 import pyarrow as pa
 import trio
 
-from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.siblings import ask_siblings
 from cratepy.execution.ingest_counts import restrict_counts
@@ -40,6 +39,9 @@ from cratepy.server.monitoring.task_metrics import collect_task_metrics
 from cratepy.server.statement_services import StatementServices, engine_memory_bytes
 from cratepy.statements.client_memory import ClientMemory
 from cratepy.storage.shard_stats import SHARD_METRICS
+
+#: How often the event loop's delay is measured.
+LOOP_PROBE_INTERVAL_S: Final = 0.5
 
 _COLLECT_ACTION: Final = "node/metrics"
 _INGEST_OUTCOMES: Final = {
@@ -85,7 +87,7 @@ class Metrics:
         """Measure how late the event loop's timers fire, until cancelled."""
 
         async def probe() -> Pause:
-            due = trio.current_time() + limits.LOOP_PROBE_INTERVAL_S
+            due = trio.current_time() + LOOP_PROBE_INTERVAL_S
             await trio.sleep_until(due)
             self._delays.add(trio.current_time() - due)
             return Pause(0)

@@ -22,6 +22,8 @@ from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.plans import StatementContext
 from cratepy.runtime.clock import Clock
 
+#: The timeout of one request to the trace collector.
+TRACES_TIMEOUT_S: Final = 2
 #: The W3C Trace Context header. All-zero ids are invalid.
 _HEADER: Final = re.compile(r"00-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})")
 #: The same value in a SQL comment, as sqlcommenter writes it.
@@ -32,7 +34,7 @@ class Traces:
     """A node's span exporter. Its queue is bounded and drops spans while the collector is unreachable."""
 
     def __init__(self, endpoint: str, *, sample_ratio: float, node_name: str, clock: Clock) -> None:
-        self._sender = BatchSpanProcessor(OTLPSpanExporter(endpoint, timeout=limits.TRACES_TIMEOUT_S))
+        self._sender = BatchSpanProcessor(OTLPSpanExporter(endpoint, timeout=TRACES_TIMEOUT_S))
         self._resource = Resource.create({"service.name": "cratepy", "service.instance.id": node_name})
         self._ratio, self._clock = sample_ratio, clock
 

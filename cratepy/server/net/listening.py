@@ -14,6 +14,7 @@ import socket
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Sequence
+from typing import Final
 
 import trio
 
@@ -28,6 +29,15 @@ from cratepy.server.net.sockets import ClientGone, ClientSocket, make_poll, open
 from cratepy.statements.client_memory import ClientMemory
 from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.foreign_senders import recognize_stream
+
+#: Unauthenticated client connections, per protocol. Beyond the smaller number, they must leave as many places free.
+STRANGERS_MAX: Final = 3_072
+STRANGERS_KEPT: Final = 512
+#: The connections that are accepted in one turn, and those that may wait to be served.
+ACCEPTS_PER_TURN: Final = 64
+ACCEPTED_MAX: Final = 1_024
+#: After that time, the newest connections are served first, but one in so many is the oldest.
+ACCEPTED_OLDEST_EVERY: Final = 4
 
 
 @dataclass(slots=True)
@@ -71,8 +81,8 @@ class ClientListener(ABC):
         Thousands of agents may connect in the same second, so they may use the room that other clients leave.
         """
         places = min(self._connections_max, machine.descriptors_max() // 2)
-        free = places - (self.counts.open - len(self._unauthenticated)) - limits.STRANGERS_KEPT
-        return self._unauthenticated.add(scope, at_most=min(limits.STRANGERS_MAX, max(limits.STRANGERS_KEPT, free)))
+        free = places - (self.counts.open - len(self._unauthenticated)) - STRANGERS_KEPT
+        return self._unauthenticated.add(scope, at_most=min(STRANGERS_MAX, max(STRANGERS_KEPT, free)))
 
     @abstractmethod
     async def _serve_client(self, client: ClientSocket) -> None:
@@ -128,14 +138,14 @@ class ClientListener(ABC):
         try:
             while True:
                 accepted = [] if waiting else [await acceptor.accept()]
-                accepted += acceptor.accept_ready(min(limits.ACCEPTS_PER_TURN, limits.ACCEPTED_MAX - len(waiting)))
+                accepted += acceptor.accept_ready(min(ACCEPTS_PER_TURN, ACCEPTED_MAX - len(waiting)))
                 now, opened = trio.current_time(), (open_client(raw, self._poll, self._memory) for raw in accepted)
                 waiting += [(client, now) for client in opened if client is not None]
                 late = now - limits.ACCEPTED_IN_ORDER_S
-                while len(waiting) > limits.ACCEPTS_PER_TURN and waiting[0][1] < late and waiting[0][0].is_hung_up:
+                while len(waiting) > ACCEPTS_PER_TURN and waiting[0][1] < late and waiting[0][0].is_hung_up:
                     waiting.popleft()[0].close()
                 for _ in range(min(len(waiting), self._count_new_clients())):
-                    takes_newest = waiting[0][1] < late and next(picks) % limits.ACCEPTED_OLDEST_EVERY != 0
+                    takes_newest = waiting[0][1] < late and next(picks) % ACCEPTED_OLDEST_EVERY != 0
                     client, since = waiting.pop() if takes_newest else waiting.popleft()
                     client.delay_s = now - since
                     nursery.start_soon(self._run_client, client)

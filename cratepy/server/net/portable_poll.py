@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Final
 
 import trio
 
-from cratepy import limits
 from cratepy.runtime import portability
+
+#: Without epoll, a client whose next request is still unread is checked this often for having disconnected.
+CLIENT_HANGUP_CHECK_S: Final = 0.2
 
 
 class _Watcher:
@@ -27,7 +30,7 @@ class _Watcher:
                 if is_hung_up:
                     return
                 # Unread data keeps the socket readable, so only looking again shows a disconnect behind it.
-                with trio.move_on_after(limits.CLIENT_HANGUP_CHECK_S):
+                with trio.move_on_after(CLIENT_HANGUP_CHECK_S):
                     await self.was_read.wait()
 
     async def _wait_readable(self) -> bool:

@@ -39,6 +39,9 @@ from cratepy.statements.client_memory import ClientMemory, Holding, Pace
 
 _log = logging.getLogger(__name__)
 
+#: The bytes at the start of a client's connection that are kept, to recognize a protocol that is not served.
+CLIENT_FIRST_BYTES: Final = 16
+
 _RECEIVE_BYTES: Final = 64 * limits.KIB
 #: A refused body is discarded in few reads, because an overloaded node refuses many.
 _DISCARD_BYTES: Final = limits.MIB
@@ -309,7 +312,7 @@ class ClientSocket:
         while True:
             if self._decrypted:
                 data, self._decrypted = self._decrypted, b""
-                self.first_bytes = self.first_bytes or data[: limits.CLIENT_FIRST_BYTES]
+                self.first_bytes = self.first_bytes or data[:CLIENT_FIRST_BYTES]
                 return data
             if not portability.IS_LINUX:
                 self._poll.note_read(self._socket.fileno())
@@ -323,7 +326,7 @@ class ClientSocket:
                 raise ClientGone
             self.may_have_more = len(data) == _RECEIVE_BYTES
             if self._tls is None:
-                self.first_bytes = self.first_bytes or data[: limits.CLIENT_FIRST_BYTES]
+                self.first_bytes = self.first_bytes or data[:CLIENT_FIRST_BYTES]
                 return data
             self._decrypt(self._tls, data)
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import Any, Final
 
 import trio
 
@@ -31,6 +31,13 @@ from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import PreparedStatement, count_parameter_bytes, decode_parameters
 from cratepy.server.postgres.results import write_notices
 from cratepy.statements.session.session import Session, command_tag
+
+#: Bind/Execute pairs of one statement that are combined into one bulk write before a Sync.
+PG_BATCH_EXECUTES_MAX: Final = 10_000
+#: Parameter bytes of the Bind/Execute pairs that are combined into one bulk write.
+PG_BATCH_BYTES_MAX: Final = 16 * limits.MIB
+#: Parameter values of pipelined Bind messages that are decoded on the event loop while the client sends more.
+PG_EAGER_VALUES: Final = 4_096
 
 
 class ExecuteBatch:
@@ -85,7 +92,7 @@ class ExecuteBatch:
     @property
     def is_full(self) -> bool:
         """Return True if the batch has reached its limit of items or of bytes."""
-        return self.count >= limits.PG_BATCH_EXECUTES_MAX or self.size_bytes >= limits.PG_BATCH_BYTES_MAX
+        return self.count >= PG_BATCH_EXECUTES_MAX or self.size_bytes >= PG_BATCH_BYTES_MAX
 
     def record_execute(self, decoder: FrontendDecoder) -> None:
         """Record the Execute of the last Bind, and move the repetitions that follow in the decoder into the batch.
@@ -104,7 +111,7 @@ class ExecuteBatch:
             tail=self.bind.tail,
             after=after,
             parameter_count=len(self.bind.parameters),
-            rows_max=limits.PG_BATCH_EXECUTES_MAX - self.count,
+            rows_max=PG_BATCH_EXECUTES_MAX - self.count,
         )
         if taken is not None:
             self._groups.append(taken)
@@ -194,7 +201,7 @@ class ExecuteBatch:
         """
         count = taken.count * len(self.bind.parameters)
         if count > limits.BULK_INLINE_VALUES and (
-            count > limits.PG_EAGER_VALUES
+            count > PG_EAGER_VALUES
             or not self.statement.has_vectorized_decoders(self.bind.parameter_formats, taken.columns)
         ):
             self._decodes_eagerly = False

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Sequence
-from typing import assert_never
+from typing import Final, assert_never
 
 import trio
 
@@ -82,6 +82,12 @@ from cratepy.statements.session.admission import admit
 from cratepy.statements.session.session import Session, can_combine, check_parameter_count
 from cratepy.types.memory_checks import share_of_memory
 
+#: A message that is larger than the node's memory divided by this is refused, because decoding copies it twice.
+PG_MESSAGE_MEMORY_FRACTION: Final = 3
+#: The portals of one session.
+PG_PORTALS_MAX: Final = 4_096
+#: Reads of 64 kB whose Bind/Execute pairs are located together.
+PG_BATCH_READS_MAX: Final = 6
 #: The reply to nearly every read by key.
 _SELECT_1 = encoder.command_complete("SELECT 1")
 
@@ -203,7 +209,7 @@ class PostgresConnection:
     def _feed(self, data: bytes) -> None:
         """Pass bytes to the decoder. In a batch, add what else has arrived, because each piece has a fixed cost."""
         client, pieces = self._client, [data]
-        while self._batch is not None and client.may_have_more and len(pieces) < limits.PG_BATCH_READS_MAX:
+        while self._batch is not None and client.may_have_more and len(pieces) < PG_BATCH_READS_MAX:
             if (more := client.receive_nowait()) is None:
                 break
             pieces.append(more)
@@ -494,8 +500,8 @@ class PostgresConnection:
             raise CursorExists(f'cursor "{message.portal}" already exists')
         if replaced is not None:
             await replaced.aclose()
-        elif len(self._portals) >= limits.PG_PORTALS_MAX:
-            raise TooManyRequests(f"A session has at most {limits.PG_PORTALS_MAX} portals")
+        elif len(self._portals) >= PG_PORTALS_MAX:
+            raise TooManyRequests(f"A session has at most {PG_PORTALS_MAX} portals")
         self._portals[message.portal] = Portal(
             statement,
             compiled,
@@ -676,7 +682,7 @@ class PostgresConnection:
 
 def _check_message_size(size_bytes: int) -> None:
     """Raise BodyTooLarge if the node can never have the memory to decode a message of this size."""
-    if size_bytes > (bytes_max := share_of_memory(limits.PG_MESSAGE_MEMORY_FRACTION, sys.maxsize)):
+    if size_bytes > (bytes_max := share_of_memory(PG_MESSAGE_MEMORY_FRACTION, sys.maxsize)):
         raise too_large_for_memory(bytes_max, "The message")
 
 

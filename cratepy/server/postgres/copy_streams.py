@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from operator import itemgetter
-from typing import Any
+from typing import Any, Final
 
 import trio
 
@@ -31,6 +31,8 @@ from cratepy.server.postgres.portals import PreparedStatement, decode_parameters
 from cratepy.statements.session.session import Session
 from cratepy.types.data_types import DataType
 
+#: The rows that COPY FROM STDIN writes at once.
+COPY_STREAM_ROWS: Final = 10_000
 #: Waits for the client's next message and returns it. It is given the bytes that the caller holds and could write, and
 #: those of an unfinished row. If memory is short, it returns a Flush to have the former written.
 NextMessage = Callable[[int, int], Awaitable[FrontendMessage]]
@@ -183,8 +185,8 @@ class _CopyWriter:
             raise BadCopyData(f"{error.message} (after {self._describe_position(self._count)})") from error
         width = len(self._plan.columns)
         other = next((index for index, row in enumerate(rows) if len(row) != width), len(rows))
-        for start in range(0, other, limits.COPY_STREAM_ROWS):
-            part = rows[start : min(start + limits.COPY_STREAM_ROWS, other)]
+        for start in range(0, other, COPY_STREAM_ROWS):
+            part = rows[start : min(start + COPY_STREAM_ROWS, other)]
             await self._write_batch(part, self._count)
             self._count += len(part)
         if other < len(rows):

@@ -10,6 +10,7 @@ from __future__ import annotations
 import secrets
 import zlib
 from collections.abc import Callable
+from typing import Final
 
 import trio
 
@@ -33,6 +34,11 @@ from cratepy.server.postgres.startup import (
 )
 from cratepy.statements.session.session import SessionServices
 from cratepy.statements.session.signals import SessionSignal
+
+#: How long a client may take to finish its start-up; CrateDB's ``auth.timeout``.
+PG_STARTUP_TIMEOUT_S: Final = 30.0
+#: How long a stopping node gives idle clients to read the shutdown message.
+GOODBYE_S: Final = 0.1
 
 
 class PostgresServer(ClientListener):
@@ -59,7 +65,7 @@ class PostgresServer(ClientListener):
         """Run a connection's startup phase under a timeout, then serve its messages."""
         decoder = FrontendDecoder(message_bytes_max=limits.LOGIN_MESSAGE_BYTES_MAX)
         connection: PostgresConnection | None = None
-        with trio.move_on_after(limits.PG_STARTUP_TIMEOUT_S) as scope:
+        with trio.move_on_after(PG_STARTUP_TIMEOUT_S) as scope:
             forget = self._add_unauthenticated(scope)
             try:
                 connection = await self._start(client, decoder)
@@ -128,7 +134,7 @@ class PostgresServer(ClientListener):
                     finally:
                         client.when_hung_up(None)
                 if (self._open_connections.is_stopping or scope.cancel_called) and not connection.is_gone:
-                    with trio.move_on_after(limits.GOODBYE_S):
+                    with trio.move_on_after(GOODBYE_S):
                         await connection.send_shutdown_error()
         finally:
             with trio.CancelScope(shield=True, deadline=trio.current_time() + limits.CONNECTION_CLOSE_TIMEOUT_S):

@@ -1,6 +1,6 @@
 """Sends results to a PostgreSQL client as DataRow messages, with back-pressure.
 
-Rows are encoded in chunks and sent once ``limits.RESULT_CHUNK_BYTES`` are buffered. The next batch is fetched only
+Rows are encoded in chunks and sent once ``RESULT_CHUNK_BYTES`` are buffered. The next batch is fetched only
 after the client has accepted them. Large batches are encoded in slices on a worker thread.
 """
 
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 import pyarrow as pa
 import trio
@@ -27,6 +27,9 @@ from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import Portal
 from cratepy.statements.session.session import Session
 from cratepy.statements.session.session_settings import SessionSettings
+
+#: The interval between the progress notices of a COPY.
+COPY_NOTICE_S: Final = 2.0
 
 _ROWS_PER_CHUNK = 512
 
@@ -141,7 +144,7 @@ async def copy_with_notices(
 
     async def tell() -> None:
         while not is_done.is_set():
-            with trio.move_on_after(limits.COPY_NOTICE_S):
+            with trio.move_on_after(COPY_NOTICE_S):
                 await is_done.wait()
             if progress := session.services.execution.progress(session.running_job_id or ""):
                 share = f", {progress.bytes_done / progress.bytes_total:.0%}" if progress.bytes_total else ""

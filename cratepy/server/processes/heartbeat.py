@@ -14,6 +14,11 @@ from typing import Final
 from cratepy import limits
 from cratepy.support.records import dataclass
 
+#: A process hangs after this long without a heartbeat, not counting the time in which it waited for the machine.
+PROCESS_HUNG_S: Final = 15.0
+#: A process hangs after this long without a heartbeat for any reason, also before and after its event loop runs.
+PROCESS_SILENT_MAX_S: Final = 300.0
+
 _NO_EVENT_LOOP: Final = 0
 
 
@@ -72,7 +77,7 @@ class HangDetector:
 
     @property
     def is_hung(self) -> bool:
-        return self._unexplained_s >= limits.PROCESS_HUNG_S or self.silent_s >= limits.PROCESS_SILENT_MAX_S
+        return self._unexplained_s >= PROCESS_HUNG_S or self.silent_s >= PROCESS_SILENT_MAX_S
 
     def observe_heartbeat(self, count: int) -> bool:
         """Take the heartbeat's count, and return True if it has changed. Otherwise call :meth:`observe_silence`."""

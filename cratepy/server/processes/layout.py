@@ -15,6 +15,10 @@ from cratepy import limits
 from cratepy.model.settings.node_settings import ConfigError
 from cratepy.runtime import portability
 
+#: The most processes of one machine, and the memory that ``--processes auto`` leaves to each.
+PROCESSES_MAX: Final = 64
+AUTO_PROCESS_MEMORY_BYTES: Final = 2_048 * limits.MIB
+
 _DIRECTORY: Final = "processes"
 #: A directory gets this suffix before it is deleted, so that no node ever starts on half of its files.
 _REMOVED: Final = ".removed"
@@ -26,9 +30,9 @@ def choose_process_count(wanted: str, *, processors: int, memory_bytes: int) -> 
     Raise ConfigError if the value is invalid or would leave each process too little memory.
     """
     if wanted == "auto":
-        return max(1, min(processors, memory_bytes // limits.AUTO_PROCESS_MEMORY_BYTES, limits.PROCESSES_MAX))
-    if not re.fullmatch(r"[0-9]{1,9}", wanted) or not 1 <= int(wanted) <= limits.PROCESSES_MAX:
-        raise ConfigError(f"--processes must be auto or a number from 1 to {limits.PROCESSES_MAX}, got [{wanted}]")
+        return max(1, min(processors, memory_bytes // AUTO_PROCESS_MEMORY_BYTES, PROCESSES_MAX))
+    if not re.fullmatch(r"[0-9]{1,9}", wanted) or not 1 <= int(wanted) <= PROCESSES_MAX:
+        raise ConfigError(f"--processes must be auto or a number from 1 to {PROCESSES_MAX}, got [{wanted}]")
     count = int(wanted)
     if count > 1 and memory_bytes // count < limits.NODE_MEMORY_BYTES_MIN:
         raise ConfigError(

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
-from cratepy import limits
 from cratepy.protocols.node.capabilities import Capability
+
+#: How long a node of an earlier version still counts after it has left, because it may come back without an upgrade.
+OLDER_NODE_ABSENCE_S: Final = 600.0
 
 
 class OlderNodes:
@@ -27,8 +30,6 @@ class OlderNodes:
             elif level is not None:
                 self._last_seen_s[node_id] = now_s
         self._last_seen_s = {
-            node_id: seen_s
-            for node_id, seen_s in self._last_seen_s.items()
-            if now_s - seen_s < limits.OLDER_NODE_ABSENCE_S
+            node_id: seen_s for node_id, seen_s in self._last_seen_s.items() if now_s - seen_s < OLDER_NODE_ABSENCE_S
         }
         return not self.exist and None not in levels.values()

@@ -6,6 +6,7 @@ import logging
 import math
 from collections.abc import Collection
 from pathlib import Path
+from typing import Final
 
 import trio
 
@@ -19,6 +20,14 @@ from cratepy.server.processes.older_nodes import OlderNodes
 from cratepy.server.processes.supervisor import Assignment, FirstProcess, Report
 
 log = logging.getLogger(__name__)
+
+#: How long a starting process keeps clients waiting until the other processes of its machine have joined.
+PROCESSES_JOIN_S: Final = 15.0
+#: How often process 0 looks at the versions of the other nodes while new processes wait for their upgrade.
+UPGRADE_POLL_S: Final = 0.2
+#: How often a surplus process checks whether its shards have moved, and how often it logs that they have not.
+SURPLUS_POLL_S: Final = 0.5
+SURPLUS_LOG_INTERVAL_S: Final = 60.0
 
 
 class SupervisedProcess:
@@ -64,7 +73,7 @@ class SupervisedProcess:
                     "%d more processes start when all nodes are upgraded: earlier versions take each for a machine",
                     self.assignment.held_back,
                 )
-            await trio.sleep(limits.UPGRADE_POLL_S)
+            await trio.sleep(UPGRADE_POLL_S)
         self.report(Report.MAY_GROW)
 
     async def wait_for_all_processes(self) -> None:
@@ -79,9 +88,9 @@ class SupervisedProcess:
             missing = assignment.held_back if self._is_mixed or assignment.number else 0
             return len(find_machine_nodes(state, machine_id)) >= assignment.total - missing
 
-        with trio.move_on_after(limits.PROCESSES_JOIN_S):
+        with trio.move_on_after(PROCESSES_JOIN_S):
             while not have_joined(self._cluster.state):
-                with trio.move_on_after(limits.UPGRADE_POLL_S):
+                with trio.move_on_after(UPGRADE_POLL_S):
                     await self._cluster.wait_for(have_joined, timeout_s=math.inf)
 
     async def wait_for_permission_to_exit(self) -> None:
@@ -95,9 +104,9 @@ class SupervisedProcess:
         next_log_s = trio.current_time()
         while (reason := await trio.to_thread.run_sync(self._find_reason_to_stay)) is not None:
             if trio.current_time() >= next_log_s:
-                next_log_s = trio.current_time() + limits.SURPLUS_LOG_INTERVAL_S
+                next_log_s = trio.current_time() + SURPLUS_LOG_INTERVAL_S
                 log.info("this process is surplus, and runs until its shards have moved: %s", reason)
-            await trio.sleep(limits.SURPLUS_POLL_S)
+            await trio.sleep(SURPLUS_POLL_S)
         self._is_handed_over = True
 
     def report_closed(self) -> None:

@@ -41,6 +41,17 @@ from cratepy.server.processes.systemd import ServiceManager
 from cratepy.support.records import dataclass
 
 log = logging.getLogger("cratepy.supervisor")
+
+#: The first and the longest delay before a supervisor restarts a process, and the running time that resets the delay.
+PROCESS_RESTART_FIRST_S: Final = 0.1
+PROCESS_RESTART_MAX_S: Final = 30.0
+PROCESS_STABLE_S: Final = 30.0
+#: How long the processes of a machine may take to stop before their supervisor kills them.
+PROCESSES_STOP_S: Final = 50.0
+#: How long a hung process has to print its stacks before it is killed.
+PROCESS_STACK_DUMP_S: Final = 2.0
+#: How much of that time its event loop has to print its own stack, before those of all threads follow.
+PROCESS_OWN_STACK_S: Final = 0.25
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 #: Makes the thread that receives it print its own stack.
 _OWN_STACK_SIGNAL: Final = signal.SIGUSR1
@@ -110,9 +121,9 @@ class Assignment:
 
 def get_restart_delay(previous_s: float, ran_s: float) -> float:
     """Return how long to wait before a restart. The delay doubles, up to a limit, while the process keeps dying."""
-    if ran_s >= limits.PROCESS_STABLE_S:
-        return limits.PROCESS_RESTART_FIRST_S
-    return min(max(2 * previous_s, limits.PROCESS_RESTART_FIRST_S), limits.PROCESS_RESTART_MAX_S)
+    if ran_s >= PROCESS_STABLE_S:
+        return PROCESS_RESTART_FIRST_S
+    return min(max(2 * previous_s, PROCESS_RESTART_FIRST_S), PROCESS_RESTART_MAX_S)
 
 
 @dataclass(slots=True)
@@ -300,7 +311,7 @@ class Supervisor:
         assert pid is not None
         log.error("process %d has hung for %d s, so it is ended; the stacks of its threads follow", number, silent_s)
         now_s = self._clock.monotonic()
-        running.dump_s, running.kill_s = now_s + limits.PROCESS_OWN_STACK_S, now_s + limits.PROCESS_STACK_DUMP_S
+        running.dump_s, running.kill_s = now_s + PROCESS_OWN_STACK_S, now_s + PROCESS_STACK_DUMP_S
         with contextlib.suppress(ProcessLookupError):
             # Reading the frames of another thread can crash while it runs, so the event loop prints its own first.
             _signal_main_thread(pid, _OWN_STACK_SIGNAL)
@@ -365,7 +376,7 @@ class Supervisor:
     def _stop_all(self) -> None:
         if not self._is_stopping:
             self._is_stopping = True
-            self._kill_s = self._clock.monotonic() + limits.PROCESSES_STOP_S
+            self._kill_s = self._clock.monotonic() + PROCESSES_STOP_S
             for running in self._list_running():
                 running.process.terminate()
 

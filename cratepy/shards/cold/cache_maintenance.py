@@ -5,7 +5,7 @@ that are no longer cold.
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -22,6 +22,9 @@ from cratepy.shards.snapshots.creation import other_than
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
     from cratepy.storage.store import ShardStore
+
+#: How often the cache yields to the watermarks.
+COLD_SWEEP_S: Final = 0.5
 
 
 class CacheMaintenance:
@@ -69,7 +72,7 @@ class CacheMaintenance:
         cache.configured_bytes = _read_cache_size(self._cluster.state)
         await self._workers.run_file_io(cache.sweep)
         if cache.file_bytes or cache.memory_bytes or self._has_cold_partitions(self._cluster.state):
-            return Pause(limits.COLD_SWEEP_S)
+            return Pause(COLD_SWEEP_S)
         return until_state(self._cluster, self._has_cold_partitions)
 
     def _has_cold_partitions(self, state: ClusterState) -> bool:

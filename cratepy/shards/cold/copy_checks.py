@@ -21,7 +21,7 @@ import logging
 import math
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 from msgspec.structs import replace
@@ -49,6 +49,9 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
+
+#: The earlier masters whose stamps a cluster still recognizes as its own.
+COLD_STAMP_WRITERS_MAX: Final = 32
 
 _R = TypeVar("_R")
 
@@ -173,7 +176,7 @@ class CopyChecks:
             has_waited = trio.current_time() - progress.unbroken_since >= needed_s
             is_known = self._is_known(key) or (confirmations >= limits.COLD_COPY_CHECKS and has_waited)
             stamp = Stamp(progress.writer, last.number + 1)
-            writers = {*list(owner.stamps)[-limits.COLD_STAMP_WRITERS_MAX :], (found or last).writer}
+            writers = {*list(owner.stamps)[-COLD_STAMP_WRITERS_MAX:], (found or last).writer}
             stamps = {writer: number for writer, number in owner.stamps.items() if writer in writers}
             changed = replace(
                 self._confirm(owner) if is_known else owner,

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Collection, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -34,6 +34,9 @@ from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+
+#: RELEASE LOST CLUSTER leaves files that no roster names until they are this old, as a new cluster may be writing them.
+COLD_UNCLAIMED_AGE_S: Final = 600.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,7 +103,7 @@ async def release_lost_cluster(
     in_use = {*_list_holders(cluster.state), *_merge_rosters(remaining)}
     unclaimed = {holder: held for holder, held in holdings.items() if holder not in released and holder not in in_use}
     if not remaining:
-        oldest_s = now_s - limits.COLD_UNCLAIMED_AGE_S
+        oldest_s = now_s - COLD_UNCLAIMED_AGE_S
         released |= {holder: held.cold_id for holder, held in unclaimed.items() if held.written_s < oldest_s}
     released = {holder: cold_id for holder, cold_id in released.items() if holder not in in_use}
     warnings = []

@@ -1,6 +1,6 @@
 """Reads the files of cold partitions regularly, so that damage is found while a backup can still repair it.
 
-The node that serves a partition's first shard scrubs all of it, one file at a time and at ``limits.SCRUB_BYTES_PER_S``.
+The node that serves a partition's first shard scrubs all of it, one file at a time and at ``SCRUB_BYTES_PER_S``.
 There are two depths, because a cloud bills every byte that is read:
 
 - Every ``cluster.cold.scrub_interval``, all files are read and compared with their checksums. The cluster state has the
@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import math
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
 from cratepy.cluster.service import until_state
@@ -31,6 +31,10 @@ from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+
+#: The default of ``cluster.cold.scrub_interval``, and how often a node looks for a scrub that is due.
+COLD_SCRUB_MS: Final = 7 * 86_400_000
+COLD_SCRUB_LOOK_S: Final = 10.0
 
 
 @dataclass(slots=True)
@@ -71,7 +75,7 @@ class ColdScrubber:
         cold = min(tiers, key=lambda cold: self._find_due_time(cold, interval_s))
         if (wait_s := self._find_due_time(cold, interval_s) - now) > 0:
             return until_state(
-                self._cluster, lambda new: _read_interval_s(new) != interval_s, min(wait_s, limits.COLD_SCRUB_LOOK_S)
+                self._cluster, lambda new: _read_interval_s(new) != interval_s, min(wait_s, COLD_SCRUB_LOOK_S)
             )
         visits = self._visits[cold.holder]
         scrub = partial(self._scrub, cold, reads_all=self._compute_read_wait_s(cold, interval_s) <= 0)
@@ -114,4 +118,4 @@ class ColdScrubber:
 
 def _read_interval_s(state: ClusterState) -> float:
     given = state.setting(SCRUB_INTERVAL)
-    return float(limits.COLD_SCRUB_MS if given is None else given) / 1000 or math.inf
+    return float(COLD_SCRUB_MS if given is None else given) / 1000 or math.inf

@@ -13,7 +13,7 @@ import logging
 import math
 from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 from msgspec.structs import replace
@@ -44,6 +44,12 @@ if TYPE_CHECKING:
     from cratepy.storage.store import ShardStore
 
 logger = logging.getLogger(__name__)
+
+#: The shards that a node moves at a time, the failures in a row before it reports one, and the pauses between them.
+COLD_MOVES_MAX: Final = 2
+COLD_MOVE_ATTEMPTS: Final = 3
+COLD_MOVE_RETRY_S: Final = 0.5
+COLD_MOVE_RETRY_MAX_S: Final = 30.0
 
 
 class _Transfer(NamedTuple):
@@ -78,7 +84,7 @@ class ShardTransfers:
         self._findings = TableFindings(self._list_transfers)
         self._running: dict[_Transfer, trio.CancelScope] = {}
         #: Somebody is usually waiting for a download, so those do not queue behind a policy's uploads.
-        self._places = {is_upload: trio.CapacityLimiter(limits.COLD_MOVES_MAX) for is_upload in (False, True)}
+        self._places = {is_upload: trio.CapacityLimiter(COLD_MOVES_MAX) for is_upload in (False, True)}
         self._compaction = trio.CapacityLimiter(1)
 
     async def run(self) -> None:
@@ -118,11 +124,11 @@ class ShardTransfers:
                 async with self._places[transfer.is_upload]:
                     has_begun = True
                     error = await tasks.try_once(Task.COLD_TRANSFER, partial(self._transfer, transfer), subject)
-                if error is not None and attempt >= limits.COLD_MOVE_ATTEMPTS:
+                if error is not None and attempt >= COLD_MOVE_ATTEMPTS:
                     problem = describe_error(error)[: limits.RECORDED_ERROR_CHARS_MAX]
                     with contextlib.suppress(CrateError):
                         await self._cluster.submit(replace(_make_report(transfer), problem=problem))
-                await trio.sleep(min(limits.COLD_MOVE_RETRY_S * attempt, limits.COLD_MOVE_RETRY_MAX_S))
+                await trio.sleep(min(COLD_MOVE_RETRY_S * attempt, COLD_MOVE_RETRY_MAX_S))
         if transfer.is_upload and has_begun:
             await tasks.complete(Task.COLD_TRANSFER, partial(self._remove_leftovers, transfer), subject)
 

@@ -8,13 +8,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from math import inf
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from weakref import WeakKeyDictionary, WeakSet
 
 from cratepy import limits
 
 if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
+
+#: A partition whose rows have become old is merged as soon as it has not been written for this long.
+SHARD_INACTIVE_OLD_S: Final = 10.0
 
 
 class PartitionAges:
@@ -48,7 +51,7 @@ class PartitionAges:
                 since_s, is_reported = unwritten_s(shard), own_ms - limits.RUN_OLD_MS < self._reported.get(shard, -inf)
                 if is_reported or (since_s is None and not shard.has_runs_to_join):
                     continue
-                is_quiet = since_s is None or since_s >= limits.SHARD_INACTIVE_OLD_S
+                is_quiet = since_s is None or since_s >= SHARD_INACTIVE_OLD_S
                 if is_quiet and own_ms <= newest_ms - limits.RUN_OLD_MS:
                     self._reported[shard] = own_ms
                     aged.append(shard)

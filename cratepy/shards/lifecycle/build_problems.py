@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.clock import Clock
 from cratepy.storage.core.build_attempts import BuildProblem
@@ -21,6 +20,12 @@ from cratepy.storage.core.build_attempts import BuildProblem
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
     from cratepy.storage.shard import Shard
+
+#: The copies that cannot build a segment, and that a node reports to the others.
+BUILD_PROBLEMS_REPORTED_MAX: Final = 1_000
+#: How often a node repeats that report, and how long the others keep one that is not repeated.
+BUILD_PROBLEMS_REPEAT_S: Final = 2.0
+BUILD_PROBLEMS_KEPT_S: Final = 15.0
 
 BUILD_PROBLEMS: Final = "shard/build_problems"
 
@@ -57,7 +62,7 @@ class BuildProblems:
 
     def list_all(self) -> list[CopyProblem]:
         """Return the problems that the nodes have reported lately."""
-        oldest = self._clock.monotonic() - limits.BUILD_PROBLEMS_KEPT_S
+        oldest = self._clock.monotonic() - BUILD_PROBLEMS_KEPT_S
         return [problem for problems, at in self._reports.values() if at >= oldest for problem in problems]
 
     def update(self, shards: Sequence[Shard]) -> None:
@@ -74,9 +79,7 @@ class BuildProblems:
             for shard in shards
             for problem in shard.build_problems
         )
-        self._publish(
-            tuple(sorted(found, key=lambda problem: not problem.is_full)[: limits.BUILD_PROBLEMS_REPORTED_MAX])
-        )
+        self._publish(tuple(sorted(found, key=lambda problem: not problem.is_full)[:BUILD_PROBLEMS_REPORTED_MAX]))
         full = {
             (problem.table_uuid, problem.shard)
             for problem in self.list_all()
@@ -89,7 +92,7 @@ class BuildProblems:
         """Send this node's problems to all nodes if they have changed or are due to be repeated."""
         transport, node_id, now = self._cluster.transport, self._cluster.node_id, self._clock.monotonic()
         sent, sent_at = self._reports.get(node_id, ((), now))
-        if problems != sent or now - sent_at >= limits.BUILD_PROBLEMS_REPEAT_S:
+        if problems != sent or now - sent_at >= BUILD_PROBLEMS_REPEAT_S:
             report = ProblemReport(problems)
             self._on_report(node_id, report)
             for peer in self._cluster.state.nodes:

@@ -28,6 +28,9 @@ from cratepy.storage.shard import Shard
 from cratepy.types.data_types import DATE
 from cratepy.types.temporal import TICKS_PER_DAY
 
+#: Blocks whose sketches are merged for one column.
+SKETCHES_MAX: Final = 512
+
 _T = TypeVar("_T")
 _FLAG_VALUES_MAX: Final = 4
 #: A sketch estimate above this fraction of the maximum possible is treated as the maximum. The margin is two standard
@@ -119,9 +122,7 @@ def _estimate_distinct_from_sketches(
     The count is extrapolated to the whole table: the fewer repeats the sample has, the more new values the other rows
     add. A column that looks unique gets infinity.
     """
-    blocks = _sample(
-        [block for segment in segments for block in _sample(segment.blocks, limits.SKETCHES_MAX)], limits.SKETCHES_MAX
-    )
+    blocks = _sample([block for segment in segments for block in _sample(segment.blocks, SKETCHES_MAX)], SKETCHES_MAX)
     pieces = [(piece, block.row_count) for block in blocks if (piece := block.chunk_metadata(source)) and piece.sketch]
     rows = sum(count for _, count in pieces)
     if 2 * rows <= sum(block.row_count for block in blocks):

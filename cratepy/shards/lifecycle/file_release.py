@@ -10,13 +10,18 @@ It only ever drops references, and never unmaps a file, so it cannot harm a read
 from __future__ import annotations
 
 import gc
+from typing import Final
 
 import trio
 
-from cratepy import limits
 from cratepy.runtime.background import Task, TaskSupervisor
 from cratepy.runtime.clock import Clock
 from cratepy.storage.store import ShardStore
+
+#: How often a node drops what keeps deleted files mapped, if there are any.
+FILE_RELEASE_INTERVAL_S: Final = 5.0
+#: A deleted file that stays in use for this long starts a full garbage collection. None follows any sooner.
+FILE_CYCLE_CHECK_S: Final = 300.0
 
 
 class FileReleaser:
@@ -30,7 +35,7 @@ class FileReleaser:
 
     async def run(self) -> None:
         """Release files at a fixed interval, until cancelled."""
-        await self._tasks.run_every(Task.FILE_RELEASE, limits.FILE_RELEASE_INTERVAL_S, self.release)
+        await self._tasks.run_every(Task.FILE_RELEASE, FILE_RELEASE_INTERVAL_S, self.release)
 
     async def release(self) -> None:
         """Run one round."""
@@ -40,7 +45,7 @@ class FileReleaser:
     def _release(self) -> None:
         self._store.release_deleted_files()
         now = self._clock.monotonic()
-        if now - self._checked_at < limits.FILE_CYCLE_CHECK_S:
+        if now - self._checked_at < FILE_CYCLE_CHECK_S:
             return
         # A file that stays for minutes belongs to an open cursor, a long query, or a reference cycle. No cycle is
         # known, but a library may make one, and only the collector can tell it from a reader.

@@ -20,7 +20,7 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -44,7 +44,10 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-
+#: A node reports opened shard copies to the master when it has no more to open or after this delay, and reports at most
+#: this many in one request.
+SHARD_REPORT_GATHER_S: Final = 0.02
+SHARD_REPORT_COPIES_MAX: Final = 1_000
 #: Downloads a copy from a snapshot. Raises StaleRouting if it is no longer wanted, and CrateError or OSError if that
 #: fails.
 FetchCopy = Callable[[TableDefinition, Assignment], Awaitable[None]]
@@ -292,14 +295,14 @@ class ShardLifecycle:
 
     async def _report_started(self, nursery: trio.Nursery) -> Pause:
         """Report the opened copies to the master in batches, after a brief wait for those that are being opened."""
-        with trio.move_on_after(limits.SHARD_REPORT_GATHER_S):
+        with trio.move_on_after(SHARD_REPORT_GATHER_S):
             while self._ready and self._open_queue.pending:
                 self._has_opened = trio.Event()
                 await self._has_opened.wait()
         self._is_ready = trio.Event()
         ready, self._ready = self._ready, []
-        for start in range(0, len(ready), limits.SHARD_REPORT_COPIES_MAX):
-            batch = ready[start : start + limits.SHARD_REPORT_COPIES_MAX]
+        for start in range(0, len(ready), SHARD_REPORT_COPIES_MAX):
+            batch = ready[start : start + SHARD_REPORT_COPIES_MAX]
             self._start(nursery, _describe(batch[0]), partial(self._submit_started, batch))
         return Pause(until=self._is_ready.wait)
 

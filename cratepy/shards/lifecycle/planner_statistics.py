@@ -30,6 +30,17 @@ if TYPE_CHECKING:
     from cratepy.storage.shard import Shard
     from cratepy.storage.store import ShardStore
 
+#: Columns whose statistics a node requests from other nodes at once.
+REMOTE_STATISTICS_COLUMNS_MAX: Final = 256
+#: Columns whose statistics from other nodes a node keeps.
+REMOTE_STATISTICS_KEPT_MAX: Final = 16_384
+#: How long a statement waits for statistics from another node before it runs without them.
+REMOTE_STATISTICS_WAIT_S: Final = 0.25
+#: Statistics from another node are requested again when a plan uses them after this time.
+REMOTE_STATISTICS_AGE_S: Final = 60.0
+#: The pause before statistics are requested again in the background.
+REMOTE_STATISTICS_DELAY_S: Final = 1.0
+
 COLUMN_STATISTICS: Final = "rows/column_statistics"
 
 #: A table's uuid, and the name under which one of its columns is stored.
@@ -61,7 +72,7 @@ class PlannerStatistics:
         self._clock = clock
         #: The last answer for each column and the time of the last request.
         self._fetched: Cache[_ColumnKey, tuple[ColumnStatistics | None, float]] = Cache(
-            CacheName.REMOTE_STATISTICS, limits.REMOTE_STATISTICS_KEPT_MAX, is_by_table=True
+            CacheName.REMOTE_STATISTICS, REMOTE_STATISTICS_KEPT_MAX, is_by_table=True
         )
         #: The columns that a plan needed and that were never requested.
         self._missing: set[_ColumnKey] = set()
@@ -78,7 +89,7 @@ class PlannerStatistics:
         if (fetched := self._fetched.get(key)) is None:
             _add_within_limit(self._missing, [key])
             return None
-        if self._clock.monotonic() - fetched[1] > limits.REMOTE_STATISTICS_AGE_S:
+        if self._clock.monotonic() - fetched[1] > REMOTE_STATISTICS_AGE_S:
             _add_within_limit(self._outdated, [key])
         return fetched[0]
 
@@ -87,7 +98,7 @@ class PlannerStatistics:
         has_arrived = False
         if self._missing:
             columns, self._missing = self._missing.copy(), set()
-            has_arrived = await self._fetch(columns, limits.REMOTE_STATISTICS_WAIT_S)
+            has_arrived = await self._fetch(columns, REMOTE_STATISTICS_WAIT_S)
             # A slow node gets more time, and idle shards will have been opened by the statement itself.
             _add_within_limit(self._outdated, [key for key in columns if self._get_fetched(key) is None])
         if self._outdated:
@@ -101,7 +112,7 @@ class PlannerStatistics:
 
     async def _renew_outdated(self) -> Pause:
         if self._has_outdated.is_set():
-            await trio.sleep(limits.REMOTE_STATISTICS_DELAY_S)
+            await trio.sleep(REMOTE_STATISTICS_DELAY_S)
             columns, self._outdated, self._has_outdated = self._outdated.copy(), set(), trio.Event()
             await self._fetch(columns, limits.REQUEST_TIMEOUT_S)
         return Pause(until=self._has_outdated.wait)
@@ -168,4 +179,4 @@ class PlannerStatistics:
 
 def _add_within_limit(wanted: set[_ColumnKey], columns: list[_ColumnKey]) -> None:
     """Add as many columns to a set of wanted ones as one request may have."""
-    wanted.update(columns[: max(0, limits.REMOTE_STATISTICS_COLUMNS_MAX - len(wanted))])
+    wanted.update(columns[: max(0, REMOTE_STATISTICS_COLUMNS_MAX - len(wanted))])

@@ -5,24 +5,24 @@ store's committer. A node without writes only does an in-memory check once a sec
 general/refresh, sql/statements/create-table "WITH"):
 
 - ``refresh_interval`` (1,000 ms): refresh this often if something was written; 0 or less means never. If the table does
-  not set it, a shard that was not searched for ``limits.SEARCH_IDLE_S`` is left alone, and the next search refreshes it
+  not set it, a shard that was not searched for ``SEARCH_IDLE_S`` is left alone, and the next search refreshes it
   first. So is one with a text index that has never been searched. Replicas are refreshed when their primary was, so
   that queries see the same rows on every copy.
 - A shard above its quota of the write buffer builds a segment in any case. The quotas shrink when further shards open,
   so this also happens to shards that are no longer written. With so many shards that their least quotas add up to too
   much, the largest buffers are built.
 - A shard whose head of series is full is flushed.
-- Lines of logs become a segment ``limits.UNINDEXED_LINES_S`` after there are enough of them.
+- Lines of logs become a segment ``UNINDEXED_LINES_S`` after there are enough of them.
 - ``translog.flush_threshold_size`` (512 MB): flush above this size, even if refreshing is off. A shard without writes
-  for ``limits.SHARD_INACTIVE_S`` is flushed so that a restart has little to replay. A shard whose write found the disk
+  for ``SHARD_INACTIVE_S`` is flushed so that a restart has little to replay. A shard whose write found the disk
   full is flushed to free its translog's space.
 - ``translog.sync_interval`` (5 s): writes with ``translog.durability`` ASYNC are made durable this often.
 - Small and large merges have one thread each. Small merges run as they come. Large ones run one at a time and are
-  throttled to ``limits.MERGE_BYTES_PER_S``, unless a shard has so many segments that reads suffer. The small segments
-  of a shard without writes for ``limits.SHARD_INACTIVE_S`` are merged however few they are.
+  throttled to ``MERGE_BYTES_PER_S``, unless a shard has so many segments that reads suffer. The small segments
+  of a shard without writes for ``SHARD_INACTIVE_S`` are merged however few they are.
 - A partition learns from the others that all its rows are old. It is then merged once more, even if it is idle.
 - A shard that has no such work left and is not used for that time again becomes idle, and is not looked at until it is
-  used. Both times are shorter while the node has more than ``limits.ACTIVE_SHARDS_SOFT_MAX`` active shards.
+  used. Both times are shorter while the node has more than ``ACTIVE_SHARDS_SOFT_MAX`` active shards.
 """
 
 from __future__ import annotations
@@ -54,6 +54,14 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+#: Setting ``refresh_interval``; CrateDB's default.
+REFRESH_INTERVAL_MS: Final = 1_000
+#: Setting ``translog.sync_interval``; CrateDB's default.
+TRANSLOG_SYNC_INTERVAL_MS: Final = 5_000
+#: A shard that has had no write for this long is flushed; Elasticsearch's ``indices.memory.shard_inactive_time``.
+SHARD_INACTIVE_S: Final = 300.0
+#: Buffered lines of logs that are enough for a segment wait this long for more, which gives a bulk load large segments.
+UNINDEXED_LINES_S: Final = 5.0
 #: The shortest and the longest interval between two checks.
 _TICK_S_MIN: Final = 0.05
 _TICK_S_MAX: Final = 1.0
@@ -74,7 +82,7 @@ def duration_ms(settings: Mapping[str, SettingValue], name: str, default: float)
 
 def refresh_interval_ms(settings: Mapping[str, SettingValue]) -> float:
     """Return the table's ``refresh_interval`` in milliseconds. Zero or less means that periodic refresh is off."""
-    return duration_ms(settings, "refresh_interval", limits.REFRESH_INTERVAL_MS)
+    return duration_ms(settings, "refresh_interval", REFRESH_INTERVAL_MS)
 
 
 @dataclass(slots=True)
@@ -132,7 +140,7 @@ class Schedule:
         due = DueWork()
         wait_s = _TICK_S_MAX
         is_crowded = len(shards) > limits.ACTIVE_SHARDS_SOFT_MAX
-        inactive_s = min(limits.SHARD_INACTIVE_S, limits.SHARD_INACTIVE_CROWDED_S if is_crowded else math.inf)
+        inactive_s = min(SHARD_INACTIVE_S, limits.SHARD_INACTIVE_CROWDED_S if is_crowded else math.inf)
         known, self._seen = self._seen, {}
         for shard in shards:
             if shard.failure is not None or shard.is_closed:
@@ -203,14 +211,14 @@ class Schedule:
                 due.merge_leftovers.append(shard)
         if shard.wants_merge and not shard.is_maintenance_deferred:
             due.merge.append(shard)
-        sync_s = duration_ms(settings, "translog.sync_interval", limits.TRANSLOG_SYNC_INTERVAL_MS) / 1000
+        sync_s = duration_ms(settings, "translog.sync_interval", TRANSLOG_SYNC_INTERVAL_MS) / 1000
         if shard.synced_position >= shard.position:
             seen.synced_at = now
         elif now - seen.synced_at >= sync_s:
             seen.synced_at = now
             due.sync.append(shard)
         seen.has_lines_since = min(seen.has_lines_since, now) if shard.has_lines_to_index else math.inf
-        are_lines_due = now - seen.has_lines_since >= limits.UNINDEXED_LINES_S
+        are_lines_due = now - seen.has_lines_since >= UNINDEXED_LINES_S
         is_awaited = shard.needs_refresh and shard.was_searched_recently
         if not shard.is_maintenance_deferred:
             if (shard.wants_segment or are_lines_due) and not shard.is_build_deferred:

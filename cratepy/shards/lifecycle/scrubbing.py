@@ -1,5 +1,5 @@
 """Periodically rereads the files of every local shard copy to detect corruption, one file at a time and at
-``limits.SCRUB_BYTES_PER_S``.
+``SCRUB_BYTES_PER_S``.
 
 A copy whose files changed on disk is marked failed, and the refresh loop reports it to the master like any other
 failure. Nothing waits for a scrub.

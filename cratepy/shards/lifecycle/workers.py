@@ -25,6 +25,17 @@ from cratepy.runtime.loop_priority import give_way
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.types.memory_checks import NODE_MEMORY
 
+#: Threads of a node for files: opening, refreshing and flushing shards, spilling.
+FILE_THREADS_MAX: Final = 4
+#: How long work waits at most after it has offered its compute thread to others.
+TURN_PAUSE_S_MAX: Final = 1.0
+#: Beyond this share of the node's memory, a user's computations are not interrupted for more of that user's.
+OVERTAKING_MEMORY_SHARE: Final = 0.5
+#: The compute threads that may be added in place of those that wait for a repository.
+COLD_WAITING_THREADS_MAX: Final = 64
+#: How long a refresh pauses before each use of a compute thread while the statements of clients are using them.
+BACKGROUND_PAUSE_S: Final = 0.01
+
 _R = TypeVar("_R")
 _T = TypeVar("_T")
 _Args = TypeVarTuple("_Args")
@@ -69,7 +80,7 @@ class _Computation:
         with contextlib.suppress(trio.RunFinishedError):
             self._loop.run_sync_soon(self._pause, may_go_on.set)
             # The wait is bounded, because those that have the places may need a lock that this thread holds.
-            if not may_go_on.wait(limits.TURN_PAUSE_S_MAX):
+            if not may_go_on.wait(TURN_PAUSE_S_MAX):
                 self._loop.run_sync_soon(self._lane.resume, self)
         self._since = self._now()
 
@@ -91,7 +102,7 @@ def offer_thread() -> None:
 
 
 def _has_spare_memory() -> bool:
-    return not 0 < NODE_MEMORY.limit_bytes * limits.OVERTAKING_MEMORY_SHARE < machine.private_memory_bytes()
+    return not 0 < NODE_MEMORY.limit_bytes * OVERTAKING_MEMORY_SHARE < machine.private_memory_bytes()
 
 
 class Workers:
@@ -102,7 +113,7 @@ class Workers:
         scheduler: Scheduler | None = None,
         *,
         compute_threads: int | None = None,
-        file_threads: int = limits.FILE_THREADS_MAX,
+        file_threads: int = FILE_THREADS_MAX,
     ) -> None:
         #: The maximum number of concurrent compute threads. Defaults to the processors available to this process.
         self.compute_threads = compute_threads or machine.compute_threads()
@@ -127,7 +138,7 @@ class Workers:
         self._loop = self._loop or trio.lowlevel.current_trio_token()
         is_urgent = not IS_BACKGROUND.get()
         if self._urgent and not is_urgent:
-            await trio.sleep(limits.BACKGROUND_PAUSE_S)
+            await trio.sleep(BACKGROUND_PAUSE_S)
         self._urgent += is_urgent
         try:
             return await _Computation(self._compute).run(function, *args)
@@ -140,7 +151,7 @@ class Workers:
 
         def add(count: int) -> None:
             self._waiting_threads += count
-            extra = min(self._waiting_threads, limits.COLD_WAITING_THREADS_MAX)
+            extra = min(self._waiting_threads, COLD_WAITING_THREADS_MAX)
             self._compute.resize(self.compute_threads + extra)
 
         def post(count: int) -> None:

@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 import trio
@@ -31,6 +31,9 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
     from cratepy.storage.shard import Shard
     from cratepy.storage.store import ShardStore
+
+#: The mirrors of a node poll less often if together they would exceed this rate.
+MIRROR_POLLS_PER_S: Final = 100
 
 
 class LocalMirrors:
@@ -63,7 +66,7 @@ class LocalMirrors:
                 lowest_protocol_level(cluster) >= Capability.EXPIRY_BOUNDARIES
                 and bool(find_rollups_above(cluster.state, name))
             ),
-            poll_s=lambda: max(limits.MIRROR_POLL_S, len(self._running) / limits.MIRROR_POLLS_PER_S),
+            poll_s=lambda: max(limits.MIRROR_POLL_S, len(self._running) / MIRROR_POLLS_PER_S),
         )
 
     async def run(self) -> None:

@@ -10,7 +10,6 @@ from typing import Any, Final, TypeVar
 import asyncpg
 import msgspec
 
-from cratepy import limits
 from cratepy.errors import MissingPrivilege, PublisherUnreachable, RemoteFailed, SubscriptionRefused
 from cratepy.model.cluster.publications import PublishedTables, PublisherAddress
 from cratepy.outbound.database_client import DatabaseAddress, connect
@@ -18,6 +17,10 @@ from cratepy.runtime.loop_thread import LoopThread
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.mirroring.publisher import ListTables
 from cratepy.support.decoders import make_msgpack_decoder
+
+#: The time for connecting to a publisher, and for one request to it.
+PUBLISHER_CONNECT_S: Final = 10.0
+PUBLISHER_REQUEST_S: Final = 60.0
 
 _T = TypeVar("_T")
 _decode_tables: Final = make_msgpack_decoder(PublishedTables | None).decode
@@ -85,7 +88,7 @@ class PublisherClient:
         is_usable = False
         try:
             # Avoid asyncpg's own timeout, which waits for the server to confirm the cancellation.
-            async with asyncio.timeout(limits.PUBLISHER_REQUEST_S):
+            async with asyncio.timeout(PUBLISHER_REQUEST_S):
                 answer: str = await connection.fetchval("READ PUBLICATION $1", request)
             is_usable = not self._is_closed
             return answer
@@ -110,7 +113,7 @@ class PublisherClient:
                     password=address.password,
                     sslmode=address.sslmode,
                 )
-                return await connect(place, self._resolve, timeout_s=limits.PUBLISHER_CONNECT_S)
+                return await connect(place, self._resolve, timeout_s=PUBLISHER_CONNECT_S)
             except (OSError, RemoteFailed, asyncpg.PostgresError):
                 if attempt + 1 == len(address.hosts):
                     raise

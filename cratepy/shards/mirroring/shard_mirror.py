@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
 import pyarrow as pa
@@ -47,6 +47,10 @@ from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DOUBLE, innermost
 
 logger = logging.getLogger(__name__)
+
+#: The first and the longest delay after a mirror's error. A mirror retries for as long as it exists.
+MIRROR_RETRY_FIRST_S: Final = 0.02
+MIRROR_RETRY_MAX_S: Final = 2.0
 replace = msgspec.structs.replace
 
 
@@ -99,7 +103,7 @@ class ShardMirror:
         self.source = source
         self.primary_term = primary_term
         self._scope = trio.CancelScope()
-        self._retry_s = limits.MIRROR_RETRY_FIRST_S
+        self._retry_s = MIRROR_RETRY_FIRST_S
         self._has_stopped = trio.Event()
         self._page_limiter = pages
         self._services = services
@@ -189,11 +193,11 @@ class ShardMirror:
             self._services.request_report()
             return Pause(until=self._woken.wait)
         except Exception as error:
-            self._retry_s = min(2 * self._retry_s, limits.MIRROR_RETRY_MAX_S)
-            is_reported = self._record_problem(error, is_lasting=self._retry_s == limits.MIRROR_RETRY_MAX_S)
+            self._retry_s = min(2 * self._retry_s, MIRROR_RETRY_MAX_S)
+            is_reported = self._record_problem(error, is_lasting=self._retry_s == MIRROR_RETRY_MAX_S)
             is_routine = not is_reported and isinstance(error, CrateError | StaleRouting)
             return Pause(self._retry_s, self._woken.wait, None if is_routine else error)
-        self._retry_s = limits.MIRROR_RETRY_FIRST_S
+        self._retry_s = MIRROR_RETRY_FIRST_S
         is_behind = self.checkpoint.caught_up < self._step
         return Pause(0.0 if has_more else self._retry_s if is_behind else self._services.poll_s(), self._woken.wait)
 

@@ -7,11 +7,10 @@ from __future__ import annotations
 import importlib
 import logging
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from cratepy import limits
 from cratepy.cluster.metadata.replacements import has_replacements
 from cratepy.cluster.service import lowest_protocol_level, until_state
 from cratepy.errors import CrateError, SubscriptionUnknown
@@ -32,6 +31,9 @@ if TYPE_CHECKING:
     from cratepy.shards.mirroring.publisher_client import PublisherClient
 
 logger = logging.getLogger(__name__)
+
+#: How often a subscriber's master polls for new tables, partitions and columns.
+PUBLISHER_WATCH_S: Final = 1.0
 
 
 class Subscriber:
@@ -110,8 +112,8 @@ class Subscriber:
                 applied[term] = await self._sync(subscription, version)
             except Exception as error:
                 await self._record_problem(subscription, describe_error(error))
-                return Pause(limits.PUBLISHER_WATCH_S, error=error)
-            return Pause(limits.PUBLISHER_WATCH_S)
+                return Pause(PUBLISHER_WATCH_S, error=error)
+            return Pause(PUBLISHER_WATCH_S)
 
         with scope:
             subject = f"subscription [{subscription.name}]"

@@ -15,14 +15,17 @@ import itertools
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from typing import Final
 
 import trio
 
-from cratepy import limits
 from cratepy.errors import Condition, CrateError, OutcomeUnknown, ShardFailed
 from cratepy.runtime.future import Future, OnDone, after_all
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
+
+#: After this many turns without a write, the event loop stops looking for syncs to request at the end of each.
+COMMIT_IDLE_TURNS_MAX: Final = 200
 
 
 class Durability:
@@ -180,7 +183,7 @@ class _TurnEnd(trio.abc.Instrument):
         """Make sure that the function is called at the end of this turn."""
         if not self._turns_left:
             trio.lowlevel.add_instrument(self)
-        self._turns_left = limits.COMMIT_IDLE_TURNS_MAX
+        self._turns_left = COMMIT_IDLE_TURNS_MAX
 
     def before_io_wait(self, timeout: float) -> None:
         """Call the function (a hook of trio)."""

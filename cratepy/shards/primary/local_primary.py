@@ -7,9 +7,8 @@ which replicas are in sync, and could acknowledge a write that they lack. The re
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from cratepy import limits
 from cratepy.errors import RequestTimeout
 from cratepy.model.cluster.state import ClusterState, ShardRouting
 
@@ -17,6 +16,9 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
     from cratepy.storage.shard import Shard
     from cratepy.storage.store import ShardStore
+
+#: How long a remote write or key lookup waits for this node to apply the cluster state that makes its copy the primary.
+PRIMARY_STARTED_WAIT_S: Final = 1.0
 
 
 def primary_nowait(
@@ -71,7 +73,7 @@ async def wait_for_primary(
         if known is not None and (known.opening is None or known.opening.allocation_id != allocation_id):
             return None
         try:
-            await cluster.wait_for(is_started, timeout_s=limits.PRIMARY_STARTED_WAIT_S)
+            await cluster.wait_for(is_started, timeout_s=PRIMARY_STARTED_WAIT_S)
         except RequestTimeout:
             return None
         if store.shard(table_uuid, shard) is not copy:

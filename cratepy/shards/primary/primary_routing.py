@@ -5,15 +5,17 @@ none.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from cratepy import limits
 from cratepy.errors import RelationUnknown, RequestTimeout, ShardUnavailable
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState, ShardCopy
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+
+#: How long a read waits for shards that are being opened, which may have a long translog to replay.
+SHARDS_OPENING_WAIT_S: Final = 60.0
 
 
 def primary_of(state: ClusterState, table_uuid: str, shard: int, table: RelationName) -> ShardCopy:
@@ -68,11 +70,11 @@ async def wait_until_opened(
     opened.
 
     Return False if there is no newer state within ``timeout_s``, or if this node is cut off. Shards that are being
-    opened, as after a restart, get ``limits.SHARDS_OPENING_WAIT_S`` instead, and then ShardUnavailable is raised.
+    opened, as after a restart, get ``SHARDS_OPENING_WAIT_S`` instead, and then ShardUnavailable is raised.
     """
     if not any_opening(cluster.state, shards):
         return await wait_for_routing(cluster, lambda state: state.version > version, timeout_s=timeout_s)
-    wait_s = limits.SHARDS_OPENING_WAIT_S
+    wait_s = SHARDS_OPENING_WAIT_S
     if await wait_for_routing(cluster, lambda state: not any_opening(state, shards), timeout_s=wait_s):
         return True
     if cluster.is_cut_off:

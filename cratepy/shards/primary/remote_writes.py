@@ -16,7 +16,7 @@ import logging
 from collections import OrderedDict
 from collections.abc import Awaitable, Sequence
 from functools import partial
-from typing import Literal, TypeVar, cast
+from typing import Final, Literal, TypeVar, cast
 
 import pyarrow as pa
 import trio
@@ -50,6 +50,9 @@ from cratepy.storage.translog.series_references import decode_references
 from cratepy.support.records import dataclass
 
 logger = logging.getLogger(__name__)
+
+#: Up to this many rows of one message from another node, which arrive complete, are written on the event loop.
+WRITE_REMOTE_INLINE_ROWS: Final = 250
 
 _Reply = TypeVar("_Reply")
 #: A batch of references to series takes as long as this many ordinary rows, and one more for so many references.
@@ -131,7 +134,7 @@ class RemoteWrites:
             count = len(write.batch.ids)
             rows += count if write.request.references_schema is None else _BATCH_ROWS + count // _REFERENCES_PER_ROW
             size += len(write.request.rows or b"") + len(write.request.series or b"")
-        if rows > limits.WRITE_REMOTE_INLINE_ROWS or size > limits.WRITE_INLINE_BYTES:
+        if rows > WRITE_REMOTE_INLINE_ROWS or size > limits.WRITE_INLINE_BYTES:
             return False
         # `PrimaryWriter.write_nowait` checks the capacity only now and then, which is enough only for very few rows.
         return rows <= limits.WRITE_INLINE_ROWS or self._primary.has_capacity

@@ -11,11 +11,13 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import trio
 
-from cratepy import limits
 from cratepy.errors import PeerUnavailable, RequestTimeout
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+
+#: How often a change of the schema asks a node whether its earlier writes to the table have ended.
+EARLIER_WRITES_POLL_S: Final = 0.02
 
 EARLIER_WRITES: Final = "table/earlier_writes"
 
@@ -49,7 +51,7 @@ async def wait_for_earlier_writes(cluster: ClusterService, table_uuid: str) -> N
             else:
                 if reply.have_ended:
                     return
-            await trio.sleep(limits.EARLIER_WRITES_POLL_S)
+            await trio.sleep(EARLIER_WRITES_POLL_S)
 
     async with trio.open_nursery() as nursery:
         for node_id in sorted(cluster.state.nodes):

@@ -37,6 +37,9 @@ from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
+#: How long a write waits for the write buffer to shrink, and how often it checks.
+WRITE_BUFFER_WAIT_S: Final = 10.0
+WRITE_BUFFER_POLL_S: Final = 0.02
 #: The number of small writes, or of their bytes, between two checks of the write buffer's size.
 _CHECK_EVERY_WRITES: Final = 64
 _CHECK_EVERY_BYTES: Final = 4 * limits.MIB
@@ -240,7 +243,7 @@ class PrimaryWriter:
             return
         self._building.add(copy.allocation_id)
         try:
-            with trio.move_on_after(limits.WRITE_BUFFER_WAIT_S):
+            with trio.move_on_after(WRITE_BUFFER_WAIT_S):
                 while is_first or _is_far_over_quota(copy):
                     is_first = False
                     await run_in_thread(_build_or_flush, copy, limiter=self._build_limiter, abandon_on_cancel=True)
@@ -259,10 +262,10 @@ class PrimaryWriter:
 
         Raises TooManyRequests after a timeout. A build that hangs on the disk is abandoned at the same timeout.
         """
-        with trio.move_on_after(limits.WRITE_BUFFER_WAIT_S):
+        with trio.move_on_after(WRITE_BUFFER_WAIT_S):
             while self._is_full():
                 await run_in_thread(self._build_largest_buffer, limiter=self._build_limiter, abandon_on_cancel=True)
-                await trio.sleep(limits.WRITE_BUFFER_POLL_S)
+                await trio.sleep(WRITE_BUFFER_POLL_S)
             return
         raise _overload_error("[write_buffer] Rows that wait for a refresh", self._store.buffered_bytes_max)
 
@@ -322,7 +325,7 @@ def _is_far_over_quota(copy: Shard) -> bool:
 def _overload_error(what: str, limit: int) -> TooManyRequests:
     return TooManyRequests(
         f"{what} exceed the limit of [{limit}/{limit // limits.MIB}mb] of the node, or their share of it, since "
-        f"{limits.WRITE_BUFFER_WAIT_S:g}s; nothing was written, try again later"
+        f"{WRITE_BUFFER_WAIT_S:g}s; nothing was written, try again later"
     )
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 from collections import Counter
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -27,6 +27,11 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
+
+#: The pause between two rebalancing checks on the master.
+BALANCE_PAUSE_S: Final = 0.05
+#: The pause after a search for shard moves is at least its duration divided by this.
+BALANCE_TIME_SHARE: Final = 0.5
 
 
 class Balancer:
@@ -47,14 +52,14 @@ class Balancer:
 
         Runs until cancelled.
         """
-        await self._cluster.tasks.repeat(Task.BALANCER, self._run_round, delay_s=limits.BALANCE_PAUSE_S)
+        await self._cluster.tasks.repeat(Task.BALANCER, self._run_round, delay_s=BALANCE_PAUSE_S)
 
     async def _run_round(self) -> Pause:
         state = self._cluster.state
 
         async def wait_for_change() -> None:
             # The search for moves reads every shard, so a large cluster searches less often.
-            await trio.sleep(max(limits.BALANCE_PAUSE_S, self._search_s / limits.BALANCE_TIME_SHARE))
+            await trio.sleep(max(BALANCE_PAUSE_S, self._search_s / BALANCE_TIME_SHARE))
             await self._cluster.wait_for(newer_than(state), timeout_s=float("inf"))
 
         try:

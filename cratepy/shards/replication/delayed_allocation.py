@@ -9,9 +9,8 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from cratepy import limits
 from cratepy.cluster.allocation.shard_copies import is_waiting_for_node
 from cratepy.model.cluster.commands import AllocateDelayed
 from cratepy.model.cluster.state import ClusterState, TableState
@@ -25,6 +24,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+#: The default of ``unassigned.node_left.delayed_timeout`` (CrateDB's), and how often the master checks it.
+NODE_LEFT_DELAY_MS: Final = 60_000
+DELAYED_COPIES_WATCH_S: Final = 0.5
 #: A table's uuid and the id of a departed node that held a replica of one of its shards.
 _Missing = tuple[str, str]
 
@@ -46,7 +48,7 @@ class DelayedAllocator:
 
         Runs until cancelled.
         """
-        await self._cluster.tasks.run_every(Task.DELAYED_ALLOCATION, limits.DELAYED_COPIES_WATCH_S, self._check)
+        await self._cluster.tasks.run_every(Task.DELAYED_ALLOCATION, DELAYED_COPIES_WATCH_S, self._check)
 
     async def _check(self) -> None:
         state, gateway = self._cluster.state, self._cluster.gateway
@@ -85,4 +87,4 @@ def find_awaited_nodes(table: TableState) -> list[str]:
 def _delay_s(state: ClusterState, table_uuid: str) -> float:
     """Return the seconds to wait before reallocating a table's replicas after their node has left."""
     settings = state.tables[table_uuid].definition.settings
-    return duration_ms(settings, "unassigned.node_left.delayed_timeout", limits.NODE_LEFT_DELAY_MS) / 1000
+    return duration_ms(settings, "unassigned.node_left.delayed_timeout", NODE_LEFT_DELAY_MS) / 1000

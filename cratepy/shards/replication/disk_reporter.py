@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 
 import trio
 
-from cratepy import limits
 from cratepy.model.cluster.commands import DiskFilled
 from cratepy.model.cluster.watermarks import LEVELS, levels_reached
 from cratepy.runtime.background import Task
@@ -23,6 +22,14 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+#: How often a node checks its disk usage.
+DISK_WATCH_S: Final = 2.0
+#: Before a node reports a higher watermark, it waits this long for the cold caches of other processes to give their
+#: space back. It waits again while the free space grows, up to this many times.
+DISK_YIELD_WAIT_S: Final = 0.75
+DISK_YIELD_WAITS_MAX: Final = 10
+#: After a node has joined a cluster with cold partitions, it waits this long for the processes that are still starting.
+DISK_YIELD_START_S: Final = 15.0
 #: The levels of a disk, from the emptiest to the fullest.
 _ORDER: Final = ("", *LEVELS)
 
@@ -39,7 +46,7 @@ class DiskReporter:
 
     async def run(self) -> None:
         """Poll the disk usage and report changes of the watermark level, until cancelled."""
-        await self._cluster.tasks.run_every(Task.DISK_WATERMARKS, limits.DISK_WATCH_S, self._check)
+        await self._cluster.tasks.run_every(Task.DISK_WATERMARKS, DISK_WATCH_S, self._check)
 
     async def _check(self) -> None:
         """Report the disk watermark that this node exceeds to the master, if that has changed."""
@@ -48,15 +55,15 @@ class DiskReporter:
             return
         if self._starting_until is None:
             has_cold = any(table.definition.cold is not None for table in state.tables.values())
-            self._starting_until = trio.current_time() + (limits.DISK_YIELD_START_S if has_cold else 0)
+            self._starting_until = trio.current_time() + (DISK_YIELD_START_S if has_cold else 0)
         level, free = await self._measure()
         if self._is_above_reported(level) and trio.current_time() < self._starting_until:
             return
-        for _ in range(limits.DISK_YIELD_WAITS_MAX):
+        for _ in range(DISK_YIELD_WAITS_MAX):
             if not self._is_above_reported(level):
                 break
             # Other processes on this disk may have caches too, and a large file frees its space with a delay.
-            await trio.sleep(limits.DISK_YIELD_WAIT_S)
+            await trio.sleep(DISK_YIELD_WAIT_S)
             free_before = free
             level, free = await self._measure()
             if free <= free_before:

@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from cratepy import limits
 from cratepy.cluster.allocation.shard_copies import lacks_primary
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import CopiesFound, FoundCopy
@@ -30,6 +29,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+#: The shortest pause between two checks whether a shard has lost its primary, so that this node searches its disk.
+FOUND_COPIES_WATCH_S: Final = 0.5
 #: Table uuid, shard number and primary term. The disk is searched once for each.
 _LostPrimary = tuple[str, int, int]
 
@@ -66,7 +67,7 @@ class FoundCopyReporter:
         return state.tables is not self._known and state.master_id is not None
 
     async def _wait_for_change(self) -> None:
-        await trio.sleep(limits.FOUND_COPIES_WATCH_S)
+        await trio.sleep(FOUND_COPIES_WATCH_S)
         await self._cluster.wait_for(self._has_changed, timeout_s=float("inf"))
 
     async def _report(self, state: ClusterState, lost: Mapping[_LostPrimary, ShardRouting]) -> bool:

@@ -55,6 +55,19 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+#: The first and the longest delay between attempts to reach a replica.
+REPLICA_RETRY_FIRST_S: Final = 0.02
+REPLICA_RETRY_MAX_S: Final = 1.0
+#: The average delay after which a replica is sent the global checkpoint when no new operations carry it.
+REPLICA_NEWS_S: Final = 0.05
+#: The same for a table of logs. Its shippers would otherwise cause a second message for nearly every request.
+REPLICA_LOG_NEWS_S: Final = 0.3
+#: Bytes of operations sent to a replica in one frame. A larger operation is sent alone.
+REPLICA_FRAME_BYTES: Final = 1 * limits.MIB
+#: Files of one recovery that are sent concurrently, and the size of one file chunk.
+RECOVERY_FILES_IN_FLIGHT: Final = 4
+RECOVERY_PIECE_BYTES: Final = 2 * limits.MIB
+
 
 _LAST_OPERATION_PAUSES: Final = 50
 
@@ -104,7 +117,7 @@ class ReplicaLink:
         self._recoveries = recoveries
         self._on_complete = on_complete
         self._on_failed = on_failed
-        self._pause_s = limits.REPLICA_RETRY_FIRST_S
+        self._pause_s = REPLICA_RETRY_FIRST_S
         self._wakeup = trio.Event()
         #: True while a message is in flight whose reply is handled by a callback instead of the task.
         self._is_sending = False
@@ -138,7 +151,7 @@ class ReplicaLink:
             self._on_failed(self)
         except Exception as error:  # Writes wait for this link, so it keeps its own short backoff.
             self.problem, bug = f"internal error: {error!r}", error
-        pause_s, self._pause_s = self._pause_s, min(self._pause_s * 2, limits.REPLICA_RETRY_MAX_S)
+        pause_s, self._pause_s = self._pause_s, min(self._pause_s * 2, REPLICA_RETRY_MAX_S)
         return Pause(pause_s, error=bug)
 
     def _record_problem(self, error: Exception) -> None:
@@ -164,11 +177,11 @@ class ReplicaLink:
                 elif complete_at is None:
                     complete_at = self.group.start_tracking(self.allocation_id)
                 elif (pauses := pauses + 1) <= _LAST_OPERATION_PAUSES:
-                    await trio.sleep(limits.REPLICA_RETRY_FIRST_S)  # The last operation is still being logged.
+                    await trio.sleep(REPLICA_RETRY_FIRST_S)  # The last operation is still being logged.
                 else:
                     raise _Interrupted(f"the replica lacks operations up to {complete_at} that are not in the translog")
             await self._send(None, reader, ends_recovery=True)  # The replica serves queries from now on.
-        self._pause_s = limits.REPLICA_RETRY_FIRST_S
+        self._pause_s = REPLICA_RETRY_FIRST_S
         on_caught_up()
         self._on_complete(self)
         await self._stream_operations(reader)
@@ -183,7 +196,7 @@ class ReplicaLink:
         if self._transport.message_version(self.node_id) >= Capability.SERIES_REFERENCES:
             reader.references_after = reader.after
         # A refresh sends the checkpoint at once. Only PromQL, and the first query of an idle copy, depend on the delay.
-        delay_s = limits.REPLICA_LOG_NEWS_S if holds_logs(self.group.shard.definition) else limits.REPLICA_NEWS_S
+        delay_s = REPLICA_LOG_NEWS_S if holds_logs(self.group.shard.definition) else REPLICA_NEWS_S
         while True:
             self._wakeup = trio.Event()
             if self._failure is not None:
@@ -224,7 +237,7 @@ class ReplicaLink:
                 if error is not None:
                     raise error
                 self._handle_reply(request, _check_reply(answer), reader)
-                frame = reader.read_nowait(limits.REPLICA_FRAME_BYTES)
+                frame = reader.read_nowait(REPLICA_FRAME_BYTES)
                 if frame is not None or self._is_visibility_behind:
                     is_sending = self._send_nowait(frame, reader)
                     if not is_sending:
@@ -242,11 +255,11 @@ class ReplicaLink:
     async def _read_next_batch(self, reader: LogReader) -> LogBatch | None:
         """Return the next batch of operations from memory or else from disk, or None if there are no new ones."""
         try:
-            return reader.read_nowait(limits.REPLICA_FRAME_BYTES)
+            return reader.read_nowait(REPLICA_FRAME_BYTES)
         except HistoryTrimmed:
             pass
         try:
-            return await self._workers.run_file_io(reader.read, limits.REPLICA_FRAME_BYTES)
+            return await self._workers.run_file_io(reader.read, REPLICA_FRAME_BYTES)
         except HistoryTrimmed as error:
             raise _Interrupted(f"the replica is too far behind: {error}") from error
 
@@ -352,13 +365,13 @@ class ReplicaLink:
         await run_in_turns(
             reply.wanted,
             lambda name: self._send_file(replica, name, sizes[name]),
-            tasks=limits.RECOVERY_FILES_IN_FLIGHT,
+            tasks=RECOVERY_FILES_IN_FLIGHT,
         )
         await self._request(FINISH_FILE_TRANSFER, FinishFileTransfer(replica))
 
     async def _send_file(self, replica: ReplicaId, name: str, size: int) -> None:
         """Send one of the primary's files to the replica in chunks, under the recovery rate limit."""
-        pieces = self.group.shard.replication.file_chunks(name, limits.RECOVERY_PIECE_BYTES)
+        pieces = self.group.shard.replication.file_chunks(name, RECOVERY_PIECE_BYTES)
         sent = 0
         while sent < size or not size:
             data = await self._workers.run_file_io(next, pieces, b"")

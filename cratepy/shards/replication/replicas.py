@@ -12,7 +12,7 @@ import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import trio
@@ -59,6 +59,10 @@ if TYPE_CHECKING:
     from cratepy.storage.store import ShardStore
 
 logger = logging.getLogger(__name__)
+
+#: A replica writes larger frames to its translog on a worker thread; and the number of such threads.
+REPLICA_INLINE_BYTES: Final = 16 * limits.KIB
+REPLICA_THREADS_MAX: Final = 4
 
 _LOST = Reply("lost")
 #: A large record holds arrays. It takes as long to log as this many bytes of single rows, and little more for its size.
@@ -108,7 +112,7 @@ class ReplicaHost:
         self._readers = readers
         self._durability = durability
         self._clock = clock
-        self._threads = trio.CapacityLimiter(limits.REPLICA_THREADS_MAX)
+        self._threads = trio.CapacityLimiter(REPLICA_THREADS_MAX)
         #: A lock for each shard whose replica is handling a message.
         self._locks: dict[tuple[str, int], trio.Lock] = {}
         self._incoming: dict[tuple[str, int], tuple[str, IncomingCopy]] = {}
@@ -452,7 +456,7 @@ def _is_quick(copy: Shard, frame: LogBatch | None) -> bool:
         return True
     sizes = map(uncompressed_record_size, frame.records)
     weight = sum(min(size, _RECORD_BYTES + size // _ARRAY_BYTES_PER_BYTE) for size in sizes)
-    return not copy.is_idle and weight <= limits.REPLICA_INLINE_BYTES
+    return not copy.is_idle and weight <= REPLICA_INLINE_BYTES
 
 
 def _log_operations(copy: Shard, request: ReplicateOperations) -> int:

@@ -14,7 +14,7 @@ import threading
 from collections.abc import Mapping
 from dataclasses import field
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -47,6 +47,16 @@ if TYPE_CHECKING:
     from cratepy.storage.store import ShardStore
 
 logger = logging.getLogger(__name__)
+
+#: A primary removes a replica from the in-sync set if it has not accepted an operation for this long.
+REPLICA_PATIENCE_S: Final = 5.0
+#: A write that is not replicated within this time fails with an unknown outcome.
+CONFIRMED_TIMEOUT_S: Final = 30.0
+#: How often a primary checks for writes that have waited too long for replicas.
+REPLICA_WATCH_S: Final = 0.25
+#: How long a relocating primary may block writes, and how long it waits for writes in flight before the handover.
+HANDOVER_S: Final = 2.0
+HANDOVER_DRAIN_S: Final = 0.5
 
 _Key = tuple[str, int]
 
@@ -131,7 +141,7 @@ class Replicator:
             nursery.start_soon(DiskReporter(cluster=self._cluster, workers=self._workers, store=self._store).run)
             nursery.start_soon(self._stale_copy_cleaner.run)
             nursery.start_soon(FoundCopyReporter(cluster=self._cluster, store=self._store, workers=self._workers).run)
-            nursery.start_soon(tasks.run_every, Task.REPLICA_WATCH, limits.REPLICA_WATCH_S, self._check_slow_replicas)
+            nursery.start_soon(tasks.run_every, Task.REPLICA_WATCH, REPLICA_WATCH_S, self._check_slow_replicas)
             await tasks.repeat(Task.REPLICATION_ROLES, partial(self._start_new_tasks, nursery))
 
     async def _start_new_tasks(self, nursery: trio.Nursery) -> Pause:
@@ -330,10 +340,10 @@ class Replicator:
             for name in late:
                 if name not in links and name not in primary_state.leaving:
                     self._report_stale(primary_state.group, name, "its node is gone")
-                elif name in links and waited_s >= limits.REPLICA_PATIENCE_S:
+                elif name in links and waited_s >= REPLICA_PATIENCE_S:
                     self._report_stale(primary_state.group, name, f"it did not answer a refresh for {waited_s:.1f} s")
             self._wake_links(key)
-            with trio.move_on_after(limits.REPLICA_WATCH_S):
+            with trio.move_on_after(REPLICA_WATCH_S):
                 await (links[late[0]].visible_advanced if late[0] in links else trio.Event()).wait()
         return copy.is_primary
 
@@ -345,7 +355,7 @@ class Replicator:
         A node that is cut off from the master has its own limit, because it cannot get an unresponsive replica marked
         stale.
         """
-        return waited_s >= (limits.NO_MASTER_PATIENCE_S if self._cluster.is_cut_off else limits.CONFIRMED_TIMEOUT_S)
+        return waited_s >= (limits.NO_MASTER_PATIENCE_S if self._cluster.is_cut_off else CONFIRMED_TIMEOUT_S)
 
     def _wake(self, key: _Key) -> None:
         """Wake the shard's links because a caller is waiting for replication. Thread-safe."""
@@ -408,8 +418,8 @@ class Replicator:
         handover this node could not learn the outcome of a write in flight.
         """
         shard = link.group.shard
-        shard.replication.block_writes(limits.HANDOVER_S)
-        with trio.move_on_after(limits.HANDOVER_DRAIN_S):
+        shard.replication.block_writes(HANDOVER_S)
+        with trio.move_on_after(HANDOVER_DRAIN_S):
             while link.group.global_checkpoint < shard.last_seq_no:
                 self._wake((shard.table_uuid, shard.shard))
                 await trio.sleep(limits.HANDOVER_POLL_S)
@@ -450,7 +460,7 @@ class Replicator:
             waited_s = now - since[key][1]
             if self._is_overdue(waited_s):
                 group.confirmation.fail_waiters(primary_changed_error(group.shard))
-            elif waited_s >= limits.REPLICA_PATIENCE_S:
+            elif waited_s >= REPLICA_PATIENCE_S:
                 for name in group.find_lagging_replicas():
                     problem = links[name].problem if name in links else "its node is gone"
                     self._report_stale(group, name, f"it took no write for {waited_s:.1f} s: {problem}")

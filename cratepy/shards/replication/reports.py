@@ -9,11 +9,10 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from cratepy import limits
 from cratepy.cluster.allocation.shard_copies import MOVED
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import Command, CopyStale, ShardFailed, ShardsStarted, StartedCopy
@@ -24,6 +23,9 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
+
+#: The delay before a report about a shard copy that did not reach the master is sent again.
+REPLICA_REPORT_RETRY_S: Final = 0.1
 
 
 class CopyReports:
@@ -101,7 +103,7 @@ class CopyReports:
         """
         while wanted := [copy for copy in copies if _is_still_initializing(self._cluster.state, copy)]:
             await self._submit(ShardsStarted(tuple(wanted)))
-            await trio.sleep(limits.REPLICA_REPORT_RETRY_S)
+            await trio.sleep(REPLICA_REPORT_RETRY_S)
 
     async def _send_stale(self, stale: CopyStale) -> None:
         """Report a stale copy until the master accepts the report, or the cluster state no longer tracks the copy.
@@ -114,13 +116,13 @@ class CopyReports:
         while _is_still_tracked(self._cluster.state, stale):
             if await self._submit(stale):
                 break
-            await trio.sleep(limits.REPLICA_REPORT_RETRY_S)
+            await trio.sleep(REPLICA_REPORT_RETRY_S)
         self._being_reported.discard(stale.allocation_id)
 
     async def _send_missing_primary(self, failed: ShardFailed, is_missing: Callable[[], bool]) -> None:
         """Periodically report to the master that an assigned primary is not open, for as long as that holds."""
         while True:
-            await trio.sleep(limits.REPLICA_REPORT_RETRY_S)
+            await trio.sleep(REPLICA_REPORT_RETRY_S)
             routing = _find_routing(self._cluster.state, failed.table_uuid, failed.shard, failed.primary_term)
             if routing is None or routing.primary is None or not is_missing():
                 return

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from cratepy.storage.store import ShardStore
 
 logger = logging.getLogger(__name__)
+
+#: How often a node checks for shard copies that are no longer needed.
+LEFTOVERS_WATCH_S: Final = 1.0
 
 
 class StaleCopyCleaner:
@@ -60,7 +63,7 @@ class StaleCopyCleaner:
         for candidate in sorted(self._candidates) if self._cluster.has_master else ():
             examine = partial(self._examine, candidate)
             await self._cluster.tasks.try_once(Task.STALE_COPIES, examine, f"copy {candidate[2]}")
-        return Pause(limits.LEFTOVERS_WATCH_S)
+        return Pause(LEFTOVERS_WATCH_S)
 
     async def _examine(self, candidate: tuple[str, int, str]) -> None:
         """Delete the copy if it is not needed.

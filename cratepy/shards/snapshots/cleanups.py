@@ -12,11 +12,10 @@ from collections import deque
 from collections.abc import Collection
 from dataclasses import field
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.model.cluster.state import ClusterState
 from cratepy.runtime.background import Pause, Task
@@ -31,6 +30,13 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
+
+#: The shortest and the longest pause before a postponed cleanup is tried again. The master also looks for cleanups that
+#: are due after the longest pause.
+CLEANUP_PAUSE_MIN_S: Final = 1.0
+CLEANUP_PAUSE_MAX_S: Final = 600.0
+#: The claims on one repository that a node still tries to release. Older ones are left to expire.
+UNRELEASED_CLAIMS_MAX: Final = 16
 
 
 @dataclass(slots=True)
@@ -47,7 +53,7 @@ class _Schedule:
     #: The head keys of aborted snapshots that still have to be dropped.
     aborted: set[str] = field(default_factory=set)
     #: The claims that could not be released. They would hold up snapshots or cleanups until they expire.
-    claims: deque[Claim] = field(default_factory=lambda: deque(maxlen=limits.UNRELEASED_CLAIMS_MAX))
+    claims: deque[Claim] = field(default_factory=lambda: deque(maxlen=UNRELEASED_CLAIMS_MAX))
     lock: trio.Lock = field(default_factory=trio.Lock)
     #: Set at the end of the next attempt that begins.
     attempted: trio.Event = field(default_factory=trio.Event)
@@ -166,7 +172,7 @@ class RepositoryCleaner:
         elif not schedule.aborted and not schedule.claims:
             schedule.postponed_since = None
             if self._cluster.is_master:
-                self._look_at(schedule, trio.current_time() + limits.CLEANUP_PAUSE_MAX_S)
+                self._look_at(schedule, trio.current_time() + CLEANUP_PAUSE_MAX_S)
         schedule.reason = reason
         return reason
 
@@ -192,7 +198,7 @@ class RepositoryCleaner:
         now = trio.current_time()
         if schedule.postponed_since is None:
             schedule.postponed_since = now
-        pause_s = min(max((now - schedule.postponed_since) / 4, limits.CLEANUP_PAUSE_MIN_S), limits.CLEANUP_PAUSE_MAX_S)
+        pause_s = min(max((now - schedule.postponed_since) / 4, CLEANUP_PAUSE_MIN_S), CLEANUP_PAUSE_MAX_S)
         self._look_at(schedule, now + pause_s)
 
     async def _try_clean(self, name: str, schedule: _Schedule) -> CleanupResult:

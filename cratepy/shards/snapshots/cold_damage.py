@@ -14,7 +14,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -38,6 +38,9 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
+
+#: The files that wait on a node to be read again because a query has found them damaged.
+COLD_SUSPECTS_MAX: Final = 256
 
 
 class ColdDamage:
@@ -67,7 +70,7 @@ class ColdDamage:
 
     def _add_suspect(self, repository: str, name: str) -> None:
         is_new = any(name not in cold.damaged for cold in self._find_tiers(name) if cold.repository == repository)
-        if is_new and len(self._suspects) < limits.COLD_SUSPECTS_MAX:  # The scrub finds what is left out.
+        if is_new and len(self._suspects) < COLD_SUSPECTS_MAX:  # The scrub finds what is left out.
             self._suspects[repository, name] = None
             self._has_suspects.set()
 

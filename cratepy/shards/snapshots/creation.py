@@ -13,7 +13,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
@@ -53,6 +53,15 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
+
+#: How long a snapshot waits for a repository that is being cleaned, and how often it checks.
+REPOSITORY_CLEANING_WAIT_S: Final = 600.0
+REPOSITORY_CLAIM_LOOK_S: Final = 1.0
+#: Shards of a snapshot that are uploaded concurrently, and the attempts for one shard across nodes.
+SNAPSHOT_SHARDS_IN_FLIGHT: Final = 16
+SNAPSHOT_SHARD_ATTEMPTS: Final = 5
+#: How long a snapshot waits for a missing primary.
+SNAPSHOT_PRIMARY_WAIT_S: Final = 30.0
 
 _R = TypeVar("_R")
 
@@ -205,7 +214,7 @@ class SnapshotCreator:
         A long outage makes the claim expire. The next attempt then checks that the uploaded files are still there.
         """
         problem = ""
-        for _ in range(limits.SNAPSHOT_SHARD_ATTEMPTS):
+        for _ in range(SNAPSHOT_SHARD_ATTEMPTS):
             try:
                 return await self._try_create(snapshot, history)
             except RepositoryFailed as error:
@@ -251,11 +260,11 @@ class SnapshotCreator:
 
     async def _wait_for_cleanup(self, snapshot: RunningSnapshot, claim: Claim) -> None:
         """Wait until no cleanup is deleting files from the repository. Raises RepositoryFailed on timeout."""
-        deadline = trio.current_time() + limits.REPOSITORY_CLEANING_WAIT_S
+        deadline = trio.current_time() + REPOSITORY_CLEANING_WAIT_S
         while others := await self._ask(snapshot, lambda: claim.other_claims("cleaning")):
             if trio.current_time() > deadline:
                 raise RepositoryFailed(f"the repository is still being cleaned ({others[0]}); try again later")
-            await trio.sleep(limits.REPOSITORY_CLAIM_LOOK_S)
+            await trio.sleep(REPOSITORY_CLAIM_LOOK_S)
 
     async def _upload_shards(self, snapshot: RunningSnapshot, attempt: str, claim: Claim) -> _UploadResult:
         """Have all shards uploaded, several at a time, and keep renewing the claim on the repository meanwhile."""
@@ -280,7 +289,7 @@ class SnapshotCreator:
 
         async def keep_claim() -> None:
             while True:
-                await trio.sleep(limits.REPOSITORY_CLAIM_LOOK_S)
+                await trio.sleep(REPOSITORY_CLAIM_LOOK_S)
                 if claim.is_due:
                     with contextlib.suppress(RepositoryFailed):  # ``check`` detects a claim that was renewed too late.
                         await self._repositories.run_in_thread(claim.renew)
@@ -288,7 +297,7 @@ class SnapshotCreator:
         async with trio.open_nursery() as keepers:
             keepers.start_soon(keep_claim)
             async with trio.open_nursery() as senders:
-                for _ in range(min(limits.SNAPSHOT_SHARDS_IN_FLIGHT, len(waiting))):
+                for _ in range(min(SNAPSHOT_SHARDS_IN_FLIGHT, len(waiting))):
                     senders.start_soon(send)
             keepers.cancel_scope.cancel()
         return sent
@@ -299,7 +308,7 @@ class SnapshotCreator:
         Return the shard's manifest, or the reason for the failure.
         """
         problem = ""
-        for number in range(limits.SNAPSHOT_SHARD_ATTEMPTS):
+        for number in range(SNAPSHOT_SHARD_ATTEMPTS):
             if number:
                 await trio.sleep(limits.SNAPSHOT_RETRY_S)
             node_id = await self._wait_for_primary_node(request)
@@ -332,7 +341,7 @@ class SnapshotCreator:
             return table is None or table.routing[request.shard].primary is not None
 
         try:
-            state = await self._cluster.wait_for(is_known, timeout_s=limits.SNAPSHOT_PRIMARY_WAIT_S)
+            state = await self._cluster.wait_for(is_known, timeout_s=SNAPSHOT_PRIMARY_WAIT_S)
         except RequestTimeout:
             return None
         table = state.tables.get(request.table_uuid)

@@ -16,13 +16,12 @@ import contextlib
 import itertools
 from collections.abc import Iterator
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 from weakref import WeakValueDictionary
 
 import trio
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.cluster.metadata.snapshots import get_repository
 from cratepy.cluster.service import until_state
 from cratepy.errors import CrateError, RepositoryFailed, VersionConflict
@@ -43,6 +42,11 @@ from cratepy.storage.repository.object_store import ObjectDamaged, ObjectStore
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+
+#: The cold shards of which one must be in a repository of an earlier version before it gets its identity, and the pause
+#: before that is tried again.
+REPOSITORY_ADOPTION_SHARDS_MAX: Final = 8
+REPOSITORY_ADOPTION_RETRY_S: Final = 10.0
 
 
 class RepositoryIdentities:
@@ -97,7 +101,7 @@ class RepositoryIdentities:
         for subject, name in subjects.items():
             await tasks.try_once(Task.REPOSITORY_ADOPTION, partial(adopt, name), subject)
         waiting = _list_unmarked(self._cluster.state)
-        wait_s = limits.REPOSITORY_ADOPTION_RETRY_S if waiting else float("inf")
+        wait_s = REPOSITORY_ADOPTION_RETRY_S if waiting else float("inf")
         return until_state(self._cluster, lambda state: _list_unmarked(state) != waiting, wait_s)
 
     # --- CREATE and ALTER REPOSITORY ---
@@ -191,7 +195,7 @@ def _has_expected_files(state: ClusterState, repository: Repository, library: Sn
     if isinstance(store, DirectoryStore) and not store.exists():
         return False  # CREATE REPOSITORY has made the directory.
     # The oldest partitions decide, since an earlier version may have moved the latest ones to an empty mount point.
-    if shards := list(itertools.islice(_list_manifests(state, name), limits.REPOSITORY_ADOPTION_SHARDS_MAX)):
+    if shards := list(itertools.islice(_list_manifests(state, name), REPOSITORY_ADOPTION_SHARDS_MAX)):
         return any(any(store.names(shard_folder(manifest))) for manifest in shards)
     outcomes = state.backups.get(name)
     has_snapshot = outcomes is not None and outcomes.last_good is not None

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -30,6 +30,11 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
+
+#: The damaged files that the result of a verification names.
+VERIFICATION_FAILURES_MAX: Final = 100
+#: The results that a node keeps in memory because their repositories cannot be written to.
+VERIFICATIONS_REMEMBERED: Final = 1_000
 
 
 VERIFIED_ACTION = "snapshot/verified"
@@ -123,7 +128,7 @@ class SnapshotVerifier:
             nonlocal unnamed
             # A restore tries again too, so one wrong reply does not condemn a file.
             if problem := await read_whole(file) and await read_whole(file):
-                if len(failures) < limits.VERIFICATION_FAILURES_MAX:
+                if len(failures) < VERIFICATION_FAILURES_MAX:
                     failures.append(problem)
                 else:
                     unnamed += 1
@@ -164,4 +169,4 @@ class SnapshotVerifier:
         repository, result = message.repository, message.result
         key = repository, result.snapshot_id
         others = [entry for entry in self._unstored.items() if entry[0] != key]
-        self._unstored = dict([*others, (key, result)][-limits.VERIFICATIONS_REMEMBERED :])
+        self._unstored = dict([*others, (key, result)][-VERIFICATIONS_REMEMBERED:])

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, Final, TypeVar, TypeVarTuple
 
 import trio
 
@@ -25,6 +25,9 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
+
+#: How long one step of a snapshot, restore or verification waits for a repository that is unavailable.
+REPOSITORY_OUTAGE_S: Final = 900.0
 
 
 _R = TypeVar("_R")
@@ -59,7 +62,7 @@ class OutageRetries:
         began = trio.current_time()
         self._waiting += 1
         try:
-            while not self._has_given_up and (waited_s := trio.current_time() - began) < limits.REPOSITORY_OUTAGE_S:
+            while not self._has_given_up and (waited_s := trio.current_time() - began) < REPOSITORY_OUTAGE_S:
                 await self._report(f"waiting for the repository: {problem}")
                 await trio.sleep(
                     min(max(waited_s / 4, limits.REPOSITORY_OUTAGE_PAUSE_MIN_S), limits.REPOSITORY_OUTAGE_PAUSE_MAX_S)
@@ -74,9 +77,7 @@ class OutageRetries:
                     break
             else:
                 self._has_given_up = True
-                raise RepositoryFailed(
-                    f"the repository was unavailable for {limits.REPOSITORY_OUTAGE_S:g} s: {problem}"
-                )
+                raise RepositoryFailed(f"the repository was unavailable for {REPOSITORY_OUTAGE_S:g} s: {problem}")
         finally:
             self._waiting -= 1
         if not self._waiting:

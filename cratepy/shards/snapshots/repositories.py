@@ -8,7 +8,7 @@ from __future__ import annotations
 import logging
 import weakref
 from collections.abc import Awaitable, Callable, Iterable
-from typing import TYPE_CHECKING, Literal, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, Final, Literal, TypeVar, TypeVarTuple
 from weakref import WeakValueDictionary
 
 import trio
@@ -33,6 +33,10 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
+
+#: Settings ``max_snapshot_bytes_per_sec`` and ``max_restore_bytes_per_sec`` of a repository: bytes a second of one
+#: node; CrateDB's default.
+REPOSITORY_BYTES_PER_S: Final = 40 * limits.MIB
 
 _R = TypeVar("_R")
 _T = TypeVar("_T")
@@ -161,7 +165,7 @@ class Repositories:
         throttle = self._throttles.setdefault((name, direction), Throttle(burst_s=limits.REPOSITORY_BURST_S))
         repository = self._cluster.state.repositories.get(name)
         rate = None if repository is None else repository.settings.get(direction)
-        await throttle.pace(size, rate=limits.REPOSITORY_BYTES_PER_S if rate is None else int(rate))
+        await throttle.pace(size, rate=REPOSITORY_BYTES_PER_S if rate is None else int(rate))
 
     def mark_damaged(self, name: str, file: str) -> None:
         """Keep later snapshots from reusing a data file that was found damaged in the named repository.

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import logging
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -45,6 +45,10 @@ if TYPE_CHECKING:
     from cratepy.storage.store import ShardStore
 
 logger = logging.getLogger(__name__)
+
+#: How long a shard of a restore may have no eligible node, and how often that is checked.
+RESTORE_PLACE_WAIT_S: Final = 60.0
+RESTORE_LOOK_S: Final = 5.0
 
 
 class ShardFetcher:
@@ -213,7 +217,7 @@ class RestoreWatcher:
         ]
         if any(error is not None for error in errors):
             return Pause(limits.SNAPSHOT_RETRY_S)
-        wait_s = limits.RESTORE_LOOK_S if self._unassignable_since else float("inf")
+        wait_s = RESTORE_LOOK_S if self._unassignable_since else float("inf")
         return until_state(self._cluster, other_than(state), wait_s)
 
     async def _end_if_over(self, state: ClusterState, restore: RunningRestore) -> None:
@@ -235,7 +239,7 @@ class RestoreWatcher:
             self._unassignable_since.pop(restore.id, None)
             return None
         since = self._unassignable_since.setdefault(restore.id, trio.current_time())
-        if trio.current_time() - since < limits.RESTORE_PLACE_WAIT_S:
+        if trio.current_time() - since < RESTORE_PLACE_WAIT_S:
             return None
         return f"no node may have {shard}: disks may be too full, or settings of allocation forbid it"
 

@@ -6,7 +6,7 @@ the nodes, or a server that sends the wrong part of an object, is thus detected 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 import trio
@@ -28,6 +28,9 @@ from cratepy.storage.repository.object_store import ObjectMissing, ObjectStore
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
+
+#: How long nodes may take to say whether they can use a new repository.
+REPOSITORY_VERIFY_S: Final = 60.0
 
 VERIFY_ACTION = "repository/verify"
 _PROOF = b"proof"
@@ -89,9 +92,7 @@ class RepositoryVerifier:
 
         async def ask(node_id: str, name: str) -> None:
             try:
-                await self._cluster.transport.request(
-                    node_id, VERIFY_ACTION, request, timeout_s=limits.REPOSITORY_VERIFY_S
-                )
+                await self._cluster.transport.request(node_id, VERIFY_ACTION, request, timeout_s=REPOSITORY_VERIFY_S)
             except CrateError as error:
                 problems[name] = error.message
             except (PeerUnavailable, RequestTimeout):

@@ -7,7 +7,6 @@ from contextlib import contextmanager
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
-from cratepy import limits
 from cratepy.errors import SQLParseError, UnsupportedFeature, upgrade_needed
 from cratepy.functions import registry
 from cratepy.model.catalog.names import RelationName
@@ -33,6 +32,9 @@ if TYPE_CHECKING:
     from cratepy.sql.analyze.query.scope import NameTrace, WithBinding
     from cratepy.sql.parse.tree import TableName
 
+#: Expansions of WITH queries and views in one statement. Each can refer to others twice, so the count can grow
+#: exponentially.
+QUERY_EXPANSIONS_MAX: Final = 500
 #: A function that evaluates deterministic calls with constant arguments (``execution.engine.constants.fold``).
 Fold = Callable[[Sequence[Expression]], list[Expression]]
 #: How deeply views may be nested in views.
@@ -264,9 +266,9 @@ class Context:
     def count_expansion(self) -> None:
         """Count one expansion of a view or WITH query. Raise SQLParseError if the statement has too many."""
         self._expansions += 1
-        if self._expansions > limits.QUERY_EXPANSIONS_MAX:
+        if self._expansions > QUERY_EXPANSIONS_MAX:
             raise SQLParseError(
-                f"Views and WITH queries expand to more than {limits.QUERY_EXPANSIONS_MAX} queries in this statement"
+                f"Views and WITH queries expand to more than {QUERY_EXPANSIONS_MAX} queries in this statement"
             )
 
     @property

@@ -10,8 +10,11 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from cratepy.errors import ColumnUnknown
-from cratepy.limits import SIMILAR_NAMES_MAX, SUGGESTED_NAMES_MAX
 from cratepy.model.catalog.names import quoted_name
+
+#: How many names an unknown name is compared with, at about 20 µs each, and how many similar ones an error suggests.
+SIMILAR_NAMES_MAX: Final = 50
+SUGGESTED_NAMES_MAX: Final = 5
 
 _SIMILARITY_THRESHOLD: Final = 0.7
 

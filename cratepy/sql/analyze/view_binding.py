@@ -10,11 +10,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from functools import cached_property, lru_cache
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.errors import ColumnUnknown
 from cratepy.model.catalog.materialized_views import MaterializedView, ViewSource
 from cratepy.model.catalog.names import RelationName
@@ -22,6 +21,9 @@ from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ViewDefinition
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse
+
+#: The views whose syntax trees are kept for deciding which later columns their queries must not see.
+BOUND_VIEWS_CACHED_MAX: Final = 64
 
 
 class ViewBinding:
@@ -69,7 +71,7 @@ class ViewBinding:
         return _list_nodes(self._sql)
 
 
-@lru_cache(maxsize=limits.BOUND_VIEWS_CACHED_MAX)
+@lru_cache(maxsize=BOUND_VIEWS_CACHED_MAX)
 def _list_nodes(sql: str) -> list[Any]:
     (parsed,) = parse(sql)
     return list(walk_syntax(parsed.tree))

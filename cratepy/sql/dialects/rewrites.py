@@ -7,11 +7,14 @@ from typing import Any, Final
 from sqlglot import exp, parse_one
 from sqlglot.errors import ErrorLevel
 
-from cratepy import limits
 from cratepy.errors import StatementTooComplex
 from cratepy.functions.registry import is_aggregate
 from cratepy.resources.work_budget import spend_steps
 
+#: The length to which a piece of a statement may grow when it is translated from another dialect: a base plus an
+#: allowance for each character of the statement.
+TRANSLATED_CHARS_BASE: Final = 8_192
+TRANSLATED_CHARS_FACTOR: Final = 16
 #: SQL templates in which ``:name`` is sqlglot's argument of that name. A call with more arguments is not rewritten.
 _TEMPLATES: Final[dict[type, str]] = {
     exp.ApproxDistinct: "hyperloglog_distinct(:this)",
@@ -74,7 +77,7 @@ def rewrite_tree(tree: exp.Expr, dialect: str, *, source_chars: int) -> exp.Expr
     Our templates and sqlglot's repeat some arguments, which is exponential if such calls are nested. An upper bound is
     computed for the size of each subtree, and one that may be too large is written out and measured.
     """
-    chars_max = limits.TRANSLATED_CHARS_BASE + limits.TRANSLATED_CHARS_FACTOR * source_chars
+    chars_max = TRANSLATED_CHARS_BASE + TRANSLATED_CHARS_FACTOR * source_chars
     argument_chars: dict[int, list[int]] = {}
     for node in reversed(list(tree.walk())):
         spend_steps(4)

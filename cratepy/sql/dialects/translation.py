@@ -16,12 +16,16 @@ from sqlglot.dialects.dialect import Dialect
 from sqlglot.errors import ErrorLevel, ParseError, SqlglotError, TokenError
 from sqlglot.tokens import Token, TokenType
 
-from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex, UnsupportedFeature
 from cratepy.resources.work_budget import count_text
 from cratepy.sql.dialects.quoting import find_incompatible_escape, find_pasted_keyword, find_unquoted
 from cratepy.sql.dialects.rewrites import KEPT_CALLS, rewrite_tree
 from cratepy.sql.parse.parser import parse
+
+#: The syntax nodes that sqlglot's parser may build for each token, including those it discards when it backtracks.
+DIALECT_NODES_PER_TOKEN_MAX: Final = 100
+#: Brackets after the names of types, as in ``struct(struct(…))``, that may be nested in another dialect.
+DIALECT_TYPE_NESTING_MAX: Final = 8
 
 _TRANSLATED: Final = frozenset({"select", "with", "from", "values", "(", "insert", "update", "delete", "merge"})
 _DEFINITION: Final = re.compile(r"(create|drop)\s+(or\s+replace\s+|temp\w*\s+)*(table|view)\b", re.IGNORECASE)
@@ -104,9 +108,9 @@ def _parse(text: str, tokens: list[Token], name: str) -> exp.Expr | None:
     """Parse one statement with sqlglot, limiting the nodes that it builds because its backtracking can
     be exponential.
     """
-    nodes_max = limits.DIALECT_NODES_PER_TOKEN_MAX * len(tokens)
+    nodes_max = DIALECT_NODES_PER_TOKEN_MAX * len(tokens)
     parser = Dialect.get_or_raise(name).parser(max_nodes=nodes_max)
-    if _type_nesting(tokens, parser.TYPE_TOKENS) > limits.DIALECT_TYPE_NESTING_MAX:
+    if _type_nesting(tokens, parser.TYPE_TOKENS) > DIALECT_TYPE_NESTING_MAX:
         raise StatementTooComplex(f"The statement is nested too deeply to be read as {name}")
     try:
         return parser.parse(tokens, text)[0]

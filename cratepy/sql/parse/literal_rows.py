@@ -20,6 +20,8 @@ from cratepy.errors import ParsingError
 from cratepy.model.catalog.keywords import RESERVED
 from cratepy.sql.parse import statement_tree, tree
 
+#: The widths of rows in VALUES whose patterns stay compiled.
+ROW_PATTERNS_CACHED_MAX: Final = 256
 #: Shorter statements gain nothing.
 _CHARS_MIN: Final = 400
 _HEAD: Final = re.compile(
@@ -73,7 +75,7 @@ def _parse_identifiers(text: str) -> tuple[str, ...] | None:
     return tuple(names)
 
 
-@functools.lru_cache(limits.ROW_PATTERNS_CACHED_MAX)
+@functools.lru_cache(ROW_PATTERNS_CACHED_MAX)
 def _compile_row_patterns(width: int) -> tuple[re.Pattern[str], re.Pattern[str]]:
     """Return two patterns for rows of ``width`` literals: one validates all rows, and one captures the literals of a
     row.

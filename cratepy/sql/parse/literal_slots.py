@@ -26,6 +26,9 @@ from cratepy.types.data_types import TypeKind
 from cratepy.types.temporal import FLOAT_SECONDS_MAX
 from cratepy.types.values import INTEGER_RANGES
 
+#: The literals of a longer INSERT are converted column by column, which is then faster than a template.
+INSERT_TEMPLATE_CHARS_MAX: Final = 2_048
+
 _STRING: Final = r"'(?>[^']++|'')*+'"
 _NUMBER: Final = r"-?(?:[0-9]{1,15}\.[0-9]++|[0-9]{1,18})(?![\w.])"
 _ITEM: Final = re.compile(f"{_STRING}|{_NUMBER}")
@@ -134,7 +137,7 @@ def split_text(text: str, *, masks_literals: bool = True) -> SplitText | None:
     has_comments = "/*" in text or "--" in text
     start = _QUERY_OR_INSERT.match(text, _find_start(text) if has_comments else 0) if masks_literals else None
     is_insert = bool(start and start["insert"])
-    if is_insert and len(text) > limits.INSERT_TEMPLATE_CHARS_MAX:
+    if is_insert and len(text) > INSERT_TEMPLATE_CHARS_MAX:
         start = None
     if not (start or has_comments) or len(text) > limits.PLAN_TEMPLATE_CHARS_MAX:
         return None

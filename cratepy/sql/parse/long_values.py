@@ -23,6 +23,9 @@ from cratepy.sql.parse.literal_rows import CHECKED_LITERAL, LITERAL
 from cratepy.sql.parse.statement_tree import LongValues, ParsedStatement
 from cratepy.sql.parse.tokens import Cursor, syntax_error, tokenize_statements
 
+#: The patterns for long lists of VALUES that stay compiled.
+LONG_VALUES_PATTERNS_CACHED_MAX: Final = 64
+
 _FLAGS: Final = re.ASCII | re.DOTALL | re.IGNORECASE
 #: A comment that contains another one is left to the grammar.
 _COMMENT: Final = r"--[^\r\n]*+|/\*(?>[^*/]++|\*(?!/)|/(?!\*))*+\*/"
@@ -43,7 +46,7 @@ _VALUE: Final = "(?>{})++".format(
 _HEAD: Final = rf"{_SPACE}(insert\b(?>{_QUOTED_NAME}|{_COMMENT}|(?!(?:values|select)\b)\w++|[^\w\";])*+values)\b"
 
 
-@functools.lru_cache(limits.LONG_VALUES_PATTERNS_CACHED_MAX)
+@functools.lru_cache(LONG_VALUES_PATTERNS_CACHED_MAX)
 def _compile(pattern: str) -> re.Pattern[str]:
     return re.compile(pattern, _FLAGS)
 

@@ -29,6 +29,10 @@ from cratepy.errors import InvalidSearch
 from cratepy.functions.analysis.field_comparisons import NUMBER
 from cratepy.support.records import dataclass
 
+#: The terms and the levels of parentheses in the text of ``search``. More are refused.
+SEARCH_TERMS_MAX: Final = 100
+SEARCH_DEPTH_MAX: Final = 16
+
 _BLANKS: Final = re.compile(r"\s*")
 _KEYWORD: Final = re.compile(r"""(?:AND|OR|NOT)(?![^\s()"])""")
 #: A minus sign that negates. In ``-``, ``--force`` and ``->`` it is text.
@@ -176,8 +180,8 @@ class BasicParser:
 
     def _parse_group(self, field: str | None) -> Condition:
         start = self._at
-        if self._depth >= limits.SEARCH_DEPTH_MAX:
-            raise self._error(f"parentheses are nested at most {limits.SEARCH_DEPTH_MAX} deep")
+        if self._depth >= SEARCH_DEPTH_MAX:
+            raise self._error(f"parentheses are nested at most {SEARCH_DEPTH_MAX} deep")
         self._at, self._depth = self._at + 1, self._depth + 1
         condition = self._parse_any(field)
         if not self._accept(")"):
@@ -260,8 +264,8 @@ class BasicParser:
 
     def _count_term(self) -> None:
         self._terms += 1
-        if self._terms > limits.SEARCH_TERMS_MAX:
-            raise self._error(f"a search has at most {limits.SEARCH_TERMS_MAX} terms")
+        if self._terms > SEARCH_TERMS_MAX:
+            raise self._error(f"a search has at most {SEARCH_TERMS_MAX} terms")
 
     def _parse_value(self, field: str | None, operator: str) -> Condition:
         """Parse a term that stands alone, and return the condition for its readings."""

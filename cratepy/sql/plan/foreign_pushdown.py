@@ -16,7 +16,6 @@ from typing import Any, Final
 from msgspec.structs import replace
 from sqlglot import exp
 
-from cratepy import limits
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
@@ -52,6 +51,9 @@ from cratepy.types.data_types import (
     TypeKind,
 )
 from cratepy.types.temporal import MICROS
+
+#: A condition with more constants is evaluated locally instead of being pushed down.
+FOREIGN_PARAMETERS_MAX: Final = 10_000
 
 _COMPARISONS: Final = {
     "op_=": exp.EQ,
@@ -194,7 +196,7 @@ class _RemoteQuery:
         there are too many parameters.
         """
         kind = expression.type.kind
-        if kind not in kinds or is_volatile(expression) or len(self._parameters) >= limits.FOREIGN_PARAMETERS_MAX:
+        if kind not in kinds or is_volatile(expression) or len(self._parameters) >= FOREIGN_PARAMETERS_MAX:
             raise _NotPushable
         if not has_columns(expression):
             self._parameters.append(expression)

@@ -13,7 +13,6 @@ from typing import Any, Final, TypeVar
 import msgspec
 from msgspec.structs import astuple, replace
 
-from cratepy import limits
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.registry import declaration_of
 from cratepy.model.cluster.state import ClusterState
@@ -39,6 +38,8 @@ from cratepy.sql.plan.rules.constants import simplify_node
 from cratepy.types.arrow import is_text
 from cratepy.types.data_types import BOOLEAN, DOUBLE, TEXT, DataType, TypeKind, innermost
 
+#: A plan with more nodes is not shared with queries that have other literals.
+PLAN_TEMPLATE_NODES_MAX: Final = 4_096
 #: The fields that do not change what a plan returns: names that only EXPLAIN shows, and estimates.
 _DISPLAYED_NAMES: Final = (Column, Item, ScanColumn, TextMatch)
 _ESTIMATES: Final = frozenset({"likely_rows"})
@@ -200,7 +201,7 @@ class _Rewriter:
         self, *, before: Callable[[Any], Any] = lambda _: None, after: Callable[[Any], Any] = lambda node: node
     ) -> None:
         self._before, self._after = before, after
-        self._nodes_left = limits.PLAN_TEMPLATE_NODES_MAX
+        self._nodes_left = PLAN_TEMPLATE_NODES_MAX
 
     def rewrite(self, node: Any) -> Any:
         if not isinstance(node, tuple | msgspec.Struct) or isinstance(node, DataType | Literal):

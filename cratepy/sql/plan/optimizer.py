@@ -17,7 +17,6 @@ from dataclasses import replace
 from functools import partial, update_wrapper
 from typing import Final
 
-from cratepy import limits
 from cratepy.model.plan.relations import Relation, output_columns
 from cratepy.model.plan.walk import balance_chains, map_all_expressions, unused_ids
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
@@ -43,6 +42,9 @@ from cratepy.sql.plan.subqueries import Subqueries, Subquery, rewrite_subqueries
 from cratepy.sql.plan.subquery_placement import place_subqueries
 from cratepy.sql.plan.volatile_operands import isolate_volatile_operands
 from cratepy.support.records import dataclass
+
+#: Optimizer rules are applied until nothing changes, or for this many passes.
+OPTIMIZER_PASSES_MAX: Final = 10
 
 Rule = Callable[[Relation], Relation]
 
@@ -155,7 +157,7 @@ def apply_rules(relation: Relation, steps: list[Step], rules: Sequence[Rule] = R
     After ``OPTIMIZER_PASSES_MAX`` passes the tree is returned as it is.
     """
     unchanged_by = 0
-    for rule in itertools.islice(itertools.cycle(rules), limits.OPTIMIZER_PASSES_MAX * len(rules)):
+    for rule in itertools.islice(itertools.cycle(rules), OPTIMIZER_PASSES_MAX * len(rules)):
         before = relation
         relation = _record_step(before, rule(before), rule.__name__, steps)
         unchanged_by = unchanged_by + 1 if relation is before else 0

@@ -25,7 +25,6 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from cratepy import limits
 from cratepy.functions.promql.matchers import list_accepted
 from cratepy.functions.promql.otlp_names import TARGET_INFO
 from cratepy.model.catalog.names import RelationName, quoted_name
@@ -40,6 +39,13 @@ from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.promql.otlp_sources import select_column
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
+
+#: The metrics of one table that are compared with those of other schemas.
+PROMQL_METRIC_NAMES_MAX: Final = 200_000
+#: How long after its last sample a metric still belongs to its schema, so that an alert on its absence goes on firing.
+PROMQL_METRIC_MEMORY_MS: Final = 31 * 86_400_000
+#: The same for a selector that does not list its metrics, for which the names of all rows have to be read.
+PROMQL_PATTERN_MEMORY_MS: Final = 86_400_000
 
 _WRITING: Final[tuple[Permission, ...]] = ("INSERT", "DML", "DDL")
 _FIRST_WORD: Final = re.compile("_?([a-zA-Z0-9:]+)")
@@ -91,7 +97,7 @@ def write_metric_query(
     metric = select_column("metric", columns)
     outputs: tuple[str, ...] = (metric,)
     condition = "true"
-    rows_max = limits.PROMQL_METRIC_NAMES_MAX
+    rows_max = PROMQL_METRIC_NAMES_MAX
     if table.name == "metrics":
         # OTLP stores "http.duration" and its unit "s", from which the name http_duration_seconds is computed.
         is_monotonic = select_column("is_monotonic", columns)
@@ -103,7 +109,7 @@ def write_metric_query(
         # Remote write stores the names as they are: ``up`` needs only metric IN ('up').
         condition = f"{metric} IN ({', '.join(map(quote_literal, names))})"
         rows_max = len(set(names))
-    memory_ms = limits.PROMQL_PATTERN_MEMORY_MS if names is None else limits.PROMQL_METRIC_MEMORY_MS
+    memory_ms = PROMQL_PATTERN_MEMORY_MS if names is None else PROMQL_METRIC_MEMORY_MS
     return MetricQuery(table=table, outputs=outputs, condition=condition, rows_max=rows_max, memory_ms=memory_ms)
 
 

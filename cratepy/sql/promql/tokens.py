@@ -14,14 +14,21 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from cratepy import limits
 from cratepy.errors import ParsingError, StatementTooComplex
+from cratepy.limits import KIB
 from cratepy.model.plan.promql import ANCHORED, NAME_LABEL, SMOOTHED, TRIM_OPERATORS
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.invalid_text import repair_utf8
 from cratepy.resources.work_budget import spend_work
 from cratepy.sql.promql.duration_syntax import read_duration
 from cratepy.support.records import dataclass
+
+#: The length of a query. Most of a long one is a regular expression that lists the values of a dashboard's variable.
+PROMQL_QUERY_CHARS_MAX: Final = 256 * KIB
+#: The tokens, the operators and the nested brackets of a query. The parser's time grows with the square of the depth.
+PROMQL_TOKENS_MAX: Final = 5_000
+PROMQL_OPERATORS_MAX: Final = 128
+PROMQL_NESTING_MAX: Final = 50
 
 _NUMBER: Final = r"(?:0[xX]\w+|(?:\d[\d_]*\.?[\d_]*|\.\d[\d_]*)(?:[eE][-+]?[\d_]+)?\w*)"
 _TOKEN: Final = re.compile(
@@ -195,14 +202,14 @@ def _attach_modifier(written: list[str], modifier: str) -> None:
 
 def split_tokens(query: str) -> list[tuple[str, str]]:
     """Return the kind and the text of each token, without spaces and comments."""
-    if len(query) > limits.PROMQL_QUERY_CHARS_MAX:
-        raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_QUERY_CHARS_MAX:,} characters")
+    if len(query) > PROMQL_QUERY_CHARS_MAX:
+        raise StatementTooComplex(f"A PromQL query may have {PROMQL_QUERY_CHARS_MAX:,} characters")
     spend_work(_CHARACTER_NS * len(query))
     tokens: list[tuple[str, str]] = []
     position, count, pattern = 0, 0, _TOKEN
     while found := pattern.match(query, position):
-        if (count := count + 1) > 2 * limits.PROMQL_TOKENS_MAX or len(tokens) >= limits.PROMQL_TOKENS_MAX:
-            raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_TOKENS_MAX:,} tokens")
+        if (count := count + 1) > 2 * PROMQL_TOKENS_MAX or len(tokens) >= PROMQL_TOKENS_MAX:
+            raise StatementTooComplex(f"A PromQL query may have {PROMQL_TOKENS_MAX:,} tokens")
         kind, token = str(found.lastgroup), found[0]
         if token in ('"', "'", "`"):
             raise ParsingError("parse error: unterminated quoted string")
@@ -227,10 +234,10 @@ def _check_structure(tokens: list[tuple[str, str]]) -> None:
         elif token in (")", "]", "}") and brackets:
             brackets.pop()
         operators += token in _OPERATORS and inside != "{"
-        if len(brackets) > limits.PROMQL_NESTING_MAX:
-            raise StatementTooComplex(f"A PromQL query may nest {limits.PROMQL_NESTING_MAX} brackets")
-        if operators > limits.PROMQL_OPERATORS_MAX:
-            raise StatementTooComplex(f"A PromQL query may have {limits.PROMQL_OPERATORS_MAX} operators")
+        if len(brackets) > PROMQL_NESTING_MAX:
+            raise StatementTooComplex(f"A PromQL query may nest {PROMQL_NESTING_MAX} brackets")
+        if operators > PROMQL_OPERATORS_MAX:
+            raise StatementTooComplex(f"A PromQL query may have {PROMQL_OPERATORS_MAX} operators")
 
 
 def decode_string(token: str) -> str:

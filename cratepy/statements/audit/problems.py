@@ -9,10 +9,12 @@ from typing import Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.clock import Clock
+
+#: How long a node remembers the problem that another has reported.
+AUDIT_PROBLEM_KEPT_S: Final = 30.0
 
 AUDIT_PROBLEM: Final = "audit/problem"
 
@@ -38,7 +40,7 @@ class AuditProblems:
 
     def list_all(self) -> list[str]:
         """Return the problems that the nodes have reported lately, sorted."""
-        oldest = self._clock.monotonic() - limits.AUDIT_PROBLEM_KEPT_S
+        oldest = self._clock.monotonic() - AUDIT_PROBLEM_KEPT_S
         return sorted(description for description, at in self._reports.values() if at >= oldest)
 
     def publish(self, description: str) -> None:

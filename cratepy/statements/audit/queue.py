@@ -18,6 +18,13 @@ from cratepy.statements.audit.entries import AuditEntry
 
 logger = logging.getLogger(__name__)
 
+#: The entries of the audit log that a node holds until they are written, and their characters.
+AUDIT_QUEUE_MAX: Final = 20_000
+AUDIT_QUEUE_CHARS_MAX: Final = 16 * limits.MIB
+#: The queue divided by this is kept for the users who hold less than half as much, so that a flood leaves them room.
+AUDIT_QUEUE_RESERVE_FRACTION: Final = 10
+#: The characters of the entries that one INSERT writes.
+AUDIT_BATCH_CHARS_MAX: Final = limits.MIB
 #: These may fill only half of the queue, which leaves room for changes.
 FREQUENT_EVENTS: Final = frozenset({AuditEvent.LOGIN, AuditEvent.FAILED_LOGIN, AuditEvent.REFUSAL, AuditEvent.SLOW})
 _DAY_MS: Final = 86_400_000
@@ -62,10 +69,10 @@ class AuditQueue:
         """Return True if the entry fits. The last part of the queue is kept for the users who have little in it."""
         share, source = 0.5 if entry.event in FREQUENT_EVENTS else 1.0, _find_source(entry)
         for used, by_source, capacity in (
-            (len(self._entries), self._entries_by_source[source], limits.AUDIT_QUEUE_MAX),
-            (self._chars, self._chars_by_source[source], limits.AUDIT_QUEUE_CHARS_MAX),
+            (len(self._entries), self._entries_by_source[source], AUDIT_QUEUE_MAX),
+            (self._chars, self._chars_by_source[source], AUDIT_QUEUE_CHARS_MAX),
         ):
-            reserve = capacity // limits.AUDIT_QUEUE_RESERVE_FRACTION
+            reserve = capacity // AUDIT_QUEUE_RESERVE_FRACTION
             if used >= share * capacity - (reserve if by_source >= reserve // 2 else 0):
                 return False
         return True
@@ -99,7 +106,7 @@ class AuditQueue:
         batch: list[AuditEntry] = []
         chars = 0
         for entry in islice(self._entries.values(), limits.AUDIT_BATCH_MAX):
-            if batch and (chars > limits.AUDIT_BATCH_CHARS_MAX or entry.ts_ms // _DAY_MS != batch[0].ts_ms // _DAY_MS):
+            if batch and (chars > AUDIT_BATCH_CHARS_MAX or entry.ts_ms // _DAY_MS != batch[0].ts_ms // _DAY_MS):
                 break
             batch.append(entry)
             chars += entry.chars

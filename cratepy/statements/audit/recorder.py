@@ -22,6 +22,12 @@ from cratepy.statements.audit.entries import Actor, AuditEntry
 from cratepy.statements.audit.queue import AuditQueue
 from cratepy.statements.audit.repeats import Repeats
 
+#: The period in which repeated events are only counted, and the longer one for logins over HTTP and gRPC.
+AUDIT_PERIOD_S: Final = 60.0
+AUDIT_HTTP_LOGIN_PERIOD_S: Final = 600.0
+#: The different events of one type that get their own rows in a period, for all clients of a node together.
+AUDIT_KINDS_MAX: Final = 2_000
+AUDIT_FAILED_LOGIN_KINDS_MAX: Final = 300
 #: True in the task of a statement that will be recorded. The steps that it runs get no entries of their own.
 _IS_IN_CHANGE: Final = ContextVar("is_in_change", default=False)
 _INTERRUPTED: Final = "The statement was interrupted, and may have taken effect"
@@ -53,18 +59,17 @@ class AuditRecorder:
         self._is_stopping = False
         self.queue = AuditQueue(clock)
         self._repeats = {
-            event: Repeats(period_s=limits.AUDIT_PERIOD_S, kinds_max=limits.AUDIT_KINDS_MAX)
+            event: Repeats(period_s=AUDIT_PERIOD_S, kinds_max=AUDIT_KINDS_MAX)
             for event in (AuditEvent.LOGIN, AuditEvent.REFUSAL, AuditEvent.SLOW)
         }
         self._repeats[AuditEvent.FAILED_LOGIN] = Repeats(
-            period_s=limits.AUDIT_PERIOD_S, kinds_max=limits.AUDIT_FAILED_LOGIN_KINDS_MAX
+            period_s=AUDIT_PERIOD_S, kinds_max=AUDIT_FAILED_LOGIN_KINDS_MAX
         )
         self._minor_changes = {
-            reach: Repeats(period_s=limits.AUDIT_PERIOD_S, kinds_max=limits.AUDIT_KINDS_MAX)
-            for reach in (Reach.NOTHING, Reach.OWN)
+            reach: Repeats(period_s=AUDIT_PERIOD_S, kinds_max=AUDIT_KINDS_MAX) for reach in (Reach.NOTHING, Reach.OWN)
         }
         #: Many agents log in again for each request.
-        self._http_logins = Repeats(period_s=limits.AUDIT_HTTP_LOGIN_PERIOD_S, kinds_max=limits.AUDIT_KINDS_MAX)
+        self._http_logins = Repeats(period_s=AUDIT_HTTP_LOGIN_PERIOD_S, kinds_max=AUDIT_KINDS_MAX)
 
     def switch(self, *, is_enabled: bool) -> None:
         """Begin or end the recording, and record that."""

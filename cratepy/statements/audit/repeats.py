@@ -18,6 +18,8 @@ from cratepy import limits
 from cratepy.model.plan.audit_events import AuditEvent
 from cratepy.statements.audit.entries import Actor, AuditEntry
 
+#: The different events of one type and one client that get their own rows in a period.
+AUDIT_KINDS_PER_CLIENT_MAX: Final = 60
 #: What the statements of one shape differ in.
 _DETAILS: Final = re.compile(r"'[^']*+'?|--[^\n]*+|/\*.*?(?:\*/|\Z)|[\d\s]++", re.DOTALL)
 
@@ -47,7 +49,7 @@ class Repeats:
             return False
         # The name in a failed login is the client's own choice.
         user = None if entry.event is AuditEvent.FAILED_LOGIN else actor.username
-        client, rows_max = Actor(username=user, address=actor.address), limits.AUDIT_KINDS_PER_CLIENT_MAX
+        client, rows_max = Actor(username=user, address=actor.address), AUDIT_KINDS_PER_CLIENT_MAX
         shape = client, _DETAILS.sub("", (entry.statement or "")[: limits.AUDIT_TEXT_CHARS_MAX]).lower()
         if self._kinds_by_client[client] < (rows_max if shape in self._shapes else 2 * rows_max):
             if len(self._seen) < self._kinds_max or (user is not None and self._kinds_by_user[user] < rows_max):

@@ -13,7 +13,7 @@ import copy
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from functools import partial
 from itertools import repeat
-from typing import Any, Protocol, TypeVar
+from typing import Any, Final, Protocol, TypeVar
 
 import msgspec
 import trio
@@ -37,6 +37,11 @@ from cratepy.sql.session_view import SessionView
 from cratepy.statements.session.plan_templates import SHARED_PLANS, PlanTemplates, Refusal, make_template
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
+
+#: Statements that a node compiles on worker threads at the same time. Further statements wait.
+COMPILE_THREADS_MAX: Final = 8
+#: A plan counts as one more entry for this many partitions and shard marks, which it keeps even once it is outdated.
+PLAN_CACHE_RECORDS_PER_ENTRY: Final = 512
 
 _T = TypeVar("_T")
 #: The version and the master of the cluster state, and the version of the row estimates. Without a master a plan reads
@@ -166,7 +171,7 @@ class Compiler:
         #: Returns the lowest protocol level of the cluster's nodes.
         self.protocol_level = protocol_level
         self._plans: Cache[tuple[Any, ...], _CachedPlan] = Cache(CacheName.PLANS, entries_max)
-        lane = Lane(limits.COMPILE_THREADS_MAX, spares=limits.SPARE_TURNS)
+        lane = Lane(COMPILE_THREADS_MAX, spares=limits.SPARE_TURNS)
         self._threads = (scheduler or Scheduler()).add_lane("compiling", lane).limiter
         self._templates = PlanTemplates(entries_max)
         #: The versions at the start of the latest call of :meth:`compile`.
@@ -230,7 +235,7 @@ class Compiler:
         self._plans.put(
             key,
             _CachedPlan(compiled, basis),
-            size=1 + basis.reads.count_records() // limits.PLAN_CACHE_RECORDS_PER_ENTRY,
+            size=1 + basis.reads.count_records() // PLAN_CACHE_RECORDS_PER_ENTRY,
         )
         if type(compiled.plan) not in SHARED_PLANS:
             return compiled

@@ -1,13 +1,13 @@
 """Implements SQL cursors (DECLARE, FETCH, MOVE, CLOSE) on top of a running Result.
 
 Positions follow PostgreSQL: 0 is before the first row and n + 1 is after the last. A scrollable cursor keeps the rows
-it has passed, up to ``limits.CURSOR_ROWS_MAX``. A forward-only cursor keeps only the rest of the current batch.
+it has passed, up to ``CURSOR_ROWS_MAX``. A forward-only cursor keeps only the rest of the current batch.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, Final
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, CursorIsForwardOnly
@@ -17,6 +17,9 @@ from cratepy.model.plan.plans import FetchPlan
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.statements.client_memory import KeptMemory
 from cratepy.types.arrow import from_arrow
+
+#: The rows that a scrollable cursor may hold.
+CURSOR_ROWS_MAX: Final = 1_000_000
 
 Row = tuple[Any, ...]
 
@@ -178,5 +181,5 @@ class Cursor:
     def _buffer_rows(self, rows: Iterable[Row]) -> None:
         """Add rows to the cursor's buffer. Raises CircuitBreaking if it then holds too many."""
         self._rows.extend(rows)
-        if len(self._rows) > limits.CURSOR_ROWS_MAX:
-            raise CircuitBreaking(f"A cursor holds at most {limits.CURSOR_ROWS_MAX} rows")
+        if len(self._rows) > CURSOR_ROWS_MAX:
+            raise CircuitBreaking(f"A cursor holds at most {CURSOR_ROWS_MAX} rows")

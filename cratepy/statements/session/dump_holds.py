@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sized
 from contextlib import suppress
 from itertools import chain
-from typing import Protocol
+from typing import Final, Protocol
 
 import trio
 
@@ -32,6 +32,12 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.background import Pause, Task
 from cratepy.runtime.clock import Clock
 from cratepy.support.records import dataclass
+
+#: How long a dump waits at its start for retention to delete the rows that rollups have taken over.
+DUMP_EXPIRY_WAIT_S: Final = 600.0
+#: The dumps of one user on one node that hold back retention, and how often the node compares them with the state.
+DUMP_HOLDS_PER_USER_MAX: Final = 16
+DUMP_HOLDS_CHECK_S: Final = 10.0
 
 
 class DumpSession(Protocol):
@@ -126,7 +132,7 @@ class DumpHolds:
             self._has_released = trio.Event()
             await self._publish()
             # A master may have dropped the holds while this node was away, or may apply a request late.
-            return Pause(limits.DUMP_HOLDS_CHECK_S, until=self._has_released.wait)
+            return Pause(DUMP_HOLDS_CHECK_S, until=self._has_released.wait)
 
         await self._cluster.tasks.repeat(Task.DUMP_HOLDS, publish)
 
@@ -135,7 +141,7 @@ class DumpHolds:
         user_holds = sum(
             other_dump.hold is not None and other_dump.hold.user == session.user for other_dump in self._dumps.values()
         )
-        if dump.hold is None and user_holds < limits.DUMP_HOLDS_PER_USER_MAX:
+        if dump.hold is None and user_holds < DUMP_HOLDS_PER_USER_MAX:
             dump.hold = DumpHold(user=session.user, started_ms=self._clock.wall_ms())
         with suppress(CrateError):  # The dump needs the hold only if rows expire, and `run` tries again.
             await self._publish()
@@ -147,7 +153,7 @@ class DumpHolds:
             )
 
         try:
-            await self._cluster.wait_for(is_settled, timeout_s=limits.DUMP_EXPIRY_WAIT_S)
+            await self._cluster.wait_for(is_settled, timeout_s=DUMP_EXPIRY_WAIT_S)
         except RequestTimeout:
             raise RequestTimeout("The dump cannot begin, because retention is still deleting expired rows") from None
         dump.is_held = True

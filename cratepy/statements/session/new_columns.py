@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import trio
 from msgspec.structs import replace
@@ -33,6 +33,10 @@ from cratepy.statements.session.nested_statements import run_text
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
 
+#: The largest encoded default that ADD COLUMN records for existing rows. Every write of the table carries it, and a
+#: scan repeats it for a whole block. A larger one is stored in the rows by a rewrite.
+MISSING_VALUE_BYTES_MAX: Final = 2 * limits.KIB
+
 
 async def add_columns(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
     """Add columns and give their defaults to the existing rows. Raise the error of a constraint that those violate."""
@@ -52,7 +56,7 @@ async def _try_to_add(session: Session, compiled: CompiledStatement) -> Result:
     if not plan.needs_rewrite:
         context = session.make_context(compiled, ())
         added = await trio.to_thread.run_sync(compute_added_values, plan, context, abandon_on_cancel=True)
-        if all(len(value) <= limits.MISSING_VALUE_BYTES_MAX for value in added.missing_values.values()):
+        if all(len(value) <= MISSING_VALUE_BYTES_MAX for value in added.missing_values.values()):
             return await _add_in_place(session, compiled, plan, added)
     if plan.rewrite is None:
         raise UnsupportedFeature(f"So large a default takes a rewrite of {plan.table}. Open its partitions first")

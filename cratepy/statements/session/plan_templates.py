@@ -21,7 +21,6 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.model.cluster.state import ClusterState
@@ -55,6 +54,8 @@ from cratepy.types.data_types import (
     TypeKind,
 )
 
+#: After this many attempts to make a plan template have failed, queries of that shape are just compiled.
+PLAN_TEMPLATE_FAILURES_MAX: Final = 4
 #: The plans that hold nothing of their statement's text, so that its comments do not matter.
 SHARED_PLANS: Final = (QueryPlan, InsertPlan, UpdatePlan, DeletePlan)
 _IN_TO_TIMESTAMP: Final = re.compile(r"to_timestamp\s{0,9}\(\s{0,9}\Z", re.IGNORECASE)
@@ -169,7 +170,7 @@ class PlanTemplates:
         shape.varied |= {index for index in split.places if shape.first_tokens[index] != split.tokens[index]}
         if shape.template is not None and len(shape.template.slots) == len(shape.varied):
             return Declined("a literal does not convert exactly to the type that the template has for it")
-        if shape.failures >= limits.PLAN_TEMPLATE_FAILURES_MAX:
+        if shape.failures >= PLAN_TEMPLATE_FAILURES_MAX:
             return Declined(shape.last_failure)
         if not shape.varied and shape.first_tokens == split.tokens:
             return Declined("no other text of its shape has been compiled")
@@ -190,7 +191,7 @@ class PlanTemplates:
             return
         shape.failures, shape.last_failure = shape.failures + 1, template.reason
         blamed = set(template.tokens)
-        if not blamed and shape.failures == limits.PLAN_TEMPLATE_FAILURES_MAX:
+        if not blamed and shape.failures == PLAN_TEMPLATE_FAILURES_MAX:
             blamed = {index for index in shape.varied if not split.places[index].is_operand}
         if split.is_insert and not split.comments:
             return  # Inserted values rarely repeat, and a shape for each of them would crowd out the others.

@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Final
 
-from cratepy import limits
 from cratepy.errors import JobKilled, TooManyConnections, TooManyRequests
 from cratepy.execution.local_view import CursorEntry, SessionEntry
 from cratepy.model.catalog.roles import Role, find_role_id
@@ -20,6 +19,9 @@ if TYPE_CHECKING:
     from cratepy.model.cluster.state import ClusterState
     from cratepy.statements.session.cursors import Cursor
     from cratepy.statements.session.session import Session
+
+#: The sessions that one user may have on a node.
+CONNECTIONS_PER_USER_MAX: Final = 3_072
 
 
 _IDLE: Final = {"I": "idle", "T": "idle in transaction", "E": "idle in transaction (aborted)"}
@@ -47,10 +49,8 @@ class SessionRegistry:
         """
         user, roles = session.login_user, session.services.cluster.state.roles
         identity = user, find_role_id(roles, user)
-        if self._by_user[identity] >= limits.CONNECTIONS_PER_USER_MAX:
-            raise TooManyRequests(
-                f'user "{user}" already has the maximum of {limits.CONNECTIONS_PER_USER_MAX} connections'
-            )
+        if self._by_user[identity] >= CONNECTIONS_PER_USER_MAX:
+            raise TooManyRequests(f'user "{user}" already has the maximum of {CONNECTIONS_PER_USER_MAX} connections')
         if session.protocol == "psql":
             self.add_connection(roles, user)
         self._by_user[identity] += 1

@@ -15,8 +15,8 @@ from typing import Final
 import msgspec
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError, RoleUnknown, SessionLost
+from cratepy.limits import KIB
 from cratepy.model.catalog.dump_hints import format_dumped_type
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.roles import find_role_id
@@ -29,6 +29,8 @@ from cratepy.statements.session.session_settings import SavedSettings
 from cratepy.statements.session.transaction_block import UNNAMED_TABLES
 from cratepy.support.decoders import make_json_decoder
 
+#: The saved state of a session, which travels in an HTTP header. Proxies often allow 4 KiB for all headers of a reply.
+SAVED_SESSION_CHARS_MAX: Final = 3 * KIB
 #: The text with which a client asks for a new session.
 NEW: Final = "new"
 #: The first word of the text for a session that lasts only as long as its connection.
@@ -62,8 +64,8 @@ class _SavedSession(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
 
 def save_session(session: Session) -> str:
-    """Return the state as printable ASCII of at most ``limits.SAVED_SESSION_CHARS_MAX`` characters."""
-    savepoints = session.transaction_block.savepoints[: limits.SAVED_SESSION_CHARS_MAX]
+    """Return the state as printable ASCII of at most ``SAVED_SESSION_CHARS_MAX`` characters."""
+    savepoints = session.transaction_block.savepoints[:SAVED_SESSION_CHARS_MAX]
     identities = _save_identities(session)
     has_other_user = session.user != session.login_user and not identities
     saved = _SavedSession(
@@ -74,7 +76,7 @@ def save_session(session: Session) -> str:
         savepoints=None if session.transaction_status == "I" else tuple(name for name, _ in savepoints),
     )
     text = _encode(saved)
-    if (room := limits.SAVED_SESSION_CHARS_MAX - len(text) - len(',"prepared":[]')) < 0:
+    if (room := SAVED_SESSION_CHARS_MAX - len(text) - len(',"prepared":[]')) < 0:
         return f"{_UNSAVED} {session.services.cluster.node_id} {session.started_ms} {session.id}"
     prepared = []
     for plan in session.prepared.values():
@@ -89,7 +91,7 @@ async def restore_session(session: Session, text: str) -> None:
     """Give a new session the saved state. Raises SessionLost, after which the session must not be used."""
     if text == NEW:
         return
-    if text.startswith(_UNSAVED) or len(text) > limits.SAVED_SESSION_CHARS_MAX:
+    if text.startswith(_UNSAVED) or len(text) > SAVED_SESSION_CHARS_MAX:
         raise _lost("its settings could not be saved")
     try:
         saved = make_json_decoder(_SavedSession).decode(text)
@@ -114,7 +116,7 @@ async def restore_session(session: Session, text: str) -> None:
 def _save_identities(session: Session) -> tuple[tuple[_SavedIdentity, _SavedIdentity], ...]:
     """Return the session's identities, or none if all are the same user without a role."""
     known, roles = session.services.cluster.state.roles, session.roles
-    pairs = [(roles.current, roles.lasting), *roles.saved[: limits.SAVED_SESSION_CHARS_MAX]]
+    pairs = [(roles.current, roles.lasting), *roles.saved[:SAVED_SESSION_CHARS_MAX]]
     if {identity for pair in pairs for identity in pair} == {Identity(session.user)}:
         return ()
 

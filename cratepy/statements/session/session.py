@@ -129,6 +129,9 @@ from cratepy.support.records import dataclass
 from cratepy.types import intervals
 from cratepy.types.data_types import INTERVAL, DataType
 
+#: The characters of its last statement that a session keeps for ``sys.sessions`` and ``pg_stat_activity``.
+LAST_STATEMENT_CHARS_MAX: Final = 16_384
+
 _T = TypeVar("_T")
 
 _PLANS_THAT_DROP_USERS: Final = frozenset({CommandPlan, RestoreSnapshotPlan})
@@ -938,7 +941,7 @@ class Session:
             not compiled.is_cacheable or isinstance(compiled.plan, _PLANS_WITH_SECRETS) or TOKEN_PREFIX in compiled.text
         )
         text, secrets = split_secrets(compiled.text, parameters) if has_secrets else (compiled.text, ())
-        self.last_statement = text[: limits.LAST_STATEMENT_CHARS_MAX]
+        self.last_statement = text[:LAST_STATEMENT_CHARS_MAX]
         self.may_drop_user = type(compiled.plan) in _PLANS_THAT_DROP_USERS
         self.target_uuid = getattr(compiled.plan, "table_uuid", "")
         if compiled.cuts_intervals:

@@ -60,6 +60,9 @@ from cratepy.types.data_types import TEXT
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
 
+#: The open cursors of one session.
+CURSORS_MAX: Final = 256
+
 Handler = Callable[["Session", CompiledStatement, Sequence[Any]], Awaitable[Result]]
 
 
@@ -134,8 +137,8 @@ async def _declare(session: Session, compiled: CompiledStatement, parameters: Se
         raise UnsupportedFeature("DECLARE CURSOR can only be used in transaction blocks")
     if plan.name in session.cursors:
         raise CursorExists(f"Cursor `{plan.name}` already exists")
-    if len(session.cursors) >= limits.CURSORS_MAX:
-        raise TooManyRequests(f"A session has at most {limits.CURSORS_MAX} cursors")
+    if len(session.cursors) >= CURSORS_MAX:
+        raise TooManyRequests(f"A session has at most {CURSORS_MAX} cursors")
     query = CompiledStatement(
         text=compiled.text,
         plan=plan.query,

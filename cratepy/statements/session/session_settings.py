@@ -12,7 +12,6 @@ from typing import Any, Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.errors import SettingUnknown, UnsupportedFeature, suggest_name
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH
@@ -56,6 +55,10 @@ from cratepy.model.settings.session_values import (
 from cratepy.protocols.postgres.styles import Styles
 from cratepy.types.time_zones import UTC, TimeZone, parse_zone_setting, session_zone
 
+#: Settings one session keeps, known and unknown ones.
+SESSION_SETTINGS_MAX: Final = 512
+#: The characters of a setting's value that a new PostgreSQL session is told. libpq gives up at 30,000 bytes.
+REPORTED_SETTING_CHARS_MAX: Final = 7_000
 #: pg_dump, and the script that it writes, first empty the search path and then set one of these.
 _DUMP_MODE_MARKERS: Final = {"synchronize_seqscans": DUMP, "xmloption": RESTORE}
 #: The settings that each dump mode implies. pg_dump locks its tables, but only against changes of the schema.
@@ -130,8 +133,8 @@ class SessionSettings:
         if value is None:
             self.reset(name)
             return None
-        if len(self._values) >= limits.SESSION_SETTINGS_MAX and name not in self._values:
-            raise UnsupportedFeature(f"A session has at most {limits.SESSION_SETTINGS_MAX} settings")
+        if len(self._values) >= SESSION_SETTINGS_MAX and name not in self._values:
+            raise UnsupportedFeature(f"A session has at most {SESSION_SETTINGS_MAX} settings")
         text = format_value(value)
         notice = None
         if name == "optimizer":
@@ -254,7 +257,7 @@ class SessionSettings:
             "DateStyle": f"{styles.date}, {styles.order}",
             "IntervalStyle": styles.interval,
             "TimeZone": self._zone_name,
-            "application_name": application[: limits.REPORTED_SETTING_CHARS_MAX],
+            "application_name": application[:REPORTED_SETTING_CHARS_MAX],
             "default_transaction_read_only": "on" if is_read_only else "off",
         }
 

@@ -10,9 +10,11 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from cratepy import limits
 from cratepy.errors import StatementTooComplex
 from cratepy.support.nested_comments import blank_nested_comments, find_comment_end
+
+#: Statements of one simple query.
+PG_QUERY_STATEMENTS_MAX: Final = 10_000
 
 _TOKEN: Final = re.compile(
     r"""(?<![\w$])[eE]'(?>[^'\\]++|\\.|'')*+'|'[^']*+'|"[^"]*+"|--[^\r\n]*|/\*|\$(?:[^\W\d]\w*)?\$|;"""
@@ -66,7 +68,7 @@ def _append_statement(found: list[tuple[int, str]], text: str, start: int, end: 
     piece = text[start:end]
     if is_blank(piece):
         return
-    if len(found) >= limits.PG_QUERY_STATEMENTS_MAX:
-        raise StatementTooComplex(f"A query has at most {limits.PG_QUERY_STATEMENTS_MAX} statements")
+    if len(found) >= PG_QUERY_STATEMENTS_MAX:
+        raise StatementTooComplex(f"A query has at most {PG_QUERY_STATEMENTS_MAX} statements")
     lead = len(piece) - len(piece.lstrip())
     found.append((start + lead, piece[lead:]))

@@ -12,7 +12,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import RelationUnknown, TemporaryRelationLost
 from cratepy.model.catalog.names import RelationName
@@ -31,6 +30,8 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.runtime.background import Task
 from cratepy.statements.session.registry import SessionRegistry
 
+#: How often a node looks for temporary tables whose session has ended.
+TEMPORARY_SWEEP_S: Final = 1.0
 #: Stands for the oid of a relation that was removed before this node saw it in a cluster state.
 _NEVER_SEEN: Final = -1
 
@@ -140,7 +141,7 @@ async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegis
         if ended:
             await cluster.submit(DropSchema(names=ended, if_exists=True, cascade=True))
 
-    await cluster.tasks.run_every(Task.TEMPORARY_TABLES, limits.TEMPORARY_SWEEP_S, sweep)
+    await cluster.tasks.run_every(Task.TEMPORARY_TABLES, TEMPORARY_SWEEP_S, sweep)
 
 
 def _temporary_schemas(state: ClusterState) -> set[str]:

@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from cratepy import limits
 from cratepy.errors import InFailedTransaction, TooManyRequests, UnsupportedFeature
 from cratepy.execution.results import Result
 from cratepy.model.plan.plans import CompiledStatement, TransactionPlan
@@ -17,6 +16,9 @@ from cratepy.statements.session.transaction_block import TransactionBlock
 
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
+
+#: The savepoints of one transaction block.
+SAVEPOINTS_MAX: Final = 100_000
 
 ROLLBACK_WARNING: Final = "there are no transactions: what was written since BEGIN stays written"
 
@@ -98,8 +100,8 @@ def _change_block(session: Session, plan: TransactionPlan) -> str | None:
             session.transaction_status = "T"
             session.roles.save(depth=0)
         case "savepoint":
-            if len(block.savepoints) >= limits.SAVEPOINTS_MAX:
-                raise TooManyRequests(f"A transaction block has at most {limits.SAVEPOINTS_MAX} savepoints")
+            if len(block.savepoints) >= SAVEPOINTS_MAX:
+                raise TooManyRequests(f"A transaction block has at most {SAVEPOINTS_MAX} savepoints")
             block.savepoints.append((plan.name, block.change_count))
             session.roles.save(depth=len(block.savepoints))
             block.local_settings[len(block.savepoints)] = session.settings.save().local

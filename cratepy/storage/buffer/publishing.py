@@ -25,6 +25,8 @@ from cratepy.storage.head.series_codes import find_codes
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.segment.blocks import Layout
 
+#: The rows of a head that scans read as one sorted segment. A refresh sorts at most so many again.
+HEAD_RANGE_ROWS_MAX: Final = 1_048_576
 #: A range stays as it is if it has more than this many times the rows that follow it.
 _OUTWEIGHS: Final = 3
 #: Encoding this many rows again costs little more than encoding one.
@@ -73,8 +75,8 @@ class BufferPublisher:
         segments = [live.segment for live in ranges if isinstance(live.segment, HeadSegment)]
         first = segments[-1].rows_by_series.end if segments else 0
         while first < end:
-            stop = min(end, first + limits.HEAD_RANGE_ROWS_MAX)
-            while segments and _should_join(segments[-1].rows, stop - first, limits.HEAD_RANGE_ROWS_MAX):
+            stop = min(end, first + HEAD_RANGE_ROWS_MAX)
+            while segments and _should_join(segments[-1].rows, stop - first, HEAD_RANGE_ROWS_MAX):
                 first = segments.pop().rows_by_series.first
             segments.append(HeadSegment(head, first=first, end=stop, layout=layout, cache=self._cache))
             first = stop

@@ -20,6 +20,8 @@ from cratepy.resources.caches import Cache, CacheName
 from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 
+#: Indexes of blocks that wait to be built: each takes milliseconds.
+CACHE_ORDERS_MAX: Final = 2_048
 #: The size of one string view. A string that does not fit inline adds its own bytes.
 VIEW_BYTES: Final = 16
 
@@ -70,7 +72,7 @@ class ColumnCache:
         """Queue a cache entry to be built later by :meth:`build_next`. Drop the request if the queue is full."""
         with self._lock:
             is_first = not self._scheduled_builds
-            if len(self._scheduled_builds) < limits.CACHE_ORDERS_MAX:
+            if len(self._scheduled_builds) < CACHE_ORDERS_MAX:
                 self._scheduled_builds.setdefault(key, make)
         if is_first:
             self.on_build_scheduled()

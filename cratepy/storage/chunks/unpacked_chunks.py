@@ -28,6 +28,10 @@ from cratepy.storage.rows.cells import CellReader, bit_reader
 from cratepy.types.arrow import JSON_KINDS
 from cratepy.types.data_types import DataType
 
+#: Threads that need the same column chunk of this size wait for one of them to unpack it.
+SHARED_UNPACKING_BYTES_MIN: Final = 4 * limits.MIB
+#: Cached columns that point into one unpacked column chunk. With one more, the earlier ones are removed.
+UNPACKED_CHUNK_SHARERS_MAX: Final = 8
 #: The memory of a cache entry and its reader, in addition to the chunk's bytes.
 _ENTRY_BYTES: Final = 2_048
 #: Strings are unpacked as a whole once single reads have cost one part in this many of that work.
@@ -139,7 +143,7 @@ class UnpackedChunks:
         entry: _Unpacked | None = self._cache.peek((self._key, chunk.offset)) if size else None
         if entry is None or cache_key is None:
             return size
-        if len(entry.sharers) >= limits.UNPACKED_CHUNK_SHARERS_MAX:
+        if len(entry.sharers) >= UNPACKED_CHUNK_SHARERS_MAX:
             # Each delete gives the column a new key, so most of these entries are outdated.
             outdated, entry.sharers = entry.sharers, set()
             for key in list(outdated):
@@ -192,7 +196,7 @@ class UnpackedChunks:
             return _Unpacked(self._unpack(chunk), released), self.measure(chunk) + _ENTRY_BYTES
 
         key = (self._key, chunk.offset)
-        if (chunk.raw_size or chunk.size) < limits.SHARED_UNPACKING_BYTES_MIN or self._cache.peek(key) is not None:
+        if (chunk.raw_size or chunk.size) < SHARED_UNPACKING_BYTES_MIN or self._cache.peek(key) is not None:
             entry: _Unpacked = self._cache.get(key, make)
         else:
             # Concurrent queries would otherwise each hold a copy of their own for as long as they run.

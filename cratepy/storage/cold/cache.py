@@ -37,6 +37,16 @@ from cratepy.storage.cold.overflow import Overflow
 from cratepy.storage.cold.whole_files import DiskFile, MemoryFile, WholeFile
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 
+#: The cache takes at most one part in this many of its disk.
+COLD_CACHE_DISK_PARTS: Final = 10
+#: The memory for ranges of cold files that the disk has no room for. It is also at most one part in this many of all.
+COLD_RANGES_MEMORY_BYTES_MAX: Final = 64 * limits.MIB
+COLD_RANGES_MEMORY_PARTS: Final = 32
+#: Indexes that the disk has no room for take at most one part in this many of the memory, and this many descriptors.
+COLD_INDEXES_MEMORY_PARTS: Final = 8
+COLD_MEMORY_FILES_MAX: Final = 256
+#: The files in the cache of cold partitions. Each takes about 300 bytes of memory.
+COLD_CACHE_FILES_MAX: Final = 250_000
 #: The folder of an entry, and its name in that folder.
 CacheKey = tuple[str, str]
 #: A file takes a whole number of disk blocks of this size.
@@ -91,10 +101,8 @@ class DiskCache:
         #: The size of the disk and its spare space, as last measured.
         self.disk_bytes = self._spare_bytes = 0
         memory_bytes = memory_bytes or machine.memory_bytes()
-        self._small_bytes_max = min(
-            limits.COLD_RANGES_MEMORY_BYTES_MAX, memory_bytes // limits.COLD_RANGES_MEMORY_PARTS
-        )
-        self._memory_files_bytes_max = memory_bytes // limits.COLD_INDEXES_MEMORY_PARTS
+        self._small_bytes_max = min(COLD_RANGES_MEMORY_BYTES_MAX, memory_bytes // COLD_RANGES_MEMORY_PARTS)
+        self._memory_files_bytes_max = memory_bytes // COLD_INDEXES_MEMORY_PARTS
         #: The value of ``cluster.cold.cache_size``. Call :meth:`trim` after lowering it.
         self.configured_bytes = limits.COLD_CACHE_BYTES
         #: Returns the bytes that each watermark keeps free on a disk of a given size. The node replaces it.
@@ -106,7 +114,7 @@ class DiskCache:
     def bytes_max(self) -> int:
         """The limit that is in force, as of the last measurement of the disk."""
         beside_oversized = self._all_files_bytes_max - self._oversized.size_bytes - self._reserved_oversized_bytes
-        disk_share = self.disk_bytes // limits.COLD_CACHE_DISK_PARTS
+        disk_share = self.disk_bytes // COLD_CACHE_DISK_PARTS
         return max(min(self.configured_bytes, disk_share, self._spare_bytes // 2, beside_oversized), 0)
 
     @property
@@ -287,7 +295,7 @@ class DiskCache:
     def _write_to_memory(self, key: CacheKey, size: int) -> Iterator[NewFile]:
         """Evict other files from memory to make room for this one, and write it there."""
         bytes_max = self._memory_files_bytes_max
-        counted = max(size, bytes_max // limits.COLD_MEMORY_FILES_MAX)
+        counted = max(size, bytes_max // COLD_MEMORY_FILES_MAX)
         with self._lock:
             if self._reserved_memory_bytes + counted > bytes_max:
                 raise NoRoom
@@ -338,7 +346,7 @@ class DiskCache:
         while True:
             with self._lock:
                 has_room = self.size_bytes + self._reserved_bytes <= self.bytes_max
-                if not self._sizes or (has_room and len(self._sizes) <= limits.COLD_CACHE_FILES_MAX):
+                if not self._sizes or (has_room and len(self._sizes) <= COLD_CACHE_FILES_MAX):
                     return
                 oldest = next((key for key in self._sizes if key not in self._in_use), next(iter(self._sizes)))
                 self.evictions += 1

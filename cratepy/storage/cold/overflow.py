@@ -9,9 +9,11 @@ from __future__ import annotations
 import threading
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Generic, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
-from cratepy import limits
+#: An entry counts as idle once it has been unused for this many sweeps of the cache.
+COLD_IDLE_SWEEPS: Final = 20
+
 
 _K = TypeVar("_K")
 _V = TypeVar("_V")
@@ -59,7 +61,7 @@ class Overflow(Generic[_K, _V]):
     def sweep(self) -> dict[_K, _V]:
         """Count a sweep, and remove and return the entries that have been idle for too many."""
         self._sweeps += 1
-        return self._remove_oldest(lambda entry: self._sweeps - entry.used_at > limits.COLD_IDLE_SWEEPS)
+        return self._remove_oldest(lambda entry: self._sweeps - entry.used_at > COLD_IDLE_SWEEPS)
 
     def remove(self, key: _K) -> dict[_K, _V]:
         """Remove and return the entry of a key, if it has one."""

@@ -34,6 +34,15 @@ from cratepy.support.records import dataclass
 
 logger = logging.getLogger(__name__)
 
+#: A node's concurrent range requests to one repository, and the largest size of one that joins several chunks.
+#: As many threads fetch the metadata of the cold shards which scans have not reached yet.
+COLD_REQUESTS_MAX: Final = 32
+COLD_REQUEST_BYTES_MAX: Final = 2 * limits.MIB
+#: Two chunks share a request if the bytes between them are at most one part in this many of their own.
+COLD_GAP_PARTS: Final = 4
+#: Once a repository has fallen silent, reads wait only this long, until it answers again.
+COLD_STALLED_WAIT_S: Final = 0.5
+
 _T = TypeVar("_T")
 
 #: Returns ``size`` bytes from ``start`` of an object, given (repository, object, start, size). Raises CrateError.
@@ -111,7 +120,7 @@ class ColdReader:
         self._has_threads = has_threads
         self._lock = threading.Lock()
         self._pools: dict[str, RequestPool] = {}
-        self._listers = RequestPool(limits.COLD_REQUESTS_MAX)
+        self._listers = RequestPool(COLD_REQUESTS_MAX)
         #: The requests under way, by the cache key of each extent that they bring.
         self._running: dict[CacheKey, Future[dict[CacheKey, pa.Buffer]]] = {}
         #: The whole files that a thread is fetching or verifying. The result is the message of its error, if any.
@@ -268,7 +277,7 @@ class ColdReader:
 
     def _download(self, file: ColdFile, write: Callable[[bytes], object]) -> None:
         """Fetch a file with several requests at a time, and write it. Raise _Mismatch unless it is intact."""
-        step, size, checksum = limits.COLD_REQUEST_BYTES_MAX, 0, 0
+        step, size, checksum = COLD_REQUEST_BYTES_MAX, 0, 0
         starts, running = deque(range(0, file.size, step)), deque[Future[bytes]]()
         while starts or running:
             while starts and len(running) * step < limits.COLD_READ_AHEAD_BYTES_MAX:
@@ -333,7 +342,7 @@ class ColdReader:
             on_miss()
 
     def _get_pool(self, file: ColdFile) -> RequestPool:
-        threads = limits.COLD_REQUESTS_MAX if self._has_threads else 0
+        threads = COLD_REQUESTS_MAX if self._has_threads else 0
         return self._pools.get(file.repository) or self._pools.setdefault(file.repository, RequestPool(threads))
 
     def _fetch(self, file: ColdFile, start: int, size: int) -> bytes:
@@ -345,7 +354,7 @@ class ColdReader:
         with contextlib.nullcontext() if future.done() or _IS_AHEAD.get() else self.while_waiting():
             while not future.done():
                 successes = pool.successes
-                wait([future], limits.COLD_STALLED_WAIT_S if pool.stalled_at == successes else limits.COLD_SILENCE_S)
+                wait([future], COLD_STALLED_WAIT_S if pool.stalled_at == successes else limits.COLD_SILENCE_S)
                 if not future.done() and pool.successes == successes:
                     pool.stalled_at = successes
                     pool.fail_waiting(CrateError("the repository does not answer"))
@@ -390,8 +399,8 @@ def _join_extents(extents: Sequence[Extent]) -> list[list[Extent]]:
         start = end = wanted = 0
         for extent in sorted(file_extents, key=lambda candidate: candidate.offset):
             size, gaps = extent.offset + extent.size - start, extent.offset - start - wanted
-            is_near = extent.offset - end <= _FREE_GAP_BYTES or gaps * limits.COLD_GAP_PARTS <= wanted + extent.size
-            if not wanted or not is_near or size > limits.COLD_REQUEST_BYTES_MAX:
+            is_near = extent.offset - end <= _FREE_GAP_BYTES or gaps * COLD_GAP_PARTS <= wanted + extent.size
+            if not wanted or not is_near or size > COLD_REQUEST_BYTES_MAX:
                 groups.append([])
                 start, wanted = extent.offset, 0
             groups[-1].append(extent)

@@ -20,6 +20,9 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged
 
 logger = logging.getLogger(__name__)
 
+#: The wait after an error in building a segment. It doubles with each further error, up to the maximum.
+BUILD_RETRY_FIRST_S: Final = 1.0
+BUILD_RETRY_S_MAX: Final = 60.0
 #: The errors that have their own handling: faults of the disk, corruption, a closing copy and lagging replicas.
 _OTHER_ERRORS: Final = (OSError, SegmentDamaged, ShardFailed, *DEFERRABLE_ERRORS)
 
@@ -78,7 +81,7 @@ class BuildAttempts:
             problem, earlier = BuildProblem(self._kind, type(error).__name__, detail), self.problem
             if earlier is None or earlier.error_class != problem.error_class:
                 logger.error("%s %s", self._health.name, problem.describe(has_detail=False), exc_info=error)
-            self._backoff_s = min(2 * self._backoff_s or limits.BUILD_RETRY_FIRST_S, limits.BUILD_RETRY_S_MAX)
+            self._backoff_s = min(2 * self._backoff_s or BUILD_RETRY_FIRST_S, BUILD_RETRY_S_MAX)
             self._retry_at = self._health.clock.monotonic() + self._backoff_s
             self.problem = problem
             self._health.last_error = f"{self._health.name} {problem.describe(has_detail=True)}"

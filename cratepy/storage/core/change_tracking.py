@@ -38,6 +38,14 @@ from cratepy.types.fixed_width import view_numbers
 from cratepy.types.temporal import TICKS_PER_DAY
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, NULL_TIME, Span, Spans, between, cover, cover_times
 
+#: The refreshes of a shard copy whose removed rows are remembered separately. Older ones are remembered together.
+REMOVAL_LOG_ENTRIES_MAX: Final = 64
+#: How long a shard copy keeps the rows that it was asked about, until the query that asked has started, and how many
+#: such snapshots it keeps.
+SNAPSHOT_PIN_S: Final = 30.0
+PINNED_SNAPSHOTS_MAX: Final = 64
+#: The answers about its changes that a snapshot keeps.
+SNAPSHOT_ANSWERS_MAX: Final = 16
 #: The memory of a block's spans in the column cache.
 _CACHED_SPANS_BYTES: Final = 128 * limits.TIME_SPANS_MAX
 
@@ -54,7 +62,7 @@ class Snapshot:
     pinned_until: float = -float("inf")
     #: The last answers of :meth:`Shard.find_changes`, by their arguments.
     answers: Cache[tuple[str, int, ShardMark | None], tuple[ShardMark, Spans]] = field(
-        default_factory=lambda: Cache(CacheName.ROLLUP_CHANGES, limits.SNAPSHOT_ANSWERS_MAX)
+        default_factory=lambda: Cache(CacheName.ROLLUP_CHANGES, SNAPSHOT_ANSWERS_MAX)
     )
 
 
@@ -70,7 +78,7 @@ class _RemovalLog:
     def add(self, seq_no: int, times: Spans) -> None:
         """Log the times of one refresh. If the log is full, its two oldest entries become one."""
         self.entries.append((seq_no, times))
-        if len(self.entries) > limits.REMOVAL_LOG_ENTRIES_MAX:
+        if len(self.entries) > REMOVAL_LOG_ENTRIES_MAX:
             (_, oldest), (newer, second) = self.entries[:2]
             self.entries[:2] = [(newer, cover((*oldest, *second)))]
 
@@ -92,7 +100,7 @@ class ChangeTracker:
         """Return the current snapshot, keep it for a while, and log the removals in these columns from now on."""
         with self.lock:
             snapshot = self._current
-            snapshot.pinned_until = self._clock.monotonic() + limits.SNAPSHOT_PIN_S
+            snapshot.pinned_until = self._clock.monotonic() + SNAPSHOT_PIN_S
             for source in sources:
                 if source not in self._logs:
                     self._logs[source] = _RemovalLog(snapshot.seq_no, snapshot.rows)
@@ -159,7 +167,7 @@ class ChangeTracker:
         ended.segments = before
         now = self._clock.monotonic()
         kept = (earlier for earlier in (*self._pinned, ended) if earlier.pinned_until > now)
-        self._pinned = tuple(deque(kept, limits.PINNED_SNAPSHOTS_MAX))
+        self._pinned = tuple(deque(kept, PINNED_SNAPSHOTS_MAX))
         for source, log in self._logs.items():
             if source not in removals:  # The log was started during this refresh.
                 log.seq_no, log.rows = seq_no, self._current.rows

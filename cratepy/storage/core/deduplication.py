@@ -9,11 +9,17 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Sequence
+from typing import Final
 
 from cratepy import limits
 from cratepy.runtime.clock import Clock
 from cratepy.storage.operations import Refusal, WriteResult
 from cratepy.support.records import dataclass
+
+#: A shard copy forgets a result after this time of further writes, which is far longer than a write is retried.
+WRITE_OUTCOME_KEPT_S: Final = 10 * limits.WRITE_RETRY_TIMEOUT_S
+#: The most that a pause between two writes counts toward that time.
+WRITE_PAUSE_COUNTED_S: Final = 1.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +81,7 @@ class RequestDeduplicator:
         Up to two old outcomes are forgotten in exchange, so that the table shrinks again after a burst.
         """
         now = self._clock.monotonic()
-        self._writing_s += min(now - self._recorded_at, limits.WRITE_PAUSE_COUNTED_S)
+        self._writing_s += min(now - self._recorded_at, WRITE_PAUSE_COUNTED_S)
         self._recorded_at = now
         outcome = _RequestOutcome(first_seq_no, primary_term, count, versions, refused, now, self._writing_s)
         self._known[request_id] = outcome
@@ -85,7 +91,7 @@ class RequestDeduplicator:
     def _forget_oldest(self) -> bool:
         """Forget the oldest outcome if it has expired or the table is full. Return True if so."""
         oldest = next(iter(self._known.values()))
-        has_expired = self._writing_s - oldest.writing_s > limits.WRITE_OUTCOME_KEPT_S
+        has_expired = self._writing_s - oldest.writing_s > WRITE_OUTCOME_KEPT_S
         if not has_expired and len(self._known) <= limits.WRITE_OPERATIONS_REMEMBERED:
             return False
         # The time is set first, because ``may_have_forgotten`` takes no lock.

@@ -114,7 +114,7 @@ class ShardHealth:
         )
 
     def defer_maintenance(self, reason: str, *, lacks_space: bool = False) -> None:
-        """Record the reason and postpone background maintenance for ``limits.MAINTENANCE_RETRY_S``."""
+        """Record the reason and postpone background maintenance for ``MAINTENANCE_RETRY_S``."""
         self.last_error = reason
         self._lacks_space = lacks_space
         self._deferred_until = self.clock.monotonic() + limits.MAINTENANCE_RETRY_S

@@ -17,6 +17,7 @@ import threading
 from collections.abc import Iterable
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
+from typing import Final
 
 from cratepy import limits
 from cratepy.errors import ShardFailed, StaleRouting
@@ -48,6 +49,15 @@ from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.tombstones import Tombstones
 from cratepy.storage.translog.shard_log import ShardLog
 from cratepy.support.records import dataclass
+
+#: A head is full at this share of its quota, so that it is written in the background before a writer has to wait.
+HEAD_FULL_SHARE: Final = 0.8
+#: Segments with up to this many rows are built one at a time across all shards. Each build holds the GIL for a few
+#: milliseconds, and the more threads compete for it, the longer the event loop waits.
+SMALL_SEGMENT_ROWS: Final = 16_384
+#: How often key lookups check that memory-mapped files still have their size. Scans and searches always check. The
+#: check costs the event loop 5 µs per file, and a shard that is being written has dozens of files.
+FILE_SIZES_FRESH_S: Final = 1.0
 
 
 @dataclass(slots=True)
@@ -297,7 +307,7 @@ class ShardCore:
         wanted_rows = max(limits.RUN_ROWS_PER_SERIES * head.series_count, limits.HEAD_ROWS_MIN)
         return (
             head.row_count >= min(wanted_rows, limits.HEAD_ROWS_MAX)
-            or self.growing_bytes > limits.HEAD_FULL_SHARE * self.buffer_bytes_max
+            or self.growing_bytes > HEAD_FULL_SHARE * self.buffer_bytes_max
             or state.active.row_count > limits.REFRESHED_BUFFER_ROWS_MAX
             or (since is not None and self.clock.monotonic() - since > limits.HEAD_AGE_S)
         )
@@ -347,7 +357,7 @@ class ShardCore:
 
         While holding it, wait for nothing but file I/O.
         """
-        return self.small_segment_lock if rows <= limits.SMALL_SEGMENT_ROWS else nullcontext()
+        return self.small_segment_lock if rows <= SMALL_SEGMENT_ROWS else nullcontext()
 
     def evict_columns(self, keys: set[object]) -> None:
         """Evict the cached columns and column indexes of the segments with these keys."""
@@ -360,7 +370,7 @@ class ShardCore:
         """
         if self.health.failure is not None or self.health.is_closed:  # Saves a call on each write and read by key.
             self.raise_if_failed_or_closed()
-        if self.clock.monotonic() - self.used_at > limits.FILE_SIZES_FRESH_S:
+        if self.clock.monotonic() - self.used_at > FILE_SIZES_FRESH_S:
             self.check_sizes()
 
     def raise_if_failed_or_closed(self) -> None:

@@ -41,12 +41,12 @@ class SearchVisibility:
 
     @property
     def was_searched_recently(self) -> bool:
-        """Return True if the copy was searched or opened within ``limits.SEARCH_IDLE_S``."""
+        """Return True if the copy was searched or opened within ``SEARCH_IDLE_S``."""
         return self._clock.monotonic() - self._searched_at <= limits.SEARCH_IDLE_S
 
     @property
     def needs_text_index(self) -> bool:
-        """Return True if a search within ``limits.SEARCH_IDLE_S`` could not have read the write buffer."""
+        """Return True if a search within ``SEARCH_IDLE_S`` could not have read the write buffer."""
         return self._clock.monotonic() - self._index_used_at <= limits.SEARCH_IDLE_S
 
     def record_index_use(self) -> None:

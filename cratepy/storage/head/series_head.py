@@ -23,7 +23,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
+from cratepy.limits import MIB
 from cratepy.model.series_rows import SeriesRows
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.chunks.column_cache import SegmentKey
@@ -36,6 +36,10 @@ from cratepy.storage.segment.row_order import invert_order
 from cratepy.storage.segment.wanted_keys import Key, hash_keys, shape_of
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.string_arrays import string_offsets
+
+#: The size of a block of a head when each row has its own copy of its series. The head itself stores a long value that
+#: many series share only once, so its quota does not cover such copies.
+HEAD_BLOCK_BYTES: Final = 64 * MIB
 
 EARLIEST_TIME: Final = -(2**63)
 #: The head knows the first and the last time of each page of this many rows.
@@ -390,7 +394,7 @@ def halve_to_fit(rows: np.ndarray, measure: Callable[[np.ndarray], int]) -> Iter
 
     A series with very long labels therefore shortens only the blocks that have its rows.
     """
-    if len(rows) == 1 or measure(rows) <= limits.HEAD_BLOCK_BYTES:
+    if len(rows) == 1 or measure(rows) <= HEAD_BLOCK_BYTES:
         yield rows
     else:
         yield from halve_to_fit(rows[: len(rows) // 2], measure)

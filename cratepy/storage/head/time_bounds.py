@@ -21,6 +21,9 @@ from cratepy import limits
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.head.series_keys import SeriesKey
 
+#: The series whose last times a shard remembers from its earlier heads, at 16 bytes each.
+HEAD_INHERITED_SERIES_MAX: Final = 1_048_576
+
 LATEST_TIME: Final = 2**63 - 1
 _NO_SERIES: Final[np.ndarray] = np.empty(0, np.int64)
 
@@ -71,7 +74,7 @@ class TimeBounds:
         np.maximum.at(times, places[is_shared], earlier_times[is_shared])
         ids = np.insert(ids, places[~is_shared], earlier_ids[~is_shared])
         times = np.insert(times, places[~is_shared], earlier_times[~is_shared])
-        if (excess := len(ids) - limits.HEAD_INHERITED_SERIES_MAX) > 0:
+        if (excess := len(ids) - HEAD_INHERITED_SERIES_MAX) > 0:
             common = max(common, int(np.partition(times, excess - 1)[excess - 1]))
         is_later = times > common
         return TimeBounds(self.key, common, ids[is_later], times[is_later])

@@ -15,8 +15,8 @@ import queue
 import threading
 from typing import Any, Final
 
-from cratepy import limits
-
+#: Queued background file writes and releases in the process. Beyond this a file is released immediately.
+FILE_ERRANDS_MAX: Final = 256
 #: The ``sync_file_range`` flag that starts write-back of dirty pages without waiting for it.
 _SYNC_FILE_RANGE_WRITE: Final = 2
 #: The offset and the length that stand for all of a file.
@@ -34,7 +34,7 @@ class BackgroundFiles:
     """A queue of descriptors to close in the background. Thread-safe; the thread starts with the first request."""
 
     def __init__(self) -> None:
-        self._waiting: queue.Queue[tuple[int, bool]] = queue.Queue(limits.FILE_ERRANDS_MAX)
+        self._waiting: queue.Queue[tuple[int, bool]] = queue.Queue(FILE_ERRANDS_MAX)
         self._lock = threading.Lock()
         self._thread: threading.Thread | None = None
 

@@ -20,9 +20,13 @@ from typing import Final, Protocol, TypeVar
 
 import pyarrow as pa
 
-from cratepy import limits
+from cratepy.limits import KIB, MIB
 from cratepy.runtime import portability
 from cratepy.storage.io.background_files import begin_writeback, file_work
+
+#: The first and the longest delay of a thread that waits for a free file descriptor. Each delay doubles, 8 s in all.
+DESCRIPTOR_WAIT_FIRST_S: Final = 0.004
+DESCRIPTOR_WAIT_MAX_S: Final = 4.1
 
 T = TypeVar("T")
 
@@ -32,9 +36,9 @@ _NO_DESCRIPTOR: Final = frozenset({errno.EMFILE, errno.ENFILE})
 #: A descriptor that no file can have. Unlike -1, which some functions refuse with ValueError, it always gives EBADF.
 _CLOSED: Final = 2**31 - 1
 #: The block of zeros that is written to preallocate space by hand.
-_ZEROS: Final = bytes(64 * limits.KIB)
+_ZEROS: Final = bytes(64 * KIB)
 #: Files smaller than this are freed synchronously when they are unlinked.
-_BIG_BYTES: Final = 4 * limits.MIB
+_BIG_BYTES: Final = 4 * MIB
 #: The errors that mean there is no disk space or no file descriptor left.
 DISK_FULL_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG}) | _NO_DESCRIPTOR
 
@@ -138,12 +142,12 @@ def _retry_without_descriptors(open_it: Callable[[], T]) -> T:
     """Call ``open_it`` and return its result, retrying with backoff for a limited time while no file descriptor is
     available.
     """
-    pause_s = limits.DESCRIPTOR_WAIT_FIRST_S
+    pause_s = DESCRIPTOR_WAIT_FIRST_S
     while True:
         try:
             return open_it()
         except OSError as error:
-            if error.errno not in _NO_DESCRIPTOR or pause_s > limits.DESCRIPTOR_WAIT_MAX_S:
+            if error.errno not in _NO_DESCRIPTOR or pause_s > DESCRIPTOR_WAIT_MAX_S:
                 raise
         time.sleep(pause_s)
         pause_s *= 2

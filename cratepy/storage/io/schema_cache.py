@@ -5,18 +5,22 @@ Equal schemas decode to the same object, so they can be compared by identity.
 
 from __future__ import annotations
 
+from typing import Final
+
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.resources.caches import Cache, CacheName
+
+#: The Arrow schemas that a translog, a sender or a receiver of writes caches in each direction.
+SCHEMAS_CACHED_MAX: Final = 64
 
 
 class SchemaCache:
     """Encodes and decodes Arrow schemas with a small cache."""
 
     def __init__(self) -> None:
-        self._encoded: Cache[int, tuple[pa.Schema, bytes]] = Cache(CacheName.ARROW_SCHEMAS, limits.SCHEMAS_CACHED_MAX)
-        self._decoded: Cache[bytes, pa.Schema] = Cache(CacheName.ARROW_SCHEMAS, limits.SCHEMAS_CACHED_MAX)
+        self._encoded: Cache[int, tuple[pa.Schema, bytes]] = Cache(CacheName.ARROW_SCHEMAS, SCHEMAS_CACHED_MAX)
+        self._decoded: Cache[bytes, pa.Schema] = Cache(CacheName.ARROW_SCHEMAS, SCHEMAS_CACHED_MAX)
 
     def encode(self, schema: pa.Schema) -> bytes:
         """Return the schema in Arrow's IPC format, cached by object identity."""

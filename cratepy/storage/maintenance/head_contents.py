@@ -36,6 +36,8 @@ from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.shredding import shred
 from cratepy.types.fixed_width import view_numbers
 
+#: The rows times the columns of a block that is written from a head. This shortens those with more than 128 columns.
+HEAD_BLOCK_CELLS_MAX: Final = 8_388_608
 #: Sorting and packing pay if the series have this many rows on average.
 _ROWS_PER_SERIES_MIN: Final = 2
 
@@ -74,7 +76,7 @@ class HeadContents:
         if not self.row_count:
             return []
         # A column that one row of a block has takes memory in all of them, although the head stores no such NULLs.
-        rows_max = min(limits.SEGMENT_BLOCK_ROWS, max(limits.HEAD_BLOCK_CELLS_MAX // len(self.schema), 1))
+        rows_max = min(limits.SEGMENT_BLOCK_ROWS, max(HEAD_BLOCK_CELLS_MAX // len(self.schema), 1))
         equal_parts = np.array_split(self._indexes, -(-self.row_count // rows_max))
         return [block for part in equal_parts for block in halve_to_fit(part, self._measure)]
 

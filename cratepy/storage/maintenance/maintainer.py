@@ -9,7 +9,7 @@ A refresh usually writes no file: it publishes the rows that the buffer has by t
 To build a segment, the buffer is frozen and then written. If the disk is full, the partial files are removed and the
 frozen buffer stays: gets and scans read its rows from memory, the translog keeps everything, and the next
 refresh writes it first. Automatic maintenance (from a write that finds the buffer large, or from the background loop)
-waits ``limits.MAINTENANCE_RETRY_S`` between attempts.
+waits ``MAINTENANCE_RETRY_S`` between attempts.
 
 After any error that is not the disk's, the frozen buffer stays too, and builds back off
 (:mod:`cratepy.storage.core.build_attempts`). Refreshes then publish the rows of both buffers from memory.
@@ -51,6 +51,10 @@ from cratepy.storage.tombstones import Tombstones
 from cratepy.support.records import dataclass
 from cratepy.types.time_spans import Spans
 
+#: Setting ``translog.flush_threshold_size``; CrateDB's default.
+TRANSLOG_FLUSH_BYTES: Final = 512 * limits.MIB
+#: A refresh builds a segment if the buffer was first refreshed this long ago.
+REFRESHED_BUFFER_AGE_S: Final = 300.0
 #: A write of fewer rows may run on the event loop, so it avoids building a segment or flushing for as long as it can.
 _MAINTENANCE_BATCH_ROWS: Final = 256
 
@@ -93,7 +97,7 @@ class ShardMaintainer:
     def flush_bytes(self) -> int:
         """Return the translog size that triggers a flush: the table's setting, or CrateDB's default."""
         value = self._core.layout.definition.settings.get("translog.flush_threshold_size")
-        return value if isinstance(value, int) and value > 0 else limits.TRANSLOG_FLUSH_BYTES
+        return value if isinstance(value, int) and value > 0 else TRANSLOG_FLUSH_BYTES
 
     def enforce_limits(self, rows: int = _MAINTENANCE_BATCH_ROWS) -> None:
         """Build a segment or flush after a write of ``rows`` rows if the buffer or translog exceeds its limit.
@@ -296,7 +300,7 @@ class ShardMaintainer:
             new_rows > limits.SEGMENT_BLOCK_ROWS
             or buffer.row_count > limits.REFRESHED_BUFFER_ROWS_MAX
             or core.buffered_bytes > core.buffer_bytes_max
-            or (since is not None and core.clock.monotonic() - since > limits.REFRESHED_BUFFER_AGE_S)
+            or (since is not None and core.clock.monotonic() - since > REFRESHED_BUFFER_AGE_S)
             or bool(text_fields(core.layout.definition))
         )
 

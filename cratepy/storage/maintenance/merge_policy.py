@@ -14,6 +14,8 @@ from typing import Final
 from cratepy import limits
 from cratepy.support.records import dataclass
 
+#: Segments up to this size form the lowest merge tier: merging them costs less than keeping them. Lucene's floor size.
+MERGE_FLOOR_BYTES: Final = 2 * limits.MIB
 #: A segment with a larger fraction of deleted rows is rewritten on its own, which writes at most twice what it frees.
 _DEAD_FRACTION_MAX: Final = 1 / 3
 #: ``only_expunge_deletes`` skips segments with a smaller fraction of deleted rows.
@@ -68,7 +70,7 @@ def choose_merge(
             return index, index + 1
     for index in idle:
         segment = segments[index]
-        is_worth = segment.size_bytes > limits.MERGE_FLOOR_BYTES and bytes_min <= segment.live_bytes <= bytes_max
+        is_worth = segment.size_bytes > MERGE_FLOOR_BYTES and bytes_min <= segment.live_bytes <= bytes_max
         if is_worth and segment.deleted > segment.rows * _DEAD_FRACTION_MAX:
             return index, index + 1
     levels = [_level(segment.live_bytes) for segment in segments]
@@ -197,8 +199,8 @@ def _mergeable_end(
 
 
 def _level(live_bytes: int) -> int:
-    """Return a segment's merge level: the logarithm of its size relative to ``limits.MERGE_FLOOR_BYTES``."""
-    level, size = 0, limits.MERGE_FLOOR_BYTES
+    """Return a segment's merge level: the logarithm of its size relative to ``MERGE_FLOOR_BYTES``."""
+    level, size = 0, MERGE_FLOOR_BYTES
     while live_bytes > size:
         level += 1
         size *= limits.MERGE_SEGMENTS

@@ -46,6 +46,9 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.text.fields import text_fields
 from cratepy.support.records import dataclass
 
+#: The largest segment that an automatic merge produces for a table with full-text indexes, whose build keeps the text
+#: in memory.
+TEXT_MERGE_BYTES_MAX: Final = 512 * limits.MIB
 #: The free space that a merge must leave is capped at this multiple of what it writes.
 _SPARE_TIMES: Final = 4
 #: A throttling callback, called with the size of each block written or read and with no lock held.
@@ -153,7 +156,7 @@ class ShardMerger:
     def _bytes_max(self) -> int:
         """Return the maximum size of a segment that a background merge may create."""
         has_indexes = text_fields(self._core.layout.definition) or indexed_sources(self._core.layout)
-        return limits.TEXT_MERGE_BYTES_MAX if has_indexes else limits.MERGE_BYTES_MAX
+        return TEXT_MERGE_BYTES_MAX if has_indexes else limits.MERGE_BYTES_MAX
 
     def merge(self, *, bytes_min: int, bytes_max: int, pause: Pause, is_quiet: bool = False) -> bool:
         """Run the merge that the policy prefers within the size range, and return True if one was run.

@@ -11,17 +11,21 @@ it afterwards. Limitation: reads go through the page cache, so cached data alway
 from __future__ import annotations
 
 import contextlib
+from typing import Final
 
 import google_crc32c
 
-from cratepy import limits
 from cratepy.errors import DiskFull, ShardFailed
+from cratepy.limits import MIB
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
 from cratepy.storage.maintenance.merger import Pause
 from cratepy.storage.manifest import FileEntry, read_manifest
 from cratepy.storage.segment.segment import files_of
 from cratepy.storage.translog.translog_file import TranslogReader, translog_name
+
+#: The size of one read of a scrub.
+SCRUB_CHUNK_BYTES: Final = 1 * MIB
 
 
 def scrub(core: ShardCore, *, pause: Pause) -> int:
@@ -51,7 +55,7 @@ def scrub(core: ShardCore, *, pause: Pause) -> int:
 def _checksum_file(core: ShardCore, name: str, pause: Pause) -> tuple[int, int]:
     """Read a file in the copy's directory and return its size and checksum."""
     size = checksum = 0
-    for chunk in core.files.chunks(core.directory / name, limits.SCRUB_CHUNK_BYTES):
+    for chunk in core.files.chunks(core.directory / name, SCRUB_CHUNK_BYTES):
         core.health.raise_if_stopping()
         checksum = google_crc32c.extend(checksum, chunk)
         size += len(chunk)

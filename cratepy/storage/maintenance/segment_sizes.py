@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy import limits
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT
 from cratepy.storage.maintenance.merge_policy import SegmentSize
 from cratepy.storage.maintenance.merged_rows import has_merged_encodings
@@ -12,6 +11,8 @@ from cratepy.storage.maintenance.run_planning import find_sort_key, has_current_
 from cratepy.storage.segment.blocks import BEST_COMPRESSION, DEFAULT_CODEC, Layout
 from cratepy.storage.segment.segment import LiveSegment, Segment
 
+#: The merge policy counts a row as at least this many bytes, however well it is compressed.
+MERGE_ROW_BYTES_MIN: Final = 64
 #: The blocks from which a segment's compression is estimated.
 _SAMPLE_BLOCKS: Final = 4
 
@@ -54,4 +55,4 @@ def _uncompressed_bytes(segment: Segment) -> int:
     sample = segment.blocks[:: len(segment.blocks) // _SAMPLE_BLOCKS + 1]
     saved = sum(chunk.raw_size - chunk.size for block in sample for chunk in block.chunks if chunk.raw_size)
     saved = saved * segment.rows // sum(block.row_count for block in sample)
-    return max(segment.size_bytes + saved, segment.rows * limits.MERGE_ROW_BYTES_MIN)
+    return max(segment.size_bytes + saved, segment.rows * MERGE_ROW_BYTES_MIN)

@@ -38,6 +38,8 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
+#: Values of an IN list that are looked up in block indexes.
+INDEX_VALUES_MAX: Final = 16
 #: An index is used only if at most one in this many rows matches.
 _SELECTIVE: Final = 64
 #: The posting lists of several strings are joined only if at most one in this many rows is in them.
@@ -389,7 +391,7 @@ def _build_sorted_index(block: LiveBlock, source: str) -> tuple[memoryview, int]
 
 def _list_spans(wanted: ColumnRange, chunk: ColumnChunk) -> list[_Span]:
     """Return what to search for: each value of a short list, and otherwise the whole range."""
-    if 0 < len(wanted.values) <= limits.INDEX_VALUES_MAX:
+    if 0 < len(wanted.values) <= INDEX_VALUES_MAX:
         return [_Span(value, value) for value in wanted.values]
     low = chunk.minimum if wanted.minimum is None else wanted.minimum
     high = chunk.maximum if wanted.maximum is None else wanted.maximum

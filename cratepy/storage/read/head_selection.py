@@ -12,7 +12,6 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.series_codes import find_codes
@@ -21,6 +20,8 @@ from cratepy.storage.read.series_selection import Options, ValueTest
 from cratepy.storage.segment.directory_pages import Page
 from cratepy.storage.segment.series_directory import JSON_TEXT, NO_NUMBERS, STRING, ColumnEntry
 
+#: The tested columns and labels of a head whose codes the refreshes extend. Queries extend those of any further ones.
+HEAD_CODED_LABELS_MAX: Final = 12
 #: The rough time in nanoseconds for a test, and the memory of a cache entry.
 _TEST_NS: Final = 10_000
 _ENTRY_BYTES: Final = 1_024
@@ -58,7 +59,7 @@ def find_series(
     series_count = head.series_count
     # A list of values usually leaves fewer series than a pattern does.
     for test in sorted(tests, key=lambda test: test.values is None):
-        if len(head.tested) < limits.HEAD_CODED_LABELS_MAX:
+        if len(head.tested) < HEAD_CODED_LABELS_MAX:
             head.tested.add((test.source, test.label))
         column = find_codes(head, test.source, test.label, series_count, cache.indexes)
         if column is None:

@@ -12,7 +12,6 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.functions.analysis.search_terms import SearchTerm
 from cratepy.functions.analysis.term_tests import holds_json, match_values
 from cratepy.functions.kernel_utils import to_mask, to_numbers
@@ -31,6 +30,8 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, innermost
 
+#: The words of one term that are looked up in a filter of words. In a cold partition, each may cost a request.
+WORD_FILTER_PROBES_MAX: Final = 4
 #: Packed strings are unpacked in part, and not cached, for a range of at most one in this many rows.
 _RANGE_PARTS: Final = 4
 
@@ -40,7 +41,7 @@ class TermFinder:
 
     def __init__(self, term: SearchTerm) -> None:
         self._term = term
-        self._hashes = hash_listed_words(term.ascii_words[: limits.WORD_FILTER_PROBES_MAX])
+        self._hashes = hash_listed_words(term.ascii_words[:WORD_FILTER_PROBES_MAX])
         #: By the key of a segment and the first block of a filter.
         self._places: dict[tuple[object, int], WordPlaces] = {}
 

@@ -26,6 +26,8 @@ from cratepy.storage.segment.segment_writing import write_file
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.types.data_types import TypeKind
 
+#: Segments with fewer rows have no vector index and are searched by brute force.
+VECTOR_INDEX_ROWS_MIN: Final = 16_384
 #: The number of candidates that a search keeps while walking the graph. More improve recall but take longer.
 _CANDIDATES: Final = 128
 #: The number of candidates while adding a vector. Doubling it doubles the build time and barely improves searches.
@@ -58,7 +60,7 @@ def missing_indexes(segment: Segment, layout: Layout) -> list[str]:
 
     A segment with fewer than ``VECTOR_INDEX_ROWS_MIN`` rows needs none.
     """
-    wanted = indexed_sources(layout) if segment.rows >= limits.VECTOR_INDEX_ROWS_MIN else ()
+    wanted = indexed_sources(layout) if segment.rows >= VECTOR_INDEX_ROWS_MIN else ()
     return [source for source in wanted if segment.blocks[0].has(source) and source not in segment.vector_files]
 
 

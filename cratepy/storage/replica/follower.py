@@ -12,11 +12,12 @@ from __future__ import annotations
 
 from collections import deque
 from functools import partial
+from typing import Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.errors import StaleRouting, UnknownSeries
+from cratepy.limits import MIB
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
@@ -26,6 +27,10 @@ from cratepy.storage.translog.log_reader import LogCursor
 from cratepy.storage.translog.records import uncompressed_size
 from cratepy.storage.write.writer import ShardWriter
 from cratepy.support.records import dataclass
+
+#: The bytes of rows that a replica buffers after an error in building a segment, before it fails. Normally its primary
+#: stops writes earlier.
+STUCK_REPLICA_BYTES_MAX: Final = 512 * MIB
 
 _READ_BYTES = 1 << 20
 
@@ -142,7 +147,7 @@ class ShardFollower:
             self._begin_term(primary_term)
             if frame is not None and frame.first_seq_no != self.last_seq_no + 1:
                 raise OutOfOrder(f"{core} waits for operation {self.last_seq_no + 1}, not {frame.first_seq_no}")
-            if taken and core.is_buffer_full and core.state.active.buffered_bytes > limits.STUCK_REPLICA_BYTES_MAX:
+            if taken and core.is_buffer_full and core.state.active.buffered_bytes > STUCK_REPLICA_BYTES_MAX:
                 raise core.health.fail_with(f"its primary sends more rows than it can buffer: {core.health.last_error}")
             if taken:
                 taken = list(map(self._resolve_references, taken))

@@ -45,6 +45,9 @@ from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
 from cratepy.storage.repository.transfer import FileReader
 from cratepy.support.records import dataclass
 
+#: Objects deleted with one request.
+REPOSITORY_DELETED_AT_ONCE: Final = 1_000
+
 _CRC: Final = "[0-9a-f]{8}"
 _FILE: Final = rf"{ID}/\d+/(?:{_CRC}(?:-{_CRC})*|tombstones)/[^/]+-(?P<size>\d+)-(?P<checksum>{_CRC})"
 _DATA_NAME: Final = re.compile(f"{DATA}/{_FILE}")
@@ -227,7 +230,7 @@ class _Cleanup:
     def _delete(self, objects: Iterable[StoredObject]) -> None:
         """Delete the objects in batches, as long as the claim is valid."""
         remaining = (found for found in objects if not found.is_linked)
-        while batch := list(itertools.islice(remaining, limits.REPOSITORY_DELETED_AT_ONCE)):
+        while batch := list(itertools.islice(remaining, REPOSITORY_DELETED_AT_ONCE)):
             self._keep_claim()
             self._claim.check()
             self._store.delete([found.name for found in batch])

@@ -26,6 +26,8 @@ from cratepy.storage.repository.panics import convert_panics
 if TYPE_CHECKING:
     from obstore.store import ObjectStore as Library
 
+#: Parts of one multipart upload that are sent concurrently.
+REPOSITORY_PARTS_IN_FLIGHT: Final = 4
 #: S3 allows at most 10,000 parts per object, each of at least 5 MB except the last.
 _PARTS_MAX: Final = 9_000
 _PART_BYTES_MIN: Final = 5 * limits.MIB
@@ -100,7 +102,7 @@ class RemoteStore:
                     attributes=self._attributes or None,
                     use_multipart=not is_whole,
                     chunk_size=part_bytes,
-                    max_concurrency=limits.REPOSITORY_PARTS_IN_FLIGHT,
+                    max_concurrency=REPOSITORY_PARTS_IN_FLIGHT,
                 )
         except Exception as error:
             if raised:

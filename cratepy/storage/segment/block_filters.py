@@ -20,7 +20,6 @@ import msgspec
 import numpy as np
 import xxhash
 
-from cratepy import limits
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.io.hashing import splitmix64
@@ -33,6 +32,10 @@ from cratepy.storage.segment.word_filters import WordFilter, WordPlaces, hash_li
 from cratepy.support.decoders import make_msgpack_decoder
 from cratepy.types.data_types import TEXT, TypeKind
 
+#: A filter is asked about this many values of an IN list, and one more for each so many rows that it could rule out.
+#: For a longer list, comparing the rows is faster.
+FILTER_PROBES_MIN: Final = 32
+FILTER_ROWS_PER_PROBE: Final = 256
 #: What a filter has hashed: the strings or the integers of a column, or the scalars in the texts of an object column,
 #: or only the strings among those.
 STRINGS: Final = "strings"
@@ -135,7 +138,7 @@ class BlockFilters:
     def _pays_to_probe(self, asked: set[int], values: int) -> bool:
         """Return False without blocks, and for an IN list so long that comparing their rows is faster."""
         rows = sum([self._blocks[index].row_count for index in asked])
-        return bool(asked) and values <= limits.FILTER_PROBES_MIN + rows // limits.FILTER_ROWS_PER_PROBE
+        return bool(asked) and values <= FILTER_PROBES_MIN + rows // FILTER_ROWS_PER_PROBE
 
     def _find_absent_words(self, among: Sequence[int], wanted: ColumnRange) -> set[int]:
         """Return the blocks whose strings are single words, none of which is a listed value."""

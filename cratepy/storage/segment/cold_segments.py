@@ -9,16 +9,19 @@ import weakref
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 import pyarrow as pa
 
-from cratepy import limits
+from cratepy.limits import KIB
 from cratepy.storage.chunks.encoding import ColumnChunk
 from cratepy.storage.cold.reader import ColdFile, ColdReader, Extent
 from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry
 from cratepy.storage.segment.segment import META, files_of, segment_name
 from cratepy.storage.segment.sources import Link, ListAhead, MeasureHead, SegmentFile, SegmentSource
+
+#: A directory or a file of filters up to this size is fetched whole, which saves a request for each of its pages.
+COLD_WHOLE_PAGES_BYTES_MAX: Final = 32 * KIB
 
 _T = TypeVar("_T")
 
@@ -102,7 +105,7 @@ class RemoteFile:
         """``list_companions`` returns what to request together with the whole file."""
         self.path = file.object_name
         self.mapped: pa.Buffer | None = None
-        self.is_best_read_whole = file.size <= limits.COLD_WHOLE_PAGES_BYTES_MAX
+        self.is_best_read_whole = file.size <= COLD_WHOLE_PAGES_BYTES_MAX
         self._reader, self._file = reader, file
         self._replacements, self._list_companions = replacements, list_companions
         #: The expectation of the latest scan, which lives as long as that scan's blocks.
@@ -158,7 +161,7 @@ class RemoteFile:
         found, left = list[Extent](), cache.read_ahead_bytes_max
         for file, chunk in () if list_ahead is None else list_ahead(self, offset):
             if isinstance(file, RemoteFile) and (extent := file._to_extent(chunk)).cache_key not in cache:
-                if (left := left - max(extent.size, 4 * limits.KIB)) < 0:
+                if (left := left - max(extent.size, 4 * KIB)) < 0:
                     break
                 found.append(extent)
         return found

@@ -38,6 +38,13 @@ from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, TypeKind
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
+#: A directory leaves out a column whose distinct values are larger.
+DIRECTORY_VALUE_BYTES_MAX: Final = 256 * limits.MIB
+#: A segment gets a directory if its stretches have this many rows on average, or the second number if it has labels.
+DIRECTORY_ROWS_MIN: Final = 16
+DIRECTORY_LABELED_ROWS_MIN: Final = 2
+#: A segment with more stretches gets no directory. Building one takes 200 to 400 bytes of memory for each.
+DIRECTORY_STRETCHES_MAX: Final = 2_500_000
 #: The columns outside the key may add one stretch for this many.
 _STRETCHES_PER_CHANGE: Final = 8
 #: The series are numbered in the order of at most this many columns.
@@ -55,13 +62,13 @@ def build_directory(blocks: Sequence[StoredBlock], runs: Sequence[Run], layout: 
     others = [source for _, source in layout.columns if source in schema.names and source not in (*key, time)]
     objects = [source for source in others if layout.types[source].kind is TypeKind.OBJECT]
     builder = _Builder(blocks, layout)
-    if not key or not builder.add_key(key, limits.DIRECTORY_LABELED_ROWS_MIN if objects else limits.DIRECTORY_ROWS_MIN):
+    if not key or not builder.add_key(key, DIRECTORY_LABELED_ROWS_MIN if objects else DIRECTORY_ROWS_MIN):
         return None
     for source in objects:
         # An object that no parser takes, such as one that is nested too deeply, must not fail the merge.
         with suppress(msgspec.DecodeError, RecursionError):
             builder.add_labels(source)
-    if not builder.labels and builder.stretch_count * limits.DIRECTORY_ROWS_MIN > builder.row_count:
+    if not builder.labels and builder.stretch_count * DIRECTORY_ROWS_MIN > builder.row_count:
         return None
     for source in others:
         if source not in objects and is_listed(kind := schema.field(source).type) and not pa.types.is_timestamp(kind):
@@ -162,7 +169,7 @@ class _Builder:
 
     def add_key(self, key: Sequence[str], stretch_rows_min: int) -> bool:
         """Divide the rows by the columns that name a series. Return False if stretches are too short or too many."""
-        self._stretches_max = min(self.row_count // stretch_rows_min, limits.DIRECTORY_STRETCHES_MAX)
+        self._stretches_max = min(self.row_count // stretch_rows_min, DIRECTORY_STRETCHES_MAX)
         if not all(map(self.add_column, key)):
             return False
         self._stretches_max = self.stretch_count + -(-self.stretch_count // _STRETCHES_PER_CHANGE)
@@ -175,7 +182,7 @@ class _Builder:
         for positions, changed in self._read_changes(source):
             if is_listed(kind):
                 values.add(np.arange(count, count + len(changed)), changed)
-            if values.distinct_bytes > limits.DIRECTORY_VALUE_BYTES_MAX:
+            if values.distinct_bytes > DIRECTORY_VALUE_BYTES_MAX:
                 return False
             changes.append(positions)
             count += len(changed)
@@ -196,7 +203,7 @@ class _Builder:
             for values, changed in zip(subcolumns.values(), shred(texts, leaves, are_distinct=True), strict=True):
                 values.add(np.arange(count, count + len(changed)), changed)
             size = sum(values.distinct_bytes for values in (*labels.values(), *subcolumns.values()))
-            if len(labels) > limits.DIRECTORY_LABELS_MAX or size > limits.DIRECTORY_VALUE_BYTES_MAX:
+            if len(labels) > limits.DIRECTORY_LABELS_MAX or size > DIRECTORY_VALUE_BYTES_MAX:
                 return
             changes.append(positions)
             count += len(texts)

@@ -46,6 +46,10 @@ from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.string_arrays import cut_strings, take_strings
 
+#: A segment with fewer rows gets no filters of blocks, because reading it costs as little as probing them.
+FILTER_ROWS_MIN: Final = 512
+#: In a segment that no merge has written, a chunk with fewer distinct values gets no filter.
+FILTER_UNMERGED_VALUES_MIN: Final = 4_096
 #: A filter fails to rule out one block in 2 to the power of its *precision*. That is one for each stored byte of a
 #: distinct value, within these limits.
 _PRECISION_MIN: Final = 7
@@ -88,7 +92,7 @@ def build_filters(segment: Segment, layout: Layout, *, is_merged: bool) -> list[
 
     A segment that no merge has written is soon replaced, so only its chunks with many values are worth the time.
     """
-    if segment.rows < limits.FILTER_ROWS_MIN:
+    if segment.rows < FILTER_ROWS_MIN:
         return None
     writer, filters = PageWriter(), dict[str, list[Filter]]()
     words = list(build_word_filters(writer, segment.blocks, layout)) if holds_logs(layout.definition) else []
@@ -142,7 +146,7 @@ def _list_candidates(segment: Segment, layout: Layout, *, is_merged: bool) -> It
         skipped.add(get_key_column(definition, definition.primary_key[0]).source)
     if not is_merged:
         skipped.update(layout.sort_sources)  # They name series, which a merge lists in a directory.
-    values_min = 1 if is_merged else limits.FILTER_UNMERGED_VALUES_MIN
+    values_min = 1 if is_merged else FILTER_UNMERGED_VALUES_MIN
     for source in dict.fromkeys(name for block in segment.blocks for name in block.schema.names):
         if source not in layout.indexed or source in skipped or (directory and directory.is_constant(source, layout)):
             continue

@@ -16,7 +16,6 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.model.cluster.digest_ids import DIGEST_COUNTER_MIN, DIGIT_PAIRS, join_ids, read_digest_times
 from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.chunks.derivation import Derivation, DerivedChunk, SourceBlock
@@ -35,6 +34,11 @@ from cratepy.support.decoders import make_json_decoder
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
 from cratepy.types.fixed_width import view_numbers
+
+#: A block whose generated ids come from more processes than this stores them in full. An index takes one byte.
+BLOCK_ID_PREFIXES_MAX: Final = 256
+#: The ranges by which a block's metadata describes the prefixes of digest ids, however many those are.
+BLOCK_DIGEST_RANGES_MAX: Final = 8
 
 _PREFIX_CHARS: Final = KEY_CHARS - TAIL_CHARS
 _PREFIX_BYTES, _COUNTER_BYTES = 9, 6
@@ -133,7 +137,7 @@ def encode_counters(ids: pa.StringArray, seq_nos: pa.Array, *, allows_digests: b
     starts = np.cumsum(sizes) - sizes
     lows, highs = np.minimum.reduceat(counters, starts), np.maximum.reduceat(counters, starts)
     is_digest = (lows >= DIGEST_COUNTER_MIN) & allows_digests
-    if np.count_nonzero(~is_digest) > limits.BLOCK_ID_PREFIXES_MAX:
+    if np.count_nonzero(~is_digest) > BLOCK_ID_PREFIXES_MAX:
         return None
     differences = np.diff(counters - np.repeat(lows, sizes), prepend=0)
     # With n shards, a counter rises by about n for each sequence number.
@@ -170,7 +174,7 @@ def _describe_digests(chunk: ColumnChunk, characters: np.ndarray, lows: np.ndarr
     digests = digests[np.argsort(prefixes[digests])]
     times = read_digest_times(characters[digests])
     distances = np.diff(times)
-    widest = np.argsort(-distances, kind="stable")[: limits.BLOCK_DIGEST_RANGES_MAX - 1]
+    widest = np.argsort(-distances, kind="stable")[: BLOCK_DIGEST_RANGES_MAX - 1]
     groups = [
         *np.flatnonzero(~is_digest).reshape(-1, 1),
         *np.split(digests, np.sort(widest[distances[widest] > 1]) + 1),

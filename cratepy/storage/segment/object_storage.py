@@ -13,7 +13,6 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.model.catalog.subcolumns import Subcolumn, is_subcolumn_source
 from cratepy.storage.chunks.dictionary_arrays import drop_unused_values, expand, is_dictionary, listed_values
 from cratepy.storage.segment.blocks import Layout
@@ -23,6 +22,8 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 
+#: A block with fewer objects in a column stores their texts, because chunks for their keys would cost more.
+SPLIT_OBJECTS_MIN: Final = 128
 #: An object is repeated if a block has this many rows for each distinct text. A string is found in a text by a quick
 #: search, and any other value has to be parsed, so objects with such keys need more repetitions.
 _ROWS_PER_LABEL_SET_MIN: Final = 2
@@ -50,7 +51,7 @@ def arrange_objects(
         rows_per_text = _ROWS_PER_LABEL_SET_MIN if are_labels else _ROWS_PER_TEXT_MIN
         if base + SHAPES_SUFFIX in columns:
             _join_if_repeated(columns, base, shared, rows_per_text)
-        elif base in columns and len(columns[base]) - columns[base].null_count >= limits.SPLIT_OBJECTS_MIN:
+        elif base in columns and len(columns[base]) - columns[base].null_count >= SPLIT_OBJECTS_MIN:
             texts = columns[base]
             encoded = drop_unused_values(texts) if is_dictionary(texts) else texts.dictionary_encode()
             if len(encoded.dictionary) * rows_per_text <= len(texts) - texts.null_count:

@@ -28,6 +28,10 @@ from cratepy.storage.segment.word_filters import WORD_HASH_BITS, WordFilter, has
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import innermost
 
+#: The rows that a filter of words keeps or rules out together.
+WORD_FILTER_SLICE_ROWS: Final = 8_192
+#: A filter of words takes no further block once it has this many entries. Building it takes 20 bytes for each.
+WORD_FILTER_ENTRIES_MAX: Final = 4_000_000
 #: A filter fails to rule out about one slice in 2 to the power of this.
 WORD_PRECISION: Final = 8
 #: A short list is no smaller with fewer fingerprints, because the entry of its page outweighs it.
@@ -53,7 +57,7 @@ def holds_logs(definition: TableDefinition) -> bool:
 
 def build_word_filters(writer: PageWriter, blocks: Sequence[StoredBlock], layout: Layout) -> Iterator[WordFilter]:
     """Write the filters of a segment's blocks, and yield them in the order of the blocks."""
-    waiting, count, size = list[_SliceWords](), 0, limits.WORD_FILTER_SLICE_ROWS
+    waiting, count, size = list[_SliceWords](), 0, WORD_FILTER_SLICE_ROWS
     for block in blocks:
         for name, is_json in _list_chunks(block, layout):
             values = read_texts(block, name, None)
@@ -62,7 +66,7 @@ def build_word_filters(writer: PageWriter, blocks: Sequence[StoredBlock], layout
                 waiting.append(_SliceWords(block.index, number, name, _hash_slice(values.slice(first, size), is_json)))
                 count += len(waiting[-1].hashes)
         is_last = block is blocks[-1] or (block.index + 1) % limits.FILTER_BLOCKS_MAX == 0
-        if waiting and (is_last or count >= limits.WORD_FILTER_ENTRIES_MAX):
+        if waiting and (is_last or count >= WORD_FILTER_ENTRIES_MAX):
             yield _write_filter(writer, waiting, count)
             waiting, count = [], 0
 
@@ -122,4 +126,4 @@ def _write_filter(writer: PageWriter, slices: Sequence[_SliceWords], count: int)
     numbers = entries & (2**chunk_bits - 1)
     entries >>= chunk_bits
     page = writer.add(writer.add_numbers(entries, numbers))
-    return WordFilter(first_block, block_count, limits.WORD_FILTER_SLICE_ROWS, block_slices, chunks, fingerprints, page)
+    return WordFilter(first_block, block_count, WORD_FILTER_SLICE_ROWS, block_slices, chunks, fingerprints, page)

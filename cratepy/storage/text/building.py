@@ -22,8 +22,8 @@ from typing import Any, Final
 import msgspec
 import tantivy
 
-from cratepy import limits
 from cratepy.functions.analysis.index_analyzers import Value, get_analyzer
+from cratepy.limits import MIB
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.runtime.loop_priority import give_way
 from cratepy.storage.io.filesystem import FileSystem
@@ -50,6 +50,8 @@ from cratepy.storage.text.view import has_text_index, read_text_meta
 
 logger = logging.getLogger(__name__)
 
+#: Bytes copied at once from a built text index to its segment.
+TEXT_COPY_BYTES: Final = 4 * MIB
 #: tantivy requires less than 4,293,967,295. This is a limit, not a reservation; the ``memory`` module bounds actual
 #: use.
 _HEAP_BYTES: Final = 4_000_000_000
@@ -191,7 +193,7 @@ def _copy(files: FileSystem, source: Path, target: Path) -> FileEntry:
     """Verify the footer checksum of a file that tantivy built, copy it into the segment, and return its
     manifest entry.
     """
-    step = limits.TEXT_COPY_BYTES
+    step = TEXT_COPY_BYTES
     if not source.stat().st_size:
         raise TextIndexFailed(f"{source.name} was written wrongly")
     with open(source, "rb") as opened, mmap.mmap(opened.fileno(), 0, access=mmap.ACCESS_READ) as data:

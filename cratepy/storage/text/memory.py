@@ -12,8 +12,14 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from cratepy import limits
+from cratepy.limits import MIB
 from cratepy.resources import machine
+
+#: The total estimated memory of concurrent full-text index builds in a process. Further builds wait. A build with a
+#: larger estimate counts as half of this.
+TEXT_BUILDS_BYTES_MAX: Final = 2 * 1024 * MIB
+#: Builds over less text never wait. They belong to a refresh and need about as much memory as its buffered rows.
+TEXT_BUILD_SMALL_BYTES: Final = 8 * MIB
 
 _PER_BYTE: Final = 4
 #: The interval at which a waiting build checks whether it should abort.
@@ -48,7 +54,7 @@ class Budget:
                 self._changed.notify_all()
 
 
-_builds: Final = Budget(min(limits.TEXT_BUILDS_BYTES_MAX, machine.memory_bytes() // 4))
+_builds: Final = Budget(min(TEXT_BUILDS_BYTES_MAX, machine.memory_bytes() // 4))
 
 
 @contextmanager
@@ -57,7 +63,7 @@ def build_memory(text_bytes: int, check: Callable[[], None]) -> Iterator[None]:
 
     Small builds reserve nothing and never wait.
     """
-    if text_bytes <= limits.TEXT_BUILD_SMALL_BYTES:
+    if text_bytes <= TEXT_BUILD_SMALL_BYTES:
         yield
         return
     with _builds.take(text_bytes * _PER_BYTE, check):

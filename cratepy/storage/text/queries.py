@@ -52,6 +52,9 @@ from cratepy.resources.caches import Cache, CacheName
 from cratepy.support.decoders import make_json_decoder
 from cratepy.support.records import dataclass
 
+#: The tantivy queries, and their costs, that are cached for one group of segments.
+TEXT_QUERIES_CACHED_MAX: Final = 256
+
 _MUST: Final = tantivy.Occur.Must
 _SHOULD: Final = tantivy.Occur.Should
 #: The maximum number of variants of a phrase that has several tokens at one position.
@@ -59,7 +62,7 @@ _PHRASES_MAX: Final = 32
 #: A fuzzy word of up to this length is also looked for with a mark at each place, by two phrases for each.
 _CUT_WORD_CHARS_MAX: Final = 64
 #: Queries are cached per view. A changed shard gets a new view.
-_new_cache: Final = partial(Cache[TextQuery, Any], CacheName.TEXT_QUERIES, limits.TEXT_QUERIES_CACHED_MAX)
+_new_cache: Final = partial(Cache[TextQuery, Any], CacheName.TEXT_QUERIES, TEXT_QUERIES_CACHED_MAX)
 decode_formula: Final = make_json_decoder(Formula).decode
 #: A cost higher than that of any short search.
 UNKNOWN_COST: Final = 1 << 62

@@ -22,8 +22,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from cratepy import limits
+from cratepy.limits import MIB
 from cratepy.storage.io.filesystem import FileSystem
+
+#: A text index of a segment with up to this many bytes of columns is built in memory (``/dev/shm``), a bigger one on
+#: disk.
+TEXT_BUILD_MEMORY_BYTES_MAX: Final = 64 * MIB
 
 _MEMORY: Final = Path("/dev/shm")
 _PREFIX: Final = "cratepy-text-"
@@ -77,10 +81,10 @@ def _root_for(real: Path | None, bytes_expected: int) -> Path:
     """Return the parent directory for a build: ``/dev/shm`` if the build is small and there is space, otherwise one on
     disk.
     """
-    if bytes_expected <= limits.TEXT_BUILD_MEMORY_BYTES_MAX:
+    if bytes_expected <= TEXT_BUILD_MEMORY_BYTES_MAX:
         memory = _memory_root()
         # An index is at most about as large as its text.
-        if memory is not None and shutil.disk_usage(memory).free > 4 * limits.TEXT_BUILD_MEMORY_BYTES_MAX:
+        if memory is not None and shutil.disk_usage(memory).free > 4 * TEXT_BUILD_MEMORY_BYTES_MAX:
             return memory
     return _temporary_root(None) if real is None else real / BUILD
 

@@ -18,7 +18,6 @@ from typing import Any, Final
 import msgspec
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.model.catalog.full_text import TextQuery
 from cratepy.storage.buffer.buffered_segment import LiveRange
 from cratepy.storage.chunks.column_cache import ColumnCache
@@ -38,6 +37,10 @@ from cratepy.storage.text.searching import QueryBuilders, find_matches, query_bu
 from cratepy.storage.text.top_k import CorruptionHandler, ShortSearch, read_hit_values, top_k_hits, top_k_query
 from cratepy.storage.text.view import TextView, ViewMaker, has_text_index, read_text_meta
 
+#: Open full-text index views in a process, one for each searched shard. Each costs a thread that polls a file twice a
+#: second. The least recently used view is closed.
+TEXT_VIEWS_MAX: Final = 256
+
 _searches: Final = itertools.count(1)
 _open_lock: Final = threading.Lock()
 _open_views: Final[weakref.WeakSet[ShardText]] = weakref.WeakSet()
@@ -50,7 +53,7 @@ def _register_view(newcomer: ShardText) -> None:
     """
     with _open_lock:
         _open_views.add(newcomer)
-        excess = len(_open_views) - limits.TEXT_VIEWS_MAX
+        excess = len(_open_views) - TEXT_VIEWS_MAX
         oldest = sorted(_open_views, key=lambda text: text.searched)[: max(excess, 0)]
     for text in oldest:
         text.close()

@@ -27,7 +27,6 @@ from weakref import WeakMethod
 
 import tantivy
 
-from cratepy import limits
 from cratepy.functions.analysis.index_analyzers import get_analyzer
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.storage.io.filesystem import FileSystem
@@ -50,6 +49,9 @@ from cratepy.storage.text.formats import (
 )
 from cratepy.storage.text.scratch import view_directory
 from cratepy.support.records import dataclass
+
+#: The searches whose number of hits is kept for each searcher of a shard. A long query counts as several.
+TEXT_HIT_COUNTS_MAX: Final = 64
 
 _META_JSON: Final = "meta.json"
 
@@ -77,7 +79,7 @@ class SearchableGroup:
     documents: int
     #: The number of hits of recent searches, by their encoded queries. A searcher's documents never change.
     hit_counts: Cache[bytes, int] = dataclasses.field(
-        default_factory=lambda: Cache(CacheName.TEXT_QUERIES, limits.TEXT_HIT_COUNTS_MAX), compare=False
+        default_factory=lambda: Cache(CacheName.TEXT_QUERIES, TEXT_HIT_COUNTS_MAX), compare=False
     )
 
 

@@ -5,7 +5,7 @@ writers, and a lone writer waits only for its own.
 
 One thread syncs the shards in turn, because handing work to more threads costs more than an fsync on a fast disk (with
 6 shards and 64 writers, four threads did 4,600 commits a second and one did 8,000). So that one slow file does not
-block the rest, a helper thread takes the next shard if no sync finishes within ``limits.COMMIT_PATIENCE_S``.
+block the rest, a helper thread takes the next shard if no sync finishes within ``COMMIT_PATIENCE_S``.
 
 The write-back of all queued shards is started before the first is synced, so that the disk works on them together. For
 nine shards that saves a third of the processor's time and half of the wait.
@@ -20,10 +20,15 @@ import queue
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import Protocol
+from typing import Final, Protocol
 
-from cratepy import limits
 from cratepy.errors import ShardFailed, TooManyRequests
+
+#: If a translog fsync takes this long while others wait, another thread starts syncing; and the most such threads.
+COMMIT_PATIENCE_S: Final = 0.005
+COMMIT_HELPERS_MAX: Final = 3
+#: Callers waiting for group commits of a node.
+DURABILITY_WAITERS_MAX: Final = 65_536
 
 DurabilityCallback = Callable[[BaseException | None], None]
 
@@ -81,8 +86,8 @@ class Committer:
         Does not block. Raises TooManyRequests if there are too many waiters.
         """
         with self._lock:
-            if self._waiters >= limits.DURABILITY_WAITERS_MAX:
-                raise TooManyRequests(f"more than {limits.DURABILITY_WAITERS_MAX} writes wait for the disk")
+            if self._waiters >= DURABILITY_WAITERS_MAX:
+                raise TooManyRequests(f"more than {DURABILITY_WAITERS_MAX} writes wait for the disk")
             self._waiters += 1
             waiting = self._waiting.get(shard)
             if waiting is not None:
@@ -142,8 +147,8 @@ class Committer:
             self._watch.clear()
             while self._queue and not self._closing.is_set():
                 before = self._syncs_ended
-                self._closing.wait(limits.COMMIT_PATIENCE_S)
-                if self._queue and self._syncs_ended == before and self._busy_helpers < limits.COMMIT_HELPERS_MAX:
+                self._closing.wait(COMMIT_PATIENCE_S)
+                if self._queue and self._syncs_ended == before and self._busy_helpers < COMMIT_HELPERS_MAX:
                     if self._busy_helpers == self._helpers:
                         self._helpers += 1
                         self._start_thread(f"helper-{self._helpers}", self._run_helper)

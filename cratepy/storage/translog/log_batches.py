@@ -13,11 +13,12 @@ from __future__ import annotations
 import bisect
 import threading
 from collections.abc import Callable, Sequence
+from typing import Final
 
 import msgspec
 import pyarrow as pa
 
-from cratepy import limits
+from cratepy.limits import MIB
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.rows.tuple_rows import TupleRow, decode_tuple_row
@@ -40,6 +41,8 @@ from cratepy.storage.translog.series_records import SeriesDecoder
 from cratepy.storage.translog.series_references import decode_references
 from cratepy.support.records import dataclass
 
+#: Bytes of a shard's newest operations kept in memory for its replicas; one that is further behind reads the translogs.
+LOG_FEED_BYTES_MAX: Final = 8 * MIB
 #: Encodes the record that defines the series of a record of references. It reads labels, so it needs a worker thread.
 CompleteRecord = Callable[[], bytes]
 
@@ -169,7 +172,7 @@ class LogFeed:
             self._ends.append(last_seq_no)
             self._records.append((ordinal, schema, record, complete))
             self._bytes += len(record)
-            if self._bytes > limits.LOG_FEED_BYTES_MAX:
+            if self._bytes > LOG_FEED_BYTES_MAX:
                 self._drop_oldest(max(1, len(self._ends) // 2))
 
     def trim(self, seq_no: int) -> None:

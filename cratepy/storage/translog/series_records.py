@@ -30,6 +30,9 @@ from cratepy.storage.translog.records import compress_body, expand_body
 from cratepy.support.decoders import make_json_decoder
 from cratepy.types.fixed_width import from_numpy, view_numbers
 
+#: After this many bytes of series a translog file defines them anew, so that its reader can forget the earlier ones.
+TRANSLOG_SERIES_BYTES_MAX: Final = 256 * limits.MIB
+
 _SIZES: Final = struct.Struct("<IIII")
 _IDENTITY: Final = (pa.field("_series_id", pa.int64()), pa.field("_fingerprint", pa.int64()))
 _KEY: Final = b"series_key"
@@ -120,7 +123,7 @@ class SeriesEncoder:
         if layout is None or not has_same_series or not layout.points.equals(rows.points.schema):
             layout = RecordLayout.join(ids.key, series_schema, rows.points.schema)
         numbered_by = self._numbered_by
-        if not has_same_series or self._defined_bytes > limits.TRANSLOG_SERIES_BYTES_MAX:
+        if not has_same_series or self._defined_bytes > TRANSLOG_SERIES_BYTES_MAX:
             numbered_by = None
         if in_head is not None:
             known_count = in_head.numbering.known_count

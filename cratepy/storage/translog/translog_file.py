@@ -14,7 +14,7 @@ a torn tail. After a power cut, any unsynced records may be missing, and the log
 bad record below the ``synced`` offset of a valid one *was* durable, so the shard is refused instead of silently
 shortened. ``close`` writes an empty record, so that after a clean stop every record is covered in this way.
 
-The newest file has preallocated space after its records (:data:`limits.TRANSLOG_RESERVE_BYTES_MAX`). If the file grew,
+The newest file has preallocated space after its records (:data:`TRANSLOG_RESERVE_BYTES_MAX`). If the file grew,
 every fsync would commit the file system's journal and wait for the data of other recently written files. Zeros are not
 a record, so the log ends there as at a torn tail. Older files end with their last record (:meth:`TranslogWriter.seal`).
 """
@@ -35,6 +35,12 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import AppendFile, FileSystem, SyncFailed, is_disk_full
+
+#: The limits for the space preallocated after a translog's records, which otherwise equals the translog's size.
+TRANSLOG_RESERVE_BYTES_MIN: Final = 64 * limits.KIB
+TRANSLOG_RESERVE_BYTES_MAX: Final = 8 * limits.MIB
+#: Records (of less than 16 kB) that wait in memory for the sync that writes them to a translog.
+TRANSLOG_GATHERED_MAX: Final = 1_024
 
 FORMAT: Final = 3
 PREFIX: Final = "translog-"
@@ -112,7 +118,7 @@ class TranslogWriter:
         if end > self._reserved:
             self._reserve(end)
         record = b"".join(pieces)
-        has_room = len(record) < _COPIED_BYTES_MAX and len(self._buffered) < limits.TRANSLOG_GATHERED_MAX
+        has_room = len(record) < _COPIED_BYTES_MAX and len(self._buffered) < TRANSLOG_GATHERED_MAX
         if is_awaited and has_room and end <= self._allocated:
             # Buffer it before advancing ``end``, so that a sync that sees the new end also finds the record.
             self._buffered.append(record)
@@ -165,7 +171,7 @@ class TranslogWriter:
         self._write_buffered()
         if self._reopen is not None:  # A released file has no preallocated space, so its next record comes here.
             self._file, self._reopen = self._reopen(self.end), None
-        more = min(max(needed, limits.TRANSLOG_RESERVE_BYTES_MIN), limits.TRANSLOG_RESERVE_BYTES_MAX)
+        more = min(max(needed, TRANSLOG_RESERVE_BYTES_MIN), TRANSLOG_RESERVE_BYTES_MAX)
         self._reserved = needed + more
         self._allocated = self._reserved if self._file.reserve(self._reserved) else 0
 

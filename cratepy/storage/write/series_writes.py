@@ -7,10 +7,11 @@ are looked up by id like any row. Those that turn out to be new go into the head
 
 from __future__ import annotations
 
+from typing import Final
+
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.head.series_head import EARLIEST_TIME, PreparedRows, SeriesHead
 from cratepy.storage.head.series_keys import SeriesIds, SeriesKey
@@ -22,6 +23,10 @@ from cratepy.storage.segment.wanted_keys import hash_keys
 from cratepy.types.arrow import stored_type
 from cratepy.types.fixed_width import view_numbers
 
+#: The share of its quota that one batch may add to a head as NULLs, in columns that the rows before it lack. A batch
+#: that would add more is buffered as ordinary rows.
+HEAD_PADDING_SHARE: Final = 0.25
+
 
 def find_head(buffer: WriteBuffer, ids: SeriesIds, *, quota_bytes: int) -> SeriesHead | None:
     """Return the buffer's head, or a new one if it has none. Return None if that head does not accept the rows."""
@@ -29,7 +34,7 @@ def find_head(buffer: WriteBuffer, ids: SeriesIds, *, quota_bytes: int) -> Serie
     if not head.accepts(ids.rows, ids.key):
         return None
     # After a million rows without them, a line with 500 fields would add 4.5 GB of NULLs at once.
-    if head.points.measure_padding(ids.rows.points) > limits.HEAD_PADDING_SHARE * quota_bytes:
+    if head.points.measure_padding(ids.rows.points) > HEAD_PADDING_SHARE * quota_bytes:
         return None
     return head
 

@@ -6,13 +6,16 @@ Their texts quote no error, because the owner of a receiver may not be allowed t
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from typing import Final
 
-from cratepy import limits
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.cluster.rule_states import NO_RULE_STATE, Alert, RuleState
 from cratepy.protocols.promql.alerts import print_time
 from cratepy.telemetry.alerts.profiles import Profile
 from cratepy.telemetry.alerts.senders import SilentSender
+
+#: The failures in a row after which its receivers get an alert.
+RULE_FAILURES_ALERTED: Final = 3
 
 
 def describe_rule_problems(
@@ -23,7 +26,7 @@ def describe_rule_problems(
         state = states.get(key, NO_RULE_STATE)
         name = profile.rule.name
         labels = {"schema": group.name.schema, "group": group.name.name, "rule": name}
-        if state.failures >= limits.RULE_FAILURES_ALERTED:
+        if state.failures >= RULE_FAILURES_ALERTED:
             yield _make("CratepyRuleFailing", labels, f"The rule {name} keeps failing. See sys.rules.", now_ms)
         if state.dropped:
             summary = f"The rule {name} has too many alerts. At least {state.dropped:,} of them are not sent."

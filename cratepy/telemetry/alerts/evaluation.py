@@ -56,6 +56,14 @@ from cratepy.telemetry.ingest.tables import session_catalog
 
 logger = logging.getLogger(__name__)
 
+#: The queries in the templates of one rule, and how deeply they may depend on each other.
+RULE_TEMPLATE_QUERIES_MAX: Final = 256
+RULE_TEMPLATE_ROUNDS_MAX: Final = 8
+#: The time for writing a group's series.
+RULE_WRITE_TIMEOUT_S: Final = 15.0
+#: After an outage, agents get this long to catch up before alerts end.
+RULE_HOLD_MS: Final = 60_000
+
 _OTLP_METRICS: Final = RelationName("otel", "metrics")
 _CROWDED: Final = "The rule has exceeded its limit, so new alerts wait until earlier ones have ended"
 
@@ -168,7 +176,7 @@ class Evaluation:
         elapsed_ms = 0 if old.answered_ms is None else now_ms - old.answered_ms
         gap_ms = elapsed_ms - group.options.interval_ms
         skipped_ms = gap_ms if gap_ms > limits.RULE_TARDY_MS else 0
-        held_until_ms = now_ms + limits.RULE_HOLD_MS
+        held_until_ms = now_ms + RULE_HOLD_MS
         if not doubt and gap_ms <= limits.RULE_GAP_MS and not turn.hole_ms:
             held_until_ms = min(old.held_until_ms, held_until_ms)
         is_complete = now_ms >= held_until_ms and not answer.is_cut
@@ -327,14 +335,14 @@ class Evaluation:
         )
         scope = replace(profile.scope, schema="" if self._group.sources else self._group.name.schema)
         group, rows = replace(self._group, options=replace(self._group.options, limit=0)), 0
-        for _ in range(limits.RULE_TEMPLATE_ROUNDS_MAX):
+        for _ in range(RULE_TEMPLATE_ROUNDS_MAX):
             try:
                 return await trio.to_thread.run_sync(make)
             except QueriesNeeded as needed:
                 texts = needed.args
             for text in texts:
                 answers[text] = None
-                if len(answers) <= limits.RULE_TEMPLATE_QUERIES_MAX and rows <= limits.RULE_SERIES_MAX:
+                if len(answers) <= RULE_TEMPLATE_QUERIES_MAX and rows <= limits.RULE_SERIES_MAX:
                     with suppress(CrateError):
                         # As in Prometheus, the group's offset does not apply here.
                         asked = replace(profile.rule, language="promql", query=text)
@@ -401,11 +409,11 @@ class Evaluation:
         if not parts:
             return
         try:
-            with trio.move_on_after(limits.RULE_WRITE_TIMEOUT_S) as scope:
+            with trio.move_on_after(RULE_WRITE_TIMEOUT_S) as scope:
                 schema = self._group.series_schema
                 await write_series(self._session, self._load, schema, list(parts.values()), self._query_ms)
             if scope.cancelled_caught:
-                raise RequestTimeout(f"it took more than {limits.RULE_WRITE_TIMEOUT_S:g} s")
+                raise RequestTimeout(f"it took more than {RULE_WRITE_TIMEOUT_S:g} s")
         except Exception as error:  # The alerts count even if their series cannot be stored.
             for key in parts.keys() & self.states.keys():
                 self._fail_with(key, error, "The series of the rule were not written: ")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Final, NamedTuple
 from urllib.parse import urlencode
 
 from msgspec.structs import replace
@@ -31,6 +31,9 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.outbound.receivers import find_authority, label_alert
 from cratepy.protocols.promql.alerts import encode_for_alertmanager, encode_for_webhook
 from cratepy.telemetry.alerts.transitions import LabelSet, to_label_set
+
+#: The alerts in one request to a receiver.
+ALERT_BATCH_MAX: Final = 256
 
 
 class Message(NamedTuple):
@@ -127,8 +130,8 @@ def _encode_changes(
 
 def _split(alerts: Sequence[Alert]) -> Iterator[Sequence[Alert]]:
     """Yield the alerts of each request."""
-    for start in range(0, len(alerts), limits.ALERT_BATCH_MAX):
-        yield alerts[start : start + limits.ALERT_BATCH_MAX]
+    for start in range(0, len(alerts), ALERT_BATCH_MAX):
+        yield alerts[start : start + ALERT_BATCH_MAX]
 
 
 def _list_with_pages(group: RuleGroup, state: GroupState) -> list[Alert]:

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import aclosing, contextmanager
 from decimal import Decimal
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 import pyarrow as pa
@@ -42,6 +42,9 @@ from cratepy.telemetry.api.api_calls import run_step, write_schema_option
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import REAL, TEXT, TIMESTAMPTZ, DataType
 
+#: The time that the query of a rule may take.
+RULE_QUERY_TIMEOUT_S: Final = 120
+
 
 class Answer(NamedTuple):
     """The result of a query, and what it was made from."""
@@ -73,8 +76,8 @@ def open_session(services: SessionServices, group: RuleGroup, time_ms: int) -> S
     """Return a session of the group's owner in which ``now()`` is this time. The caller must close it."""
     services = dataclasses.replace(services, clock=_ScheduledClock(services.clock, time_ms))
     session = Session(services, user=group.owner, aborts_transactions=False, protocol="rule")
-    if (session.settings.statement_timeout_s or math.inf) > limits.RULE_QUERY_TIMEOUT_S:
-        session.settings.set("statement_timeout", f"{limits.RULE_QUERY_TIMEOUT_S}s")
+    if (session.settings.statement_timeout_s or math.inf) > RULE_QUERY_TIMEOUT_S:
+        session.settings.set("statement_timeout", f"{RULE_QUERY_TIMEOUT_S}s")
     if group.options.search_path:
         session.settings.set("search_path", ", ".join(map(quoted_name, group.options.search_path)))
     return session

@@ -42,6 +42,18 @@ from cratepy.telemetry.alerts.transitions import LabelSet, Transitions, measure_
 from cratepy.telemetry.api.api_calls import run_step
 from cratepy.telemetry.ingest.calls import IngestLoad
 
+#: The history of a group's alerts. Every node has it in memory.
+GROUP_HISTORY_BYTES_MAX: Final = 128 * limits.KIB
+#: A group that has read more tables shows its alerts only to users who may read all that its owner may.
+GROUP_TABLES_MAX: Final = 256
+#: The groups of one owner that a node evaluates at once.
+OWNER_EVALUATIONS_MAX: Final = 4
+#: The groups whose state a node fetches from the others at once.
+RULE_TAKEOVERS_MAX: Final = 16
+#: The series of a removed rule end after this time, unless the rule has appeared in another group.
+RULE_MOVE_MS: Final = 5_000
+#: An evaluation that lasts this long is reported as stuck.
+RULES_STUCK_S: Final = 300.0
 #: Built-in alerts fire and end without any delay.
 _BUILT_IN_RULE: Final = Rule(name="", kind="alerting", language="sql", query="")
 
@@ -59,10 +71,10 @@ class RuleResources:
     recorders: RecorderCache = field(default_factory=RecorderCache)
     load: IngestLoad
     outside: ExternalAccessPolicy
-    takeovers: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(limits.RULE_TAKEOVERS_MAX))
+    takeovers: trio.CapacityLimiter = field(default_factory=lambda: trio.CapacityLimiter(RULE_TAKEOVERS_MAX))
     #: By owner, the groups that are being evaluated, and by the key of a receiver, the threads that send to it.
     turns: defaultdict[str, trio.CapacityLimiter] = field(
-        default_factory=lambda: defaultdict(partial(trio.CapacityLimiter, limits.OWNER_EVALUATIONS_MAX))
+        default_factory=lambda: defaultdict(partial(trio.CapacityLimiter, OWNER_EVALUATIONS_MAX))
     )
     senders: defaultdict[str, trio.CapacityLimiter] = field(
         default_factory=lambda: defaultdict(partial(trio.CapacityLimiter, limits.RECEIVER_REQUESTS_MAX))
@@ -108,7 +120,7 @@ class GroupRunner:
     @property
     def is_stuck(self) -> bool:
         """True if a takeover or an evaluation has not ended for minutes."""
-        return self._busy_since is not None and trio.current_time() - self._busy_since > limits.RULES_STUCK_S
+        return self._busy_since is not None and trio.current_time() - self._busy_since > RULES_STUCK_S
 
     async def evaluate(self) -> Pause:
         """Evaluate the rules that are due and have their data, and return the time until others may be."""
@@ -136,7 +148,7 @@ class GroupRunner:
             self._changed_checksum = checksum
             self._changed_ms = now_ms
         has_ended_series = not self._written.keys() <= self._sources.profiles.keys()
-        if has_ended_series and now_ms >= self._changed_ms + limits.RULE_MOVE_MS:
+        if has_ended_series and now_ms >= self._changed_ms + RULE_MOVE_MS:
             await self._end_series(group, self._sources.profiles)
         turns = await self._find_turns(group, now_ms)
         by_time: dict[int, dict[str, Turn]] = {}
@@ -284,7 +296,7 @@ class GroupRunner:
             with suppress(CrateError):
                 await self.send(name, state)
         if self._written:
-            await trio.sleep(limits.RULE_MOVE_MS / 1000)
+            await trio.sleep(RULE_MOVE_MS / 1000)
             await self._end_series(self.group, {})
 
     async def _end_series(self, group: RuleGroup, profiles: Mapping[str, Profile]) -> None:
@@ -367,7 +379,7 @@ def _conclude(
     oldest_ms = now_ms - limits.RESOLVED_ALERT_RESENT_MS
     resolved = tuple(a for a in before.resolved if a.resolved_in > delivered or (a.resolved_ms or 0) > oldest_ms)
     if changes.events:
-        history = _keep_newest((*history, *changes.events), limits.GROUP_HISTORY_BYTES_MAX)
+        history = _keep_newest((*history, *changes.events), GROUP_HISTORY_BYTES_MAX)
         resolved = _keep_newest((*resolved, *changes.resolved), limits.GROUP_ALERT_BYTES_MAX)
     problems = Transitions(before.evaluations + 1, now_ms)
     firing = problems.advance(_BUILT_IN_RULE, before.built_in, built_in, is_complete=True)
@@ -381,8 +393,8 @@ def _conclude(
         rules=evaluation.states,
         history=history,
         resolved=resolved,
-        tables=tuple(sorted(evaluation.tables)[: limits.GROUP_TABLES_MAX]),
-        is_private=evaluation.is_private or len(evaluation.tables) > limits.GROUP_TABLES_MAX,
+        tables=tuple(sorted(evaluation.tables)[:GROUP_TABLES_MAX]),
+        is_private=evaluation.is_private or len(evaluation.tables) > GROUP_TABLES_MAX,
     )
 
 

@@ -29,6 +29,11 @@ from cratepy.telemetry.alerts.watchdog import Watchdog
 from cratepy.telemetry.api.routes import load_promql
 from cratepy.telemetry.ingest.calls import IngestLoad
 
+#: The plans in the cache that a node has for rules.
+RULE_PLANS_MAX: Final = 8_192
+#: A node without a master stops resending after an hour, because the others may have resolved the alerts.
+ALERT_RESENDS_WITHOUT_MASTER_MAX: Final = 60
+
 _Receivers = dict[str, Receiver | None]
 #: The usual number of phases in the plan of a rule on a cluster.
 _PHASES: Final = 2
@@ -47,7 +52,7 @@ class RuleSchedule:
         outside: ExternalAccessPolicy,
     ) -> None:
         # Rules come round in a fixed order, so in the clients' cache they would evict all plans, including their own.
-        services = dataclasses.replace(services, compiler=services.compiler.with_own_cache(limits.RULE_PLANS_MAX))
+        services = dataclasses.replace(services, compiler=services.compiler.with_own_cache(RULE_PLANS_MAX))
         self._resources = RuleResources(
             cluster=cluster, services=services, store=store, watch=watch, load=load, outside=outside
         )
@@ -78,7 +83,7 @@ class RuleSchedule:
         state, epoch, resources = self._cluster.state, self._store.epoch, self._resources
         groups = {group.id: group for group in state.objects_of_kind(RuleGroup)}
         # Every node runs phases of all rules. Without room for them, each would be bound anew and run on a thread.
-        rule_count = min(sum(len(group.rules) for group in groups.values()), limits.RULE_PLANS_MAX)
+        rule_count = min(sum(len(group.rules) for group in groups.values()), RULE_PLANS_MAX)
         keep_details_of_more_plans(_PHASES * rule_count)
         assigned = await trio.to_thread.run_sync(_find_own_groups, state, self._cluster.node_id)
         for group_id, name in list(self._scopes):
@@ -129,7 +134,7 @@ class RuleSchedule:
             self._resends_without_master = 0
             return Pause(limits.ALERT_RESEND_S)
         self._resends_without_master += 1
-        if self._resends_without_master > limits.ALERT_RESENDS_WITHOUT_MASTER_MAX:
+        if self._resends_without_master > ALERT_RESENDS_WITHOUT_MASTER_MAX:
             return Pause(until=partial(wait_for, lambda later: later.master_id is not None))
         known, failed = index_receivers(state), set()
         for group in state.objects_of_kind(RuleGroup):

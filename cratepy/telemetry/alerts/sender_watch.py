@@ -29,6 +29,9 @@ from cratepy.telemetry.alerts.senders import Progress, Sender, Senders, assess_d
 from cratepy.telemetry.alerts.state_files import StateFiles
 from cratepy.telemetry.ingest.receipts import Deferral, Receipt, Receipts
 
+#: How often a node saves what it knows about senders.
+SENDERS_SAVED_MS: Final = 10_000
+
 PUT_RECEIPTS: Final = "rules/receipts"
 GET_SENDERS: Final = "rules/senders"
 
@@ -153,7 +156,7 @@ class SenderWatch:
         for receipt in sorted(receipts, key=lambda receipt: receipt.arrived_ms):
             self._senders.add(receipt)
         has_senders = bool(self._senders.list_all()) or not self._saved.is_empty
-        if abs(now_ms - self._saved.watched_ms) >= limits.SENDERS_SAVED_MS and has_senders:
+        if abs(now_ms - self._saved.watched_ms) >= SENDERS_SAVED_MS and has_senders:
             self._senders.forget_old(now_ms)
             self._saved = SavedSenders(now_ms, msgspec.msgpack.encode(self._senders.list_all()))
             with suppress(OSError):  # Alerts have to work on a full disk.

@@ -17,13 +17,31 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import msgspec
 
 from cratepy import limits
 from cratepy.model.catalog.names import RelationName
 from cratepy.telemetry.ingest.receipts import Deferral, Receipt
+
+#: The senders of one user, the series and connections by which one is recognized, and the requests that set its pace.
+USER_SENDERS_MAX: Final = 4_096
+SENDER_LINKS_MAX: Final = 384
+SENDER_HISTORY: Final = 16
+#: Rules wait for a new sender once it has made this many more requests.
+SENDER_REPEATS_MIN: Final = 3
+#: If a sender usually pauses for longer between samples, rules do not wait for its next ones until those are overdue.
+SENDER_PAUSE_MS: Final = 90_000
+#: A sender that is this much later than usual raises an alert.
+SENDER_SILENT_MS: Final = 60_000
+#: A sender is missed for at most this many times as long as it has sent.
+SENDER_PATIENCE_FACTOR: Final = 10
+#: How long a silent sender is remembered.
+SENDER_KEPT_MS_MIN: Final = 15 * 60_000
+SENDER_KEPT_MS_MAX: Final = 86_400_000
+#: Rules do not wait for the slowest one in so many senders of a table.
+FLEET_SENDERS: Final = 20
 
 
 class Sender(msgspec.Struct, kw_only=True, eq=False):
@@ -57,7 +75,7 @@ class Sender(msgspec.Struct, kw_only=True, eq=False):
     @property
     def is_regular(self) -> bool:
         """True if it has sent often enough for more to be expected."""
-        return len(self.ages_ms) >= limits.SENDER_REPEATS_MIN and not self.has_ended
+        return len(self.ages_ms) >= SENDER_REPEATS_MIN and not self.has_ended
 
     @property
     def usual_age_ms(self) -> int:
@@ -73,13 +91,13 @@ class Sender(msgspec.Struct, kw_only=True, eq=False):
     def patience_ms(self) -> int:
         """How long it is missed at most. A script that has run for some seconds must not hold rules up for long."""
         lifetime_ms = self.arrived_ms - self.first_arrived_ms
-        return max(limits.SENDER_PATIENCE_FACTOR * lifetime_ms, 2 * limits.SENDER_SILENT_MS)
+        return max(SENDER_PATIENCE_FACTOR * lifetime_ms, 2 * SENDER_SILENT_MS)
 
     def is_overdue(self, now_ms: int) -> bool:
         return now_ms > self.newest_ms + 1.5 * self.usual_age_ms + 2000 * limits.SENDER_EXCHANGE_S
 
     def find_watermark(self, now_ms: int) -> int:
-        is_occasional = sum(pause_ms > limits.SENDER_PAUSE_MS for pause_ms in self.pauses_ms) >= 2
+        is_occasional = sum(pause_ms > SENDER_PAUSE_MS for pause_ms in self.pauses_ms) >= 2
         if is_occasional and not self.is_overdue(now_ms) and now_ms >= self.recovering_ms:
             return now_ms  # Only its next request would prove the last one whole, and that takes minutes.
         valid = (watermark for valid_ms, watermark in self.watermarks if valid_ms <= now_ms)
@@ -142,7 +160,7 @@ class Senders:
         if found:
             sender = self._merge(found)
             _advance(sender, receipt, newest_ms)
-        elif self._counts[receipt.user] >= limits.USER_SENDERS_MAX:
+        elif self._counts[receipt.user] >= USER_SENDERS_MAX:
             return
         else:
             sender = Sender(
@@ -164,19 +182,19 @@ class Senders:
     def excuse(self, *, since_ms: int, now_ms: int) -> None:
         """Give the senders new time after an outage of the cluster, unless they were silent before it."""
         for sender in self._senders:
-            if sender.is_regular and since_ms < sender.expected_ms + limits.SENDER_SILENT_MS:
+            if sender.is_regular and since_ms < sender.expected_ms + SENDER_SILENT_MS:
                 sender.excused_ms = now_ms
 
     def forget_old(self, now_ms: int) -> None:
         """Forget the senders that have been gone for long, and the tables that a sender no longer writes."""
         for sender in self.list_all():
-            kept_ms = limits.SENDER_KEPT_MS_MIN
+            kept_ms = SENDER_KEPT_MS_MIN
             # In a fleet, the hosts that have left must make room for new ones.
-            if sender.is_regular and self._counts[sender.user] < limits.USER_SENDERS_MAX // 2:
-                kept_ms = min(max(sender.patience_ms, kept_ms), limits.SENDER_KEPT_MS_MAX)
+            if sender.is_regular and self._counts[sender.user] < USER_SENDERS_MAX // 2:
+                kept_ms = min(max(sender.patience_ms, kept_ms), SENDER_KEPT_MS_MAX)
             if now_ms > max(sender.arrived_ms, sender.excused_ms) + kept_ms:
                 self._remove(sender)
-            oldest_ms = sender.arrived_ms - limits.SENDER_KEPT_MS_MIN
+            oldest_ms = sender.arrived_ms - SENDER_KEPT_MS_MIN
             sender.tables = {name: time_ms for name, time_ms in sender.tables.items() if time_ms >= oldest_ms}
 
     def forget_overdue(self, now_ms: int) -> None:
@@ -202,7 +220,7 @@ class Senders:
         missed: list[int] = []
         for sender in self._senders:
             if sender.is_regular and sender.is_overdue(now_ms):
-                if now_ms < sender.expected_ms + 2 * limits.SENDER_SILENT_MS:
+                if now_ms < sender.expected_ms + 2 * SENDER_SILENT_MS:
                     missed += [link for link in sender.links if isinstance(link, int)][-2:]
         return missed[-limits.RECEIPT_SERIES :]
 
@@ -221,9 +239,9 @@ class Senders:
             if (sender.user, sender.schema, link) not in self._by_link:
                 self._by_link[sender.user, sender.schema, link] = sender
                 sender.links.append(link)
-        if len(sender.links) > limits.SENDER_LINKS_MAX:
+        if len(sender.links) > SENDER_LINKS_MAX:
             # The lowest ids are in the receipts however the agent cuts its batches, and the latest links are alive.
-            count = limits.SENDER_LINKS_MAX // 3
+            count = SENDER_LINKS_MAX // 3
             lowest = sorted(link for link in sender.links[:-count] if isinstance(link, int))[:count]
             kept = [*lowest, *sender.links[-count:]]
             for link in set(sender.links).difference(kept):
@@ -240,7 +258,7 @@ class Senders:
 def assess_deferral(deferral: Deferral, now_ms: int, *, wait_ms: int) -> Progress:
     """Return the progress of a table that refuses the rows of agents, and has no senders whose pace would show that."""
     silent: tuple[SilentSender, ...] = ()
-    if wait_ms and now_ms > deferral.first_ms + min(limits.SENDER_SILENT_MS, wait_ms):
+    if wait_ms and now_ms > deferral.first_ms + min(SENDER_SILENT_MS, wait_ms):
         silent = (SilentSender(deferral.user, deferral.address, deferral.first_ms),)
     if now_ms > deferral.first_ms + wait_ms:
         return Progress(silent=silent)
@@ -267,9 +285,9 @@ def _advance(sender: Sender, receipt: Receipt, newest_ms: int) -> None:
         sender.ages_ms.append(age_ms)
         sender.pauses_ms.append(gap_ms)
     sender.gaps_ms.append(0 if receipt.has_several_requests else gap_ms)
-    del sender.ages_ms[: -limits.SENDER_HISTORY]
-    del sender.pauses_ms[: -limits.SENDER_HISTORY]
-    del sender.gaps_ms[: -limits.SENDER_HISTORY]
+    del sender.ages_ms[:-SENDER_HISTORY]
+    del sender.pauses_ms[:-SENDER_HISTORY]
+    del sender.gaps_ms[:-SENDER_HISTORY]
     if newest_ms >= sender.newest_ms:
         sender.has_ended = receipt.is_final
     sender.arrived_ms = max(sender.arrived_ms, now_ms)
@@ -286,7 +304,7 @@ def _is_backfill(sender: Sender, receipt: Receipt) -> bool:
     """Return True if a new sender goes back in time again, or goes through it much faster than the clock."""
     if sender.is_regular:
         return False
-    if receipt.oldest_ms < sender.newest_ms - limits.SENDER_KEPT_MS_MIN:
+    if receipt.oldest_ms < sender.newest_ms - SENDER_KEPT_MS_MIN:
         return True
     advance_ms = min(receipt.newest_ms, receipt.arrived_ms) - sender.newest_ms
     return advance_ms > 2 * (receipt.arrived_ms - sender.arrived_ms) + limits.SENDER_BATCH_MS
@@ -304,7 +322,7 @@ def _assess_sender(sender: Sender, now_ms: int, wait_ms: int) -> Progress:
         return Progress(watermark_ms, holes=holes, running_ms=watermark_ms)
     deadline_ms = sender.expected_ms + min(wait_ms, sender.patience_ms)
     silent: tuple[SilentSender, ...] = ()
-    if now_ms > min(sender.expected_ms + limits.SENDER_SILENT_MS, deadline_ms):
+    if now_ms > min(sender.expected_ms + SENDER_SILENT_MS, deadline_ms):
         silent = (SilentSender(sender.user, sender.address, sender.newest_ms),)
     if now_ms > deadline_ms:
         return Progress(holes=((watermark_ms, deadline_ms),), silent=silent)
@@ -320,7 +338,7 @@ def _combine(senders: list[Progress]) -> Progress:
     """Return the progress of a table. In a fleet some host is always leaving, so the slowest few are not waited for."""
     if not senders:
         return Progress()
-    ignored = sum(sender.watermark_ms < math.inf for sender in senders) // limits.FLEET_SENDERS
+    ignored = sum(sender.watermark_ms < math.inf for sender in senders) // FLEET_SENDERS
     silent = [silent for sender in senders for silent in sender.silent]
     stalled_ms = sorted([sender.stalled_ms for sender in senders])[ignored]
     if ignored and stalled_ms == math.inf:
@@ -337,6 +355,6 @@ def _combine(senders: list[Progress]) -> Progress:
         stopped_ms=max([sender.stopped_ms for sender in senders]),
         running_ms=min([sender.running_ms for sender in senders]),
         recovering_ms=min([sender.recovering_ms for sender in senders]),
-        holes=tuple(holes[-limits.FLEET_SENDERS :]),
-        silent=tuple(sorted(silent, key=lambda sender: sender.newest_ms)[-limits.FLEET_SENDERS :]),
+        holes=tuple(holes[-FLEET_SENDERS:]),
+        silent=tuple(sorted(silent, key=lambda sender: sender.newest_ms)[-FLEET_SENDERS:]),
     )

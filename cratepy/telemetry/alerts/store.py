@@ -22,6 +22,9 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.runtime.background import Pause
 from cratepy.telemetry.alerts.state_files import StateFiles
 
+#: The wait for another node's state of a group.
+RULE_STATE_TIMEOUT_S: Final = 5.0
+
 PUT_STATE: Final = "rules/put"
 GET_STATE: Final = "rules/get"
 
@@ -96,7 +99,7 @@ class StateStore:
             request = GetState(group_id, self.get(group_id).version)
             try:
                 reply = await self._cluster.transport.request(
-                    node_id, GET_STATE, request, reply_type=GetReply, timeout_s=limits.RULE_STATE_TIMEOUT_S
+                    node_id, GET_STATE, request, reply_type=GetReply, timeout_s=RULE_STATE_TIMEOUT_S
                 )
             except (CrateError, Condition):
                 return False

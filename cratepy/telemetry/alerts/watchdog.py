@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import partial
+from typing import Final
 
 import trio
 from msgspec.structs import replace
@@ -18,6 +19,10 @@ from cratepy.runtime.background import Pause
 from cratepy.telemetry.alerts.built_in_alerts import describe_stop
 from cratepy.telemetry.alerts.runner import GroupRunner, RuleResources
 from cratepy.telemetry.alerts.sender_watch import has_majority
+
+#: How often a node checks that it evaluates rules, and how long it goes without a master before it reports that.
+RULE_WATCHDOG_S: Final = 5.0
+RULES_STOPPED_S: Final = 30.0
 
 
 class Watchdog:
@@ -39,7 +44,7 @@ class Watchdog:
             async with trio.open_nursery() as nursery:
                 for receiver in state.objects_of_kind(Receiver):
                     nursery.start_soon(self._notify, receiver, reasons.get(receiver.name.schema))
-        return Pause(limits.RULE_WATCHDOG_S)
+        return Pause(RULE_WATCHDOG_S)
 
     def _find_reasons(self) -> dict[str, str]:
         """Return why evaluation has stopped, for each schema in which it has."""
@@ -48,7 +53,7 @@ class Watchdog:
             self._had_majority_at = trio.current_time()
             stuck = (runner.group for runner in self._runners.values() if runner.is_stuck)
             return {group.name.schema: f"the group {group.name.name} makes no progress" for group in stuck}
-        if trio.current_time() - self._had_majority_at < limits.RULES_STOPPED_S:
+        if trio.current_time() - self._had_majority_at < RULES_STOPPED_S:
             return {}
         groups = cluster.state.objects_of_kind(RuleGroup)
         return {group.name.schema: "it has no master" for group in groups if group.options.enabled}

@@ -34,6 +34,13 @@ from cratepy.telemetry.ingest.remote_read import describe_relation
 from cratepy.telemetry.ingest.tables import session_catalog
 from cratepy.types.data_types import DataType
 
+#: The rows of a list that are converted at once, if Python converts each of them.
+PROMQL_API_SLICE_PYTHON_ROWS: Final = 512
+#: The largest form that is parsed on the event loop.
+PROMQL_API_INLINE_FORM_BYTES: Final = 4 * limits.KIB
+#: A request's ``timeout`` beyond this is the same as none.
+PROMQL_API_TIMEOUT_MS_MAX: Final = 2**31 - 1
+
 _FORM: Final = "application/x-www-form-urlencoded"
 
 _T = TypeVar("_T")
@@ -111,7 +118,7 @@ class ApiCall:
         async with self._execute(text, arguments) as result:
             columns = result.columns or ()
             while (batch := await result.receive()) is not None:
-                for part in split_batch(batch, limits.PROMQL_API_SLICE_PYTHON_ROWS, limits.PROMQL_API_SLICE_BYTES):
+                for part in split_batch(batch, PROMQL_API_SLICE_PYTHON_ROWS, limits.PROMQL_API_SLICE_BYTES):
                     await trio.to_thread.run_sync(lambda rows: add(rows_of_batch(rows, columns)), part)
 
     @contextlib.asynccontextmanager
@@ -171,7 +178,7 @@ class ApiCall:
     def _shorten_timeout(self, timeout_ms: int) -> None:
         """Set the session's timeout, unless the user's own is shorter. A timeout of 0 would be none."""
         own_s = self.session.settings.statement_timeout_s
-        if timeout_ms < (limits.PROMQL_API_TIMEOUT_MS_MAX if own_s is None else own_s * 1000):
+        if timeout_ms < (PROMQL_API_TIMEOUT_MS_MAX if own_s is None else own_s * 1000):
             self.session.settings.set("statement_timeout", f"{max(timeout_ms, 1)}ms")
 
 
@@ -187,7 +194,7 @@ async def open_call(call: Call, schemas_in_path: str | None) -> ApiCall:
     def read() -> Parameters:
         return Parameters(request.query, form and decompress(form, encoding, bytes_max=call.body_bytes_max))
 
-    is_quick = not encoding and len(form) + len(request.query) <= limits.PROMQL_API_INLINE_FORM_BYTES
+    is_quick = not encoding and len(form) + len(request.query) <= PROMQL_API_INLINE_FORM_BYTES
     return ApiCall(call, await run_step(read, is_quick=is_quick), schemas_in_path)
 
 

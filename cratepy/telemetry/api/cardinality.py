@@ -19,6 +19,8 @@ from cratepy.telemetry.api.formats.replies import encode_data
 from cratepy.telemetry.ingest.endpoint import Reply
 from cratepy.types.data_types import TIMESTAMPTZ
 
+#: The items in each list of ``status/tsdb``, as in Prometheus.
+PROMQL_API_STATISTICS_MAX: Final = 10_000
 #: Prometheus counts the series of its head block, which has about this much time.
 _DEFAULT_PERIOD_MS: Final = 2 * 3_600_000
 _DEFAULT_ITEMS: Final = 10
@@ -30,8 +32,8 @@ _PAIRS: Final = pa.schema({"name": pa.large_string(), "value": pa.large_string()
 async def report_cardinality(api: ApiCall) -> Reply:
     """Count the series of a period, by default of the last two hours."""
     most = api.parameters.integer("limit", default=_DEFAULT_ITEMS)
-    if not 0 < most <= limits.PROMQL_API_STATISTICS_MAX:
-        raise invalid_parameter("limit", f"limit must be from 1 to {limits.PROMQL_API_STATISTICS_MAX}")
+    if not 0 < most <= PROMQL_API_STATISTICS_MAX:
+        raise invalid_parameter("limit", f"limit must be from 1 to {PROMQL_API_STATISTICS_MAX}")
     start_ms, end_ms = api.read_period_ms()
     if not api.parameters.text("end"):
         end_ms = api.session.services.clock.wall_ms()

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 import trio
 
-from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.execution.rows.executor import Row
 from cratepy.functions.promql.matchers import list_accepted
@@ -28,6 +27,9 @@ from cratepy.telemetry.decoders.prometheus.messages import TIME_MS_MAX
 from cratepy.telemetry.ingest.endpoint import Reply
 from cratepy.types.data_types import TIMESTAMPTZ_MICROS
 
+#: The exemplars of one reply.
+PROMQL_API_EXEMPLARS_MAX: Final = 100_000
+
 _COLUMNS: Final = frozenset({"time", "metric", "labels", "value", "exemplar_labels"})
 #: An exemplar of OTLP is looked for in the points up to this long after it.
 _POINT_DELAY_MS: Final = 600_000
@@ -43,7 +45,7 @@ async def query_exemplars(api: ApiCall) -> Reply:
         raise BadRequest("end timestamp must not be before start timestamp")
     tree = await api.parse(parse_query, api.parameters.text("query"), parameter="query")
     selectors = list(dict.fromkeys(selector.matchers for selector, _ in list_selectors(tree)))
-    found, most = ExemplarList(api.reserve), limits.PROMQL_API_EXEMPLARS_MAX
+    found, most = ExemplarList(api.reserve), PROMQL_API_EXEMPLARS_MAX
     promoted = list_promoted_attributes(api.catalog.state)
     for table, write in (("exemplars", _select_written), ("metrics", _select_otlp)):
         for name, columns in await api.find_tables(table):

@@ -6,13 +6,16 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
 import cratepy
-from cratepy import limits
+from cratepy.limits import MIB
 from cratepy.protocols.promql.parameters import unescape_name
 from cratepy.telemetry.api import cardinality, exemplars, label_lists, metadata, queries, rules
 from cratepy.telemetry.api.api_calls import ApiCall, open_call
 from cratepy.telemetry.api.formats.replies import encode_data
 from cratepy.telemetry.ingest.calls import Call
 from cratepy.telemetry.ingest.endpoint import Reply
+
+#: The memory that every request of the API reserves for its statements and for one slice.
+PROMQL_API_CALL_BYTES: Final = 2 * MIB
 
 _HANDLERS: Final[Mapping[str, Callable[[ApiCall], Awaitable[Reply]]]] = {
     "query": queries.query_instant,
@@ -40,7 +43,7 @@ async def answer(call: Call, *, resource: str | None, label: str | None, schemas
 
     async def build() -> Reply:
         api.annotations.clear()
-        api.reserve(limits.PROMQL_API_CALL_BYTES)
+        api.reserve(PROMQL_API_CALL_BYTES)
         if resource is not None:
             return await _HANDLERS[resource](api)
         assert label is not None

@@ -8,7 +8,6 @@ from typing import Final
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.functions.promql.label_json import escape_strings, join_strings, split_label_sets
 from cratepy.model.catalog.sql_text import quote_literal
@@ -19,6 +18,9 @@ from cratepy.telemetry.api.api_calls import ApiCall, is_few, run_step
 from cratepy.telemetry.api.formats.sorted_rows import SortedRows, slice_rows
 from cratepy.telemetry.ingest.endpoint import Reply
 from cratepy.types.data_types import TIMESTAMPTZ
+
+#: The selectors of a request for a list of labels.
+PROMQL_API_SELECTORS_MAX: Final = 100
 
 _MATCH: Final = "match[]"
 _ALL_SERIES: Final = "{}"
@@ -76,8 +78,8 @@ async def _list_items(api: ApiCall, option: str, extract: _Convert, encode: _Con
 async def _read_selectors(api: ApiCall) -> list[str]:
     """Return the request's selectors, or one for all series if it has none. Raises BadRequest."""
     texts = list(dict.fromkeys(api.parameters.list_values(_MATCH)))
-    if len(texts) > limits.PROMQL_API_SELECTORS_MAX:
-        raise invalid_parameter(_MATCH, f"a request may have {limits.PROMQL_API_SELECTORS_MAX} selectors")
+    if len(texts) > PROMQL_API_SELECTORS_MAX:
+        raise invalid_parameter(_MATCH, f"a request may have {PROMQL_API_SELECTORS_MAX} selectors")
     for text in texts:
         if not (await api.parse(parse_selector, text, parameter=_MATCH)).matchers:
             raise invalid_parameter(_MATCH, "match[] must contain at least one non-empty matcher")

@@ -9,12 +9,16 @@ from typing import Final
 
 import trio
 
-from cratepy import errors, limits
+from cratepy import errors
 from cratepy.errors import CrateError
+from cratepy.limits import MIB
 from cratepy.protocols.http.requests import Request
 from cratepy.telemetry.api.formats.replies import encode_error
 from cratepy.telemetry.ingest.calls import Call
 from cratepy.telemetry.ingest.endpoint import Endpoint, Reply
+
+#: The largest form in the body of a request.
+PROMQL_API_FORM_BYTES_MAX: Final = MIB
 
 _PATH: Final = re.compile(
     r"(?:/schemas/(?P<schemas>[^/]+))?/api/v1/(?:label/(?P<label>.+)/values"
@@ -82,5 +86,5 @@ _API: Final = Endpoint(
     handle=_handle,
     describe_error=_describe_error,
     methods=("GET", "POST"),
-    body_bytes_max=limits.PROMQL_API_FORM_BYTES_MAX,
+    body_bytes_max=PROMQL_API_FORM_BYTES_MAX,
 )

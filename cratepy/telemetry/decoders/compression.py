@@ -10,11 +10,13 @@ from typing import Final
 import google_crc32c
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
+from cratepy.limits import KIB, MIB
 from cratepy.protocols.decoding.allowances import Allowance, too_large_for_memory
 from cratepy.protocols.http.requests import BodyRefused, Refusal, inflate
 
+#: The chunks of a body in Snappy's framing format. A full chunk holds 64 KiB.
+INGEST_SNAPPY_CHUNKS_MAX: Final = 100_000
 #: Memory is first reserved for a body that is this many times larger, and for as many times more if that is too little.
 _GUESSED_RATIO: Final = 8
 #: A Snappy block starts with its decompressed size, as a varint of at most this many bytes.
@@ -38,7 +40,7 @@ def decompress(body: bytes, encoding: str, *, bytes_max: int, allowance: Allowan
     if encoding not in _DECOMPRESSORS:
         raise BodyRefused(Refusal(415, f"Content-Encoding must be {', '.join(_DECOMPRESSORS)} or identity"))
     ceiling = min(bytes_max, allowance.bytes_max // 2)  # The pieces of the result are copied once.
-    guess = max(len(body), 8 * limits.KIB)
+    guess = max(len(body), 8 * KIB)
     while True:
         guess = min(guess * _GUESSED_RATIO, ceiling)
         allowance.check(2 * guess)
@@ -65,7 +67,7 @@ def _inflate(encoding: str, body: bytes, bytes_max: int) -> bytes | None:
 def _decompress_frames(codec: str, body: bytes, bytes_max: int) -> bytes | None:
     """Decompress the frames of Zstandard or LZ4."""
     stream, pieces, size = pa.CompressedInputStream(pa.BufferReader(body), codec), [], 0
-    while size <= bytes_max and (piece := stream.read(min(limits.MIB, bytes_max + 1))):
+    while size <= bytes_max and (piece := stream.read(min(MIB, bytes_max + 1))):
         pieces.append(piece)
         size += len(piece)
     return b"".join(pieces) if size <= bytes_max else None
@@ -88,7 +90,7 @@ def _decompress_snappy_stream(body: bytes, bytes_max: int) -> bytes | None:
     if body and not body.startswith(_SNAPPY_STREAM):
         raise ValueError("the stream identifier is missing")
     pieces, start = list[bytes](), 0
-    for _ in range(limits.INGEST_SNAPPY_CHUNKS_MAX):
+    for _ in range(INGEST_SNAPPY_CHUNKS_MAX):
         if start == len(body):
             return b"".join(pieces)
         kind, content = body[start], start + 4
@@ -105,7 +107,7 @@ def _decompress_snappy_stream(body: bytes, bytes_max: int) -> bytes | None:
             if masked != int.from_bytes(body[content : content + 4], "little"):
                 raise ValueError("a checksum is wrong")
             pieces.append(piece)
-    raise BodyTooLarge(f"The body has more than {limits.INGEST_SNAPPY_CHUNKS_MAX:,} chunks. Send smaller batches.")
+    raise BodyTooLarge(f"The body has more than {INGEST_SNAPPY_CHUNKS_MAX:,} chunks. Send smaller batches.")
 
 
 def body_too_large(bytes_max: int) -> BodyTooLarge:

@@ -37,6 +37,8 @@ from cratepy.protocols.decoding.decoded_rows import DecodedSeries, Rows, divide_
 from cratepy.resources.work_budget import is_on_event_loop, spend_work
 from cratepy.support.records import dataclass
 
+#: The memory of a decoded request of remote write or OTLP whose few records may be written as tuples.
+INGEST_TUPLES_BYTES_MAX: Final = 512 * limits.KIB
 #: The values of one record by column name. A column that is missing is NULL.
 Row = dict[str, Any]
 
@@ -209,7 +211,7 @@ class RecordCollector:
     def is_small(self, tuples_max: int) -> bool:
         """Return True if the records are few and small enough for tuples."""
         # The memory includes what is set aside for parsing protobuf, which exceeds the limit for a few kilobytes.
-        is_light = is_on_event_loop() or self.allowance.used_bytes <= limits.INGEST_TUPLES_BYTES_MAX
+        is_light = is_on_event_loop() or self.allowance.used_bytes <= INGEST_TUPLES_BYTES_MAX
         return is_light and self.count <= tuples_max
 
     def build_batches(self, keys: TableKeys, *, tuples_max: int = 0) -> list[Batch]:

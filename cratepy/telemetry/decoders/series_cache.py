@@ -28,7 +28,7 @@ import numpy as np
 import pyarrow as pa
 from xxhash import xxh3_128_digest
 
-from cratepy import limits
+from cratepy.limits import KIB
 from cratepy.protocols.decoding.series import (
     IdentifiedKeys,
     KeyByKey,
@@ -43,6 +43,8 @@ from cratepy.resources.work_budget import leave_event_loop
 from cratepy.support.records import dataclass
 from cratepy.types.string_arrays import string_offsets
 
+#: The full cache of series starts again after this many misses for each of its entries.
+SERIES_CACHE_MISSES_PER_ENTRY_MAX: Final = 4
 #: Decodes keys. It must be the same object in every call, because it is part of the scope.
 Identify = Callable[[Sequence[bytes]], IdentifiedKeys]
 
@@ -63,7 +65,7 @@ _SHARED_STRING_BYTES: Final = 200
 #: At most a third of the slots are taken, so a key needs more probes only if a sender has made its keys collide.
 _PROBES_MAX: Final = 32
 #: The bytes of the keys whose labels are decoded again in one step, which takes many times their memory.
-_REDECODED_BYTES_MAX: Final = 256 * limits.KIB
+_REDECODED_BYTES_MAX: Final = 256 * KIB
 
 
 class SeriesCache(CountedCache):
@@ -94,7 +96,7 @@ class SeriesCache(CountedCache):
             return
         try:
             table = self.table or _Table(self.size_limit)
-            if self._misses_for_room > limits.SERIES_CACHE_MISSES_PER_ENTRY_MAX * table.count:
+            if self._misses_for_room > SERIES_CACHE_MISSES_PER_ENTRY_MAX * table.count:
                 self._counters.evictions += table.count
                 self._misses_for_room = 0
                 table = _Table(self.size_limit)

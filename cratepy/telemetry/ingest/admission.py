@@ -19,6 +19,26 @@ from cratepy.errors import TooManyRequests
 from cratepy.protocols.http.requests import Request
 from cratepy.resources.scheduler import Account, Lane
 
+#: The bytes of a body for which it takes a place, and the factor by which a compressed body is assumed to grow.
+INGEST_PLACE_BYTES: Final = 2 * limits.KIB
+INGEST_PACKED_FACTOR: Final = 4
+#: This many requests fit at once, however large they are.
+INGEST_LARGE_MAX: Final = 4
+#: The places of a decoded request are divided by this, unless its user is in a hurry.
+INGEST_DECODED_PLACES_FRACTION: Final = 2
+#: If no request has ended for this long and none is being decoded, those that run keep only one place each.
+INGEST_STALL_S: Final = 0.5
+#: The number of senders that must give up within some seconds for the node to act on their timeout.
+INGEST_DEPARTURES: Final = 8
+INGEST_PATIENCE_KEPT_S: Final = 30.0
+#: The part of that timeout for which a request may then wait, and the least such time.
+INGEST_PATIENCE_SHARE: Final = 0.3
+INGEST_PATIENCE_S_MIN: Final = 0.05
+#: The part of that wait which may be predicted for a new request, so that few are deferred after they have waited.
+INGEST_PREDICTED_SHARE: Final = 0.6
+#: The last starts of a user's requests from which the wait of the next is predicted.
+INGEST_PACE_SAMPLES: Final = 64
+
 
 class Arrival(NamedTuple):
     """How long a request waited before it was read, and whether its sender had closed the connection by then."""
@@ -41,7 +61,7 @@ class _Patience:
 
     def __init__(self, *, users_min: int = 1) -> None:
         self._users_min = users_min
-        self._departures: deque[_Departure] = deque(maxlen=limits.INGEST_DEPARTURES)
+        self._departures: deque[_Departure] = deque(maxlen=INGEST_DEPARTURES)
         self._wait_s, self._until = math.inf, -math.inf
 
     def add(self, departure: _Departure) -> None:
@@ -49,8 +69,8 @@ class _Patience:
         last.append(departure)
         if len(last) == last.maxlen and len({gone.account_id for gone in last}) >= self._users_min:
             timeout_s = sorted(gone.waited_s for gone in last)[len(last) // 2]
-            self._wait_s = max(timeout_s * limits.INGEST_PATIENCE_SHARE, limits.INGEST_PATIENCE_S_MIN)
-            self._until = last[0].at + limits.INGEST_PATIENCE_KEPT_S
+            self._wait_s = max(timeout_s * INGEST_PATIENCE_SHARE, INGEST_PATIENCE_S_MIN)
+            self._until = last[0].at + INGEST_PATIENCE_KEPT_S
 
     def read_s(self) -> float:
         return self._wait_s if trio.current_time() < self._until else math.inf
@@ -64,7 +84,7 @@ class _Senders:
         #: How long the last request ran that others waited for. It is unknown, and infinite, after a departure.
         self.run_s = math.inf
         #: When the queue began, and when the last requests left it to start.
-        self.starts: deque[float] = deque(maxlen=limits.INGEST_PACE_SAMPLES)
+        self.starts: deque[float] = deque(maxlen=INGEST_PACE_SAMPLES)
 
 
 class Admission:
@@ -74,7 +94,7 @@ class Admission:
         self.lane, self._decoders = lane, decoders
         self._senders: WeakKeyDictionary[Account, _Senders] = WeakKeyDictionary()
         #: If each sender is a user of its own, none of them gives up often enough to learn from.
-        self._shared_patience = _Patience(users_min=limits.INGEST_DEPARTURES // 2)
+        self._shared_patience = _Patience(users_min=INGEST_DEPARTURES // 2)
         self._moved_at = self._left_at = self._overloaded_until = -math.inf
         #: How often the lane is filled anew at the next stall. This grows for as long as no request ends.
         self._stall_rounds = 1
@@ -86,12 +106,12 @@ class Admission:
 
     @property
     def _has_recent_departure(self) -> bool:
-        return trio.current_time() < self._left_at + limits.INGEST_PATIENCE_KEPT_S
+        return trio.current_time() < self._left_at + INGEST_PATIENCE_KEPT_S
 
     def count_places(self, request: Request) -> int:
         """Return the places that a request takes. With fewer requests at a time, each ends sooner."""
-        size_bytes = len(request.body) * (limits.INGEST_PACKED_FACTOR if "content-encoding" in request.headers else 1)
-        places = min(size_bytes // limits.INGEST_PLACE_BYTES, limits.INGEST_REQUESTS_MAX // limits.INGEST_LARGE_MAX)
+        size_bytes = len(request.body) * (INGEST_PACKED_FACTOR if "content-encoding" in request.headers else 1)
+        places = min(size_bytes // INGEST_PLACE_BYTES, limits.INGEST_REQUESTS_MAX // INGEST_LARGE_MAX)
         return 2 * places if places and self._is_hurried() else max(places, 1)
 
     def check_arrival(self, arrival: Arrival) -> None:
@@ -107,7 +127,7 @@ class Admission:
         if (account := self.lane.open_account()).queued or arrival.delay_s:
             senders = self._find_senders(account)
             wait_s = arrival.delay_s + (self._predict_wait_s(account, senders) if account.queued else 0)
-            if wait_s > min(self._read_patience_s(senders) * limits.INGEST_PREDICTED_SHARE, limits.INGEST_WAIT_S):
+            if wait_s > min(self._read_patience_s(senders) * INGEST_PREDICTED_SHARE, limits.INGEST_WAIT_S):
                 raise _overloaded()
 
     async def wait_admitted(self, holder: object, request: Request, *, delay_s: float) -> None:
@@ -119,7 +139,7 @@ class Admission:
         if not account.queued:
             senders.starts.clear()
             senders.starts.append(arrived)
-        has_started, check_s = trio.Event(), limits.INGEST_STALL_S
+        has_started, check_s = trio.Event(), INGEST_STALL_S
         self.lane.enqueue(holder, has_started.set, self.count_places(request))
         while not has_started.is_set():
             with trio.move_on_after(min(check_s, self._read_patience_s(senders))):
@@ -128,7 +148,7 @@ class Admission:
                 self._pass_stalled()
             if trio.current_time() >= arrived - delay_s + self._read_patience_s(senders):
                 raise _overloaded()
-            check_s += limits.INGEST_STALL_S  # Thousands may wait, so each looks less and less often.
+            check_s += INGEST_STALL_S  # Thousands may wait, so each looks less and less often.
         senders.starts.append(trio.current_time())
 
     def adjust_decoders(self) -> None:
@@ -142,7 +162,7 @@ class Admission:
     def note_decoded(self, holder: object) -> None:
         """Let more requests start, to hide this one's wait for disks and replicas, unless each has to end soon."""
         if not self._is_hurried():
-            self.lane.shrink(holder, limits.INGEST_DECODED_PLACES_FRACTION)
+            self.lane.shrink(holder, INGEST_DECODED_PLACES_FRACTION)
 
     def note_end(self, holder: object) -> None:
         """Note that a request which had started has been served."""
@@ -160,7 +180,7 @@ class Admission:
         self._shared_patience.add(departure)
         self._left_at = departure.at
         if self._read_patience_s(senders) < math.inf:
-            self._overloaded_until = departure.at + limits.INGEST_PATIENCE_KEPT_S
+            self._overloaded_until = departure.at + INGEST_PATIENCE_KEPT_S
 
     def _is_hurried(self) -> bool:
         """Return True if the user's requests run longer than their senders wait. Each then takes twice the places."""
@@ -176,14 +196,14 @@ class Admission:
     def _predict_wait_s(self, account: Account, senders: _Senders) -> float:
         """Return how long a user's queue will last. Unless senders have given up, a slow start is no evidence."""
         starts = senders.starts
-        if len(starts) < limits.INGEST_PACE_SAMPLES and self._read_patience_s(senders) == math.inf:
+        if len(starts) < INGEST_PACE_SAMPLES and self._read_patience_s(senders) == math.inf:
             return 0.0
         return (len(account.queued) + 1) * (trio.current_time() - starts[0]) / len(starts)
 
     def _pass_stalled(self) -> None:
         """Make room if the running requests seem to wait for something else, such as a shard that is unavailable."""
         now = trio.current_time()
-        if now >= self._moved_at + limits.INGEST_STALL_S and not self._decoders.held:
+        if now >= self._moved_at + INGEST_STALL_S and not self._decoders.held:
             for _ in range(self._stall_rounds):
                 self.lane.shrink_running()
             self._moved_at, self._stall_rounds = now, min(8 * self._stall_rounds, self.lane.places)

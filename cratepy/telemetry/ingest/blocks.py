@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import field, replace
 from itertools import pairwise
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 import numpy as np
 
@@ -23,6 +23,9 @@ from cratepy.protocols.decoding.decoded_rows import DecodedSeries, Rows, expand_
 from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.row_sizes import bound_bytes, measure_rows
 from cratepy.telemetry.ingest.new_columns import select_columns, takes_all_columns
+
+#: The bytes that one statement writes.
+INGEST_BLOCK_BYTES: Final = 16 * limits.MIB
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,11 +121,11 @@ def _split(block: Block) -> list[Block]:
     if sizes.sum() > limits.INGEST_EXPANDED_BYTES_MAX:
         raise BodyTooLarge(f"The rows take more than {limits.INGEST_EXPANDED_BYTES_MAX:,} bytes. Send smaller batches.")
     # With this least weight for a row, the limit on the bytes of a block also keeps that on its rows.
-    weights = np.maximum(sizes, limits.INGEST_BLOCK_BYTES // limits.INGEST_BLOCK_ROWS)
-    block_numbers = (np.cumsum(weights) - weights) // limits.INGEST_BLOCK_BYTES
+    weights = np.maximum(sizes, INGEST_BLOCK_BYTES // limits.INGEST_BLOCK_ROWS)
+    block_numbers = (np.cumsum(weights) - weights) // INGEST_BLOCK_BYTES
     bounds = [0, *(np.flatnonzero(np.diff(block_numbers)) + 1).tolist(), len(sizes)]
     return [block.slice(start, end) for start, end in pairwise(bounds)]
 
 
 def _is_one_block(rows: Rows, flat: FlatRows) -> bool:
-    return len(rows) <= limits.INGEST_BLOCK_ROWS and bound_bytes(rows, flat) <= limits.INGEST_BLOCK_BYTES
+    return len(rows) <= limits.INGEST_BLOCK_ROWS and bound_bytes(rows, flat) <= INGEST_BLOCK_BYTES

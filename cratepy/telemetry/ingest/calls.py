@@ -52,6 +52,20 @@ from cratepy.telemetry.ingest.writer import write_batches
 from cratepy.types import lazy_compute
 from cratepy.types.memory_checks import share_of_memory
 
+#: The requests that may wait for their turn.
+INGEST_WAITING_MAX: Final = 10_000
+#: The node's memory is divided by this for the identities of agents' series, up to a number of bytes.
+INGEST_SERIES_MEMORY_FRACTION: Final = 12
+INGEST_SERIES_CACHE_BYTES_MAX: Final = 512 * limits.MIB
+#: The largest body of log records whose decoder is tried on the event loop.
+INGEST_INLINE_LOGS_BYTES: Final = 24 * limits.KIB
+#: The responses that a node builds at the same time. Further requests wait.
+REMOTE_READS_MAX: Final = 4
+#: A node builds one reply of unknown size at a time for each this many bytes of its memory, but at least so many.
+UNSIZED_REPLY_MEMORY_BYTES: Final = 64 * limits.MIB
+UNSIZED_REPLIES_MIN: Final = 8
+#: A reply that has found no memory waits for at least its pool divided by this, and is then built again.
+REBUILT_REPLY_MEMORY_FRACTION: Final = 4
 #: The memory for decoding a byte of text, a blank or control character, and each separator, as line protocol takes it.
 _TEXT_FACTOR, _BLANK_BYTES = 5, 35
 _SEPARATOR_BYTES: Final = {"\n": 350, ",": 100, "=": 70, '"': 45, "\\": 25}
@@ -69,13 +83,13 @@ class IngestLoad:
         add_lane, make_lane = (scheduler or Scheduler()).add_lane, partial(Lane, spares=limits.SPARE_TURNS)
         self.turns = add_lane("writes", make_lane(limits.INGEST_REQUESTS_MAX))
         self.threads = add_lane("decoding", make_lane(limits.INGEST_DECODE_THREADS_MAX))
-        self.reads = add_lane("remote reads", make_lane(limits.REMOTE_READS_MAX))
+        self.reads = add_lane("remote reads", make_lane(REMOTE_READS_MAX))
         self.admission = Admission(self.turns, self.threads)
-        replies_max = share_of_memory(limits.UNSIZED_REPLY_MEMORY_BYTES, limits.CONNECTIONS_MAX)
+        replies_max = share_of_memory(UNSIZED_REPLY_MEMORY_BYTES, limits.CONNECTIONS_MAX)
         #: Limits the first attempts of :meth:`Call.build_reply`, whose statements have reserved next to nothing.
-        self.unsized_replies = add_lane("replies", make_lane(max(replies_max, limits.UNSIZED_REPLIES_MIN)))
+        self.unsized_replies = add_lane("replies", make_lane(max(replies_max, UNSIZED_REPLIES_MIN)))
         self.decoded, self.work = memory.decoded, memory.work
-        cache_bytes = share_of_memory(limits.INGEST_SERIES_MEMORY_FRACTION, limits.INGEST_SERIES_CACHE_BYTES_MAX)
+        cache_bytes = share_of_memory(INGEST_SERIES_MEMORY_FRACTION, INGEST_SERIES_CACHE_BYTES_MAX)
         self.series = SeriesCache(cache_bytes)
         self.inserts = InsertPlans()
         self.tuples = TupleWriter(self.inserts)
@@ -142,7 +156,7 @@ class IngestLoad:
         """Raise TooManyRequests if the request that was counted last cannot even wait."""
         if self.request_count <= limits.INGEST_REQUESTS_MAX:
             return
-        if self.request_count > limits.INGEST_REQUESTS_MAX + limits.INGEST_WAITING_MAX:
+        if self.request_count > limits.INGEST_REQUESTS_MAX + INGEST_WAITING_MAX:
             raise TooManyRequests(f"The node is serving {self.request_count - 1} requests of agents. Try again later.")
         # Small bodies were read without asking for memory, so thousands of them must not queue up.
         account = self.turns.open_account()
@@ -250,7 +264,7 @@ class Call:
 
         The decoder has to take all its memory from ``allowance``, and to announce any work that takes none.
         """
-        load, bytes_max = self.load, min(self.body_bytes_max, limits.INGEST_INLINE_LOGS_BYTES)
+        load, bytes_max = self.load, min(self.body_bytes_max, INGEST_INLINE_LOGS_BYTES)
         await self.wait_if_busy()
         is_loaded = decoder.__code__ in load.loaded_decoders
         if is_loaded and len(self.request.body) <= bytes_max and self._try_turn():
@@ -277,7 +291,7 @@ class Call:
 
     async def wait_if_busy(self) -> None:
         """Take a turn before a small body is tried on the event loop, which is much cheaper even after a wait."""
-        if len(self.request.body) <= limits.INGEST_INLINE_LOGS_BYTES and not self._try_turn():
+        if len(self.request.body) <= INGEST_INLINE_LOGS_BYTES and not self._try_turn():
             await self.take_turn()
 
     async def take_turn(self) -> None:
@@ -349,7 +363,7 @@ class Call:
             except TooManyRequests:
                 if not allowance.is_short or wanted_bytes >= allowance.bytes_max:
                     raise
-                least_bytes = allowance.bytes_max // limits.REBUILT_REPLY_MEMORY_FRACTION
+                least_bytes = allowance.bytes_max // REBUILT_REPLY_MEMORY_FRACTION
                 wanted_bytes = max(2 * allowance.used_bytes, 2 * wanted_bytes, least_bytes)
             except CircuitBreaking as error:
                 if not error.is_node_full:

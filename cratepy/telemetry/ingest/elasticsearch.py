@@ -24,6 +24,8 @@ from cratepy.telemetry.ingest.elasticsearch_pages import describe_installed, des
 from cratepy.telemetry.ingest.endpoint import Endpoint, Reply
 from cratepy.telemetry.ingest.shippers import SCHEMA_PREFIX, find_target, is_rsyslog
 
+#: The items of a reply to ``_bulk`` that is encoded on the event loop.
+BULK_INLINE_ITEMS_MAX: Final = 10_000
 #: The official clients refuse a server without this header.
 _HEADERS: Final = "x-elastic-product: Elasticsearch\r\n"
 _PATH: Final = re.compile(SCHEMA_PREFIX + r"/elasticsearch(?:/+(?P<rest>.*?))?/?", re.DOTALL)
@@ -71,7 +73,7 @@ async def _write_bulk(call: Call) -> Reply:
     await call.write(batches, outcome)
     encode = partial(items.encode_reply, outcome, took_ms=int(1000 * (clock.monotonic() - started)), chosen=chosen)
     is_plain = not outcome.refused and chosen.is_empty
-    is_quick = outcome.total <= (limits.BULK_INLINE_ITEMS_MAX if is_plain else limits.FEW_ROWS_MAX)
+    is_quick = outcome.total <= (BULK_INLINE_ITEMS_MAX if is_plain else limits.FEW_ROWS_MAX)
     return Reply(200, encode() if is_quick else await trio.to_thread.run_sync(encode), "application/json", _HEADERS)
 
 

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from typing import Final
 
 import trio
 
@@ -33,6 +34,9 @@ from cratepy.telemetry.ingest.counting import count_failure, count_rows
 from cratepy.telemetry.ingest.statuses import defuse_message, drops_when_denied, status_of
 
 _log = logging.getLogger(__name__)
+
+#: The body of a request after decompression. InfluxDB allows 25 MB. An Arrow stream may be as large as any HTTP body.
+INGEST_BODY_BYTES_MAX: Final = 32 * limits.MIB
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +73,7 @@ class Endpoint:
     describe_error: Callable[[Request, int, CrateError], Reply] = describe_as_text
     methods: tuple[str, ...] = ("POST",)
     #: The size of a body after decompression, unless ``http.max_content_length`` is smaller.
-    body_bytes_max: int = limits.INGEST_BODY_BYTES_MAX
+    body_bytes_max: int = INGEST_BODY_BYTES_MAX
     #: Whether a request runs in the SQL session of its connection, as the upload of a file does.
     uses_sql_session: bool = False
     #: The name under which the requests are counted, or None if they bring no data.

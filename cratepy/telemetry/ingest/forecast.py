@@ -38,6 +38,11 @@ from cratepy.telemetry.ingest.tables import find_table
 from cratepy.types.fixed_width import view_numbers
 from cratepy.types.time_spans import Spans, subtract, unite
 
+#: A request gets a trial if a table has room for fewer columns or partitions than this, and its needs are unknown.
+INGEST_TRIAL_MARGIN: Final = 32
+#: The pairs of a user and a table for which a node remembers whether their writes need a trial.
+INGEST_FORECAST_TABLES_MAX: Final = 4_096
+
 _TRUNCATION: Final = re.compile(r"date_trunc\('(hour|day|week|month|year)', \"?(\w+)\"?\)")
 #: The NumPy unit and the number of such units for each length of a partition.
 _LENGTHS: Final = {"hour": ("h", 1), "day": ("D", 1), "week": ("D", 7), "month": ("M", 1), "year": ("Y", 1)}
@@ -109,7 +114,7 @@ class Forecast:
                 outcome.failed_table = name
                 raise
             if table is not None:
-                if len(self._rooms) >= limits.INGEST_FORECAST_TABLES_MAX:
+                if len(self._rooms) >= INGEST_FORECAST_TABLES_MAX:
                     self._rooms.clear()
                 room = self._rooms[session.user, name] = self._measure_room(state, table)
         return room
@@ -200,7 +205,7 @@ def _may_lack_partition(room: _TableRoom, batch: Batch, *, rows: int, batches: i
     if not room.has_obstacle and room.free_partitions >= rows:
         return False
     if room.time_column is None or (span := _find_times(batch, room.time_column)) is None:
-        return room.has_obstacle or room.free_partitions < limits.INGEST_TRIAL_MARGIN
+        return room.has_obstacle or room.free_partitions < INGEST_TRIAL_MARGIN
     uncovered = subtract((span,), room.writable_times)
     needed = sum((end - start) // room.partition_us + 2 for start, end in uncovered)
     return bool(uncovered) and (room.has_obstacle or room.free_partitions < needed * batches)
@@ -227,7 +232,7 @@ def _find_times(batch: Batch, name: str) -> tuple[int, int] | None:
 
 def _may_lack_column(room: _TableRoom, batch: Batch) -> bool:
     """Return True if the table is near its limit on columns, counting those that the batch adds."""
-    free = room.free_columns - limits.INGEST_TRIAL_MARGIN  # The keys of objects are not known here.
+    free = room.free_columns - INGEST_TRIAL_MARGIN  # The keys of objects are not known here.
     if isinstance(batch, TupleBatch):
         if not batch.rows or len(batch.rows[0]) <= free:
             return False

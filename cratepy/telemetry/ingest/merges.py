@@ -12,12 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from functools import partial
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
 import trio
 
-from cratepy import errors, limits
+from cratepy import errors
 from cratepy.model.catalog.inferred_types import may_reference
 from cratepy.model.catalog.schema import (
     TableDefinition,
@@ -35,6 +36,9 @@ from cratepy.telemetry.ingest.statements import (
 from cratepy.telemetry.ingest.statuses import is_fault_of_rows
 from cratepy.telemetry.ingest.tables import TargetTable, may_overwrite
 from cratepy.types.data_types import TEXT
+
+#: The further statements that look for the wrong row among rows of one key that were merged together and refused.
+INGEST_MERGE_RETRIES_MAX: Final = 64
 
 
 def may_merge_at_once(rows: pa.RecordBatch, table: TableDefinition) -> bool:
@@ -68,7 +72,7 @@ async def merge_rows(
     replaced = frozenset(name for name in assigned if overwrites and _has_only_texts(block.rows, table, name))
     merge = Merge(table.primary_key, assigned, replaced, overwrites, skips_unchanged)
     insert = Insert(target.name, tuple(names), merge)
-    pending, retries_left = [block], limits.INGEST_MERGE_RETRIES_MAX
+    pending, retries_left = [block], INGEST_MERGE_RETRIES_MAX
     while pending:
         block = pending.pop()
         combine = partial(_combine_equal_keys, block.rows, fixed, overwrites=overwrites)

@@ -22,6 +22,9 @@ from cratepy.telemetry.ingest.endpoint import Endpoint, Reply, describe_as_text
 if TYPE_CHECKING:
     from cratepy.telemetry.ingest.remote_read import RemoteRead
 
+#: The largest request of remote read, after decompression.
+REMOTE_READ_REQUEST_BYTES_MAX: Final = limits.MIB
+
 _DEFAULT_SCHEMA: Final = "prometheus"
 #: A client such as vmalert appends its own path to the URL that it queries, which may choose a schema.
 WRITE_IN_SCHEMA: Final = re.compile(r"/schemas/(?P<schema>[^/,]+)/api/v1/write")
@@ -97,7 +100,7 @@ async def _read(call: Call) -> Reply:
 
 
 WRITE: Final = Endpoint(handle=_write, protocol="remote_write")
-READ: Final = Endpoint(handle=_read, is_query=True, body_bytes_max=limits.REMOTE_READ_REQUEST_BYTES_MAX)
+READ: Final = Endpoint(handle=_read, is_query=True, body_bytes_max=REMOTE_READ_REQUEST_BYTES_MAX)
 
 
 def _choose_schema(call: Call) -> str:

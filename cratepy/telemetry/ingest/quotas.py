@@ -9,13 +9,13 @@ from __future__ import annotations
 import threading
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Final
 
 import numpy as np
 import pyarrow as pa
 import trio
 import xxhash
 
-from cratepy import limits
 from cratepy.errors import TooManyRequests, TooManySeries
 from cratepy.model.catalog.roles import UserLimits
 from cratepy.model.cluster.state import ClusterState
@@ -24,9 +24,14 @@ from cratepy.protocols.decoding.batches import Batch, Outcome, TableBatch, Tuple
 from cratepy.protocols.decoding.decoded_rows import SERIES_ID, DecodedSeries
 from cratepy.types.fixed_width import view_numbers
 
+#: The seconds' worth of ``max_rows_per_second`` that a user may send at once.
+ROW_RATE_BURST_S: Final = 10.0
+#: How long after its last row a series counts for ``max_active_series``.
+SERIES_ACTIVE_S: Final = 1_200.0
+
 
 class ActiveSeries:
-    """The series that a user has sent within ``limits.SERIES_ACTIVE_S``. Any thread may use it."""
+    """The series that a user has sent within ``SERIES_ACTIVE_S``. Any thread may use it."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -41,10 +46,10 @@ class ActiveSeries:
             places: np.ndarray = np.asarray(self._keys.searchsorted(distinct))
             is_admitted: np.ndarray = places < len(self._keys)
             is_admitted[is_admitted] = self._keys[places[is_admitted]] == distinct[is_admitted]
-            is_admitted[is_admitted] = self._seen_s[places[is_admitted]] > now_s - limits.SERIES_ACTIVE_S
+            is_admitted[is_admitted] = self._seen_s[places[is_admitted]] > now_s - SERIES_ACTIVE_S
             self._seen_s[places[is_admitted]] = now_s
             if len(new := np.flatnonzero(~is_admitted)):
-                if not (is_active := self._seen_s > now_s - limits.SERIES_ACTIVE_S).all():
+                if not (is_active := self._seen_s > now_s - SERIES_ACTIVE_S).all():
                     self._keys, self._seen_s = self._keys[is_active], self._seen_s[is_active]
                 if (room := count_max - len(self._keys)) > 0:
                     new = np.sort(new[firsts[new].argsort()[:room]])
@@ -69,7 +74,7 @@ class Quota:
         rate, now = self.allowed.rows_per_s_max, trio.current_time()
         self._owed_rows = 0.0 if rate is None else max(self._owed_rows - rate * (now - self._owed_at), 0.0)
         self._owed_at = now
-        if rate is not None and self._owed_rows >= rate * limits.ROW_RATE_BURST_S:
+        if rate is not None and self._owed_rows >= rate * ROW_RATE_BURST_S:
             raise TooManyRequests(f"The user sends more than {rate} rows a second ({MAX_ROWS_PER_SECOND}). Slow down.")
 
     async def charge(self, batches: Sequence[Batch], outcome: Outcome) -> Sequence[Batch]:

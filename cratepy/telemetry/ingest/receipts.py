@@ -22,6 +22,8 @@ from cratepy.protocols.http.requests import Request
 from cratepy.statements.session.session import Session
 from cratepy.types.fixed_width import view_numbers
 
+#: The length of the address in a receipt.
+SENDER_ADDRESS_CHARS_MAX: Final = 64
 #: How OpenTelemetry's SDKs begin their User-Agent.
 _SDK_AGENTS: Final = ("OTel-OTLP-Exporter", "OTel OTLP Exporter")
 
@@ -76,7 +78,7 @@ class Receipts:
         if connection is None:
             connection = self._connections[session] = _name_connection(session, request)
         # A proxy can send the requests of several agents over one connection.
-        forwarded = request.headers.get("x-forwarded-for", "")[: limits.SENDER_ADDRESS_CHARS_MAX]
+        forwarded = request.headers.get("x-forwarded-for", "")[:SENDER_ADDRESS_CHARS_MAX]
         if connection:
             connection += forwarded
         known = self._waiting.get((now_ms // 1000, connection or session.user, batches[0].table))

@@ -30,6 +30,10 @@ from cratepy.telemetry.decoders.prometheus.remote_read import Query, ResponseBui
 from cratepy.telemetry.ingest.tables import session_catalog
 from cratepy.types.data_types import TEXT, TIMESTAMPTZ_MICROS, DataType, array_of
 
+#: The distinct values of a label that are tested against a regular expression.
+REMOTE_READ_VALUES_MAX: Final = 200_000
+#: The conditions that narrow the search for a label's values, unless it finds too many with them.
+REMOTE_READ_NARROWING_MAX: Final = 8
 #: The memory of a label's value apart from its characters.
 _VALUE_BYTES: Final = 150
 
@@ -95,12 +99,12 @@ class RemoteRead:
 
     async def _select_values(self, name: str, label: str, where: list[_Condition]) -> list[str]:
         """Return the label's values, at least those of the rows that satisfy the conditions so far."""
-        for count in sorted({min(len(where), 2 + limits.REMOTE_READ_NARROWING_MAX), len(where)}):
-            result = await self._select(f"DISTINCT {label}", where[:count], limits.REMOTE_READ_VALUES_MAX + 1)
-            if len(rows := await collect_rows(result)) <= limits.REMOTE_READ_VALUES_MAX:
+        for count in sorted({min(len(where), 2 + REMOTE_READ_NARROWING_MAX), len(where)}):
+            result = await self._select(f"DISTINCT {label}", where[:count], REMOTE_READ_VALUES_MAX + 1)
+            if len(rows := await collect_rows(result)) <= REMOTE_READ_VALUES_MAX:
                 return await trio.to_thread.run_sync(list, (row[0] for row in rows if row[0] is not None))
         raise BadRequest(
-            f"Label {shorten(name)!r} has more than {limits.REMOTE_READ_VALUES_MAX:,} values to match. "
+            f"Label {shorten(name)!r} has more than {REMOTE_READ_VALUES_MAX:,} values to match. "
             "Add a matcher with = or ask for less time."
         )
 

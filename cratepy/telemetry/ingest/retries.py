@@ -32,6 +32,9 @@ from cratepy.statements.session.session import Session
 from cratepy.support.records import dataclass
 from cratepy.telemetry.ingest.tables import count_new_shards, session_catalog
 
+#: The ids of log records that are made and routed on the event loop, at up to 0.2 µs each.
+INGEST_INLINE_IDS_MAX: Final = 8_192
+
 _NS_PER_US, _NS_PER_MS, _NS_PER_S = 10**3, 10**6, 10**9
 #: A request with this many different times in milliseconds spans a stretch of time that does not come again.
 _MILLISECOND_TIMES_MIN: Final = 8
@@ -60,7 +63,7 @@ async def identify_records(session: Session, batches: Sequence[Batch]) -> Sequen
         if batch.sent is not None and (layout := _find_layout(session, batch)) is not None:
             scope = IdScope(user=session.user, layout=layout, unique=session.services.clock.new_id())
             add = partial(_add_ids, batch, scope)
-            is_quick = len(batches) == 1 and _count_steps(batch, scope) <= limits.INGEST_INLINE_IDS_MAX
+            is_quick = len(batches) == 1 and _count_steps(batch, scope) <= INGEST_INLINE_IDS_MAX
             batch = add() if is_quick else await trio.to_thread.run_sync(add)
         identified.append(batch)
     return identified

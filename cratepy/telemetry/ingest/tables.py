@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Sequence
 from dataclasses import replace
+from typing import Final
 
 import trio
 
-from cratepy import limits
 from cratepy.errors import (
     BadRequest,
     BodyTooLarge,
@@ -40,6 +40,9 @@ from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.statements.session.session import Session
 from cratepy.telemetry.decoders.fixed_tables import LOG_TEXT, LOG_WORDS, OBJECT, TEXT
 from cratepy.telemetry.ingest.inserts import Insert, InsertPlans
+
+#: The tables of one request.
+INGEST_TABLES_MAX: Final = 1_000
 
 
 def check_may_write(session: Session, schema: str) -> None:
@@ -129,8 +132,8 @@ def group_by_table(session: Session, batches: Sequence[TableBatch]) -> dict[Rela
     by_table: dict[RelationName, list[TableBatch]] = {}
     for batch in batches:
         by_table.setdefault(batch.table, []).append(batch)
-    if len(by_table) > limits.INGEST_TABLES_MAX:
-        raise BodyTooLarge(f"A request may write to {limits.INGEST_TABLES_MAX} tables. Send smaller batches.")
+    if len(by_table) > INGEST_TABLES_MAX:
+        raise BodyTooLarge(f"A request may write to {INGEST_TABLES_MAX} tables. Send smaller batches.")
     return by_table
 
 

@@ -10,11 +10,11 @@ import logging
 import math
 from collections.abc import Awaitable, Callable
 from functools import partial
+from typing import Final
 
 import trio
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.cluster.service import ClusterService, until_state
 from cratepy.errors import CrateError, RelationUnknown
 from cratepy.model.catalog.roles import Access
@@ -34,6 +34,17 @@ from cratepy.upkeep.backups.inventory import Inventory
 from cratepy.upkeep.backups.upkeep import PolicyUpkeep
 
 logger = logging.getLogger(__name__)
+
+#: The longest time for which a policy sleeps without looking at the wall clock, which may be set meanwhile.
+SNAPSHOT_POLICY_SLEEP_MAX_S: Final = 10.0
+#: If a policy is due this much later than its schedule allows, a wrong clock has scheduled it, and it is due now.
+SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS: Final = 2 * 3_600_000
+#: How long a policy that is due waits for a cleanup that earlier snapshots have postponed.
+SNAPSHOT_POLICY_CLEANUP_WAIT_S: Final = 60.0
+#: How often the master lists a repository's snapshots to keep the age of the last good one true.
+REPOSITORY_SURVEY_S: Final = 60.0
+#: How often the master looks whether the cluster has data.
+DATA_AGE_LOOK_S: Final = 60.0
 
 
 class BackupSchedule:
@@ -58,9 +69,7 @@ class BackupSchedule:
                 scopes[key] = trio.CancelScope()
                 nursery.start_soon(_run_in_scope, scopes[key], partial(self._work, *key, subject))
         await self._record_data_age()
-        return until_state(
-            self._cluster, lambda new: self._list_work(new).keys() != scopes.keys(), limits.DATA_AGE_LOOK_S
-        )
+        return until_state(self._cluster, lambda new: self._list_work(new).keys() != scopes.keys(), DATA_AGE_LOOK_S)
 
     async def _record_data_age(self) -> None:
         state = self._cluster.state
@@ -85,7 +94,7 @@ class BackupSchedule:
     async def _work(self, task: Task, key: str, subject: str) -> None:
         inventory, tasks = Inventory(self._cluster, self._snapshots), self._cluster.tasks
         if task is Task.REPOSITORY_SURVEY:
-            await tasks.run_every(task, limits.REPOSITORY_SURVEY_S, partial(inventory.survey, key), subject=subject)
+            await tasks.run_every(task, REPOSITORY_SURVEY_S, partial(inventory.survey, key), subject=subject)
         elif task is Task.POLICY_UPKEEP:
             cluster, services, cleaner = self._cluster, self._services, self._snapshots.cleaner
             upkeep = PolicyUpkeep(
@@ -101,7 +110,7 @@ class BackupSchedule:
         if (wait_s := self._compute_wait_s(policy)) <= 0:
             await self._begin_execution(policy)
             return Pause(0)
-        wait_s = min(wait_s, limits.SNAPSHOT_POLICY_SLEEP_MAX_S)
+        wait_s = min(wait_s, SNAPSHOT_POLICY_SLEEP_MAX_S)
         return until_state(self._cluster, partial(_has_changed, policy), wait_s)
 
     def _compute_wait_s(self, policy: SnapshotPolicy) -> float:
@@ -109,14 +118,14 @@ class BackupSchedule:
         due_ms = policy.find_next_execution(now_ms)
         if due_ms is None or policy.running_id is not None:
             return math.inf
-        if due_ms > policy.options.find_next_slot(now_ms) + limits.SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS:
+        if due_ms > policy.options.find_next_slot(now_ms) + SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS:
             return 0
         return (due_ms - now_ms) / 1000
 
     async def _begin_execution(self, policy: SnapshotPolicy) -> None:
         """Begin the policy's next snapshot, or record why that is impossible."""
         # A cleanup needs a pause between snapshots, and a policy that is behind its schedule would never leave one.
-        with trio.move_on_after(limits.SNAPSHOT_POLICY_CLEANUP_WAIT_S):
+        with trio.move_on_after(SNAPSHOT_POLICY_CLEANUP_WAIT_S):
             await self._snapshots.cleaner.wait_attempted(policy.repository)
         command = BeginPolicyRun(policy_id=policy.id, runs=policy.runs, now_ms=self._clock.wall_ms())
         try:

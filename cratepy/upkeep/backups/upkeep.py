@@ -10,6 +10,7 @@ import logging
 import math
 from contextlib import aclosing
 from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -34,6 +35,9 @@ from cratepy.statements.session.session import Session, SessionServices
 from cratepy.upkeep.backups.inventory import Inventory
 
 logger = logging.getLogger(__name__)
+
+#: The longest time between two looks at a policy's snapshots.
+SNAPSHOT_POLICY_UPKEEP_MAX_MS: Final = 15 * 60_000
 
 
 class PolicyUpkeep:
@@ -63,7 +67,7 @@ class PolicyUpkeep:
         except CrateError as error:
             self._failures += 1
             wait_ms, failure = compute_retry_delay_ms(self._failures), error
-        wait_s = max(0, min(wait_ms, limits.SNAPSHOT_POLICY_UPKEEP_MAX_MS)) / 1000
+        wait_s = max(0, min(wait_ms, SNAPSHOT_POLICY_UPKEEP_MAX_MS)) / 1000
         return until_state(self._cluster, partial(_needs_another_look, policy), wait_s, error=failure)
 
     async def _look_after(self, policy: SnapshotPolicy) -> float:

@@ -81,6 +81,21 @@ from cratepy.upkeep.views.refresh import ViewRefresher
 
 logger = logging.getLogger(__name__)
 
+#: The default of ``cluster.retention.interval``, and how often a node checks whether the interval has passed.
+RETENTION_INTERVAL_MS: Final = 60_000
+RETENTION_WATCH_S: Final = 1.0
+#: It checks more often if the interval is shorter, but not more often than this.
+RETENTION_WATCH_S_MIN: Final = 0.2
+#: How often the master looks whether a table still has the rows that its rollups skip.
+RETENTION_SEAL_CHECK_S: Final = 3.0
+#: How long retention waits for one table before it starts on the next too.
+RETENTION_TABLE_WAIT_S: Final = 1.0
+#: The tables that retention works on at once, and the further ones whose last attempt has failed.
+RETENTION_TABLES_AT_ONCE_MAX: Final = 8
+RETENTION_RETRIES_AT_ONCE_MAX: Final = 2
+#: How long retention works on one table before it is shown as running.
+RETENTION_SLOW_S: Final = 10.0
+
 _EXEMPTIONS: Final[dict[RetentionCause, str]] = {
     "read_only": "has blocks.read_only",
     "closed": "is closed",
@@ -126,8 +141,8 @@ class RetentionSchedule:
         #: The subjects whose work has been started and has not ended, and the one that the loop is waiting for.
         self._running: set[str] = set()
         self._awaited: str | None = None
-        self._places = trio.CapacityLimiter(limits.RETENTION_TABLES_AT_ONCE_MAX)
-        self._retry_places = trio.CapacityLimiter(limits.RETENTION_RETRIES_AT_ONCE_MAX)
+        self._places = trio.CapacityLimiter(RETENTION_TABLES_AT_ONCE_MAX)
+        self._retry_places = trio.CapacityLimiter(RETENTION_RETRIES_AT_ONCE_MAX)
         #: A table and the rollups above it share a lock, because the work for one changes the others.
         self._locks: defaultdict[RelationName, trio.Lock] = defaultdict(trio.Lock)
 
@@ -138,7 +153,7 @@ class RetentionSchedule:
         """
         async with trio.open_nursery() as nursery:
             work = partial(self._do_due_work, nursery)
-            await self._cluster.tasks.repeat(Task.RETENTION, work, delay_s=limits.RETENTION_WATCH_S)
+            await self._cluster.tasks.repeat(Task.RETENTION, work, delay_s=RETENTION_WATCH_S)
 
     async def _do_due_work(self, nursery: trio.Nursery) -> Pause:
         interval_s = _read_interval_s(self._cluster.state)
@@ -147,7 +162,7 @@ class RetentionSchedule:
         if is_round:
             await self._run_round(nursery)
             self._last_round_at = self._clock.monotonic()
-        return Pause(max(min(interval_s or math.inf, limits.RETENTION_WATCH_S), limits.RETENTION_WATCH_S_MIN))
+        return Pause(max(min(interval_s or math.inf, RETENTION_WATCH_S), RETENTION_WATCH_S_MIN))
 
     async def _start_work(
         self, nursery: trio.Nursery, table: TableDefinition, subject: str, work: Callable[[], Awaitable[object]]
@@ -175,13 +190,13 @@ class RetentionSchedule:
         nursery.start_soon(run_as_master)
         if not is_retry:
             self._awaited = subject
-            with trio.move_on_after(limits.RETENTION_TABLE_WAIT_S):
+            with trio.move_on_after(RETENTION_TABLE_WAIT_S):
                 await has_ended.wait()
             self._awaited = None
 
     async def _finish_begun_work(self, nursery: trio.Nursery, *, is_round: bool) -> None:
         """Settle the sealed tables, and repeat in subscribed tables what the retention of their publishers has done."""
-        is_due = is_round or self._clock.monotonic() - self._seals_checked_at >= limits.RETENTION_SEAL_CHECK_S
+        is_due = is_round or self._clock.monotonic() - self._seals_checked_at >= RETENTION_SEAL_CHECK_S
         for uuid in list(self._unfinished.update(self._cluster.state.tables)):
             if (entry := self._cluster.state.tables.get(uuid)) is not None:
                 table, subject = entry.definition, _describe_expiry(entry.definition)
@@ -464,7 +479,7 @@ class RetentionSchedule:
 
     async def _report_if_slow(self, table: TableDefinition) -> None:
         """Show the table as being worked on after a while, unless it has an earlier error or wait to show."""
-        await trio.sleep(limits.RETENTION_SLOW_S)
+        await trio.sleep(RETENTION_SLOW_S)
         if self._progress.get(str(table.oid), RetentionProgress()).delay is None:
             is_rewritten = table.resize is not None and not table.resize.failure
             reason = "Old rows are being removed" + (" while the table is rewritten or resized" if is_rewritten else "")
@@ -655,7 +670,7 @@ def _may_move(partition: TableDefinition) -> bool:
 
 def _read_interval_s(state: ClusterState) -> float:
     given = state.setting("cluster.retention.interval")
-    return float(limits.RETENTION_INTERVAL_MS if given is None else given) / 1000
+    return float(RETENTION_INTERVAL_MS if given is None else given) / 1000
 
 
 def _find_first_source(state: ClusterState, table: TableDefinition) -> RelationName:

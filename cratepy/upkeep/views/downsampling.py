@@ -44,6 +44,13 @@ from cratepy.upkeep.views.incremental_refresh import ExpiringRows
 from cratepy.upkeep.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 from cratepy.upkeep.views.refresh import ViewRefresher
 
+#: How long the master may fail to delete or look for those rows before writes to their times are refused.
+RETENTION_SEAL_FAILING_S: Final = 30.0
+#: How long the expired rows of a published table stay unchanged before they go, so that subscribers get the last ones.
+#: A partition may be so new that they have yet to learn of it.
+RETENTION_PUBLISHED_WAIT_S: Final = 1.0
+RETENTION_PUBLISHED_PARTITION_WAIT_S: Final = 3.0
+
 WRITE_BLOCK: Final = "blocks.write"
 
 
@@ -98,7 +105,7 @@ class Downsampler:
             command = replace(command, at_ms=at_ms, boundary=removal.boundary, removal=removal)
         async with self._begin_handover(table) as handover, self._block_writes(table, partitions):
             if is_recorded and table.is_published:
-                await trio.sleep(limits.RETENTION_PUBLISHED_PARTITION_WAIT_S)
+                await trio.sleep(RETENTION_PUBLISHED_PARTITION_WAIT_S)
             await handover.write(lambda _view: ExpiringRows(partitions=drop.partitions))
             if not has_boundaries:
                 values = [partition.partition.values for partition in partitions if partition.partition is not None]
@@ -212,7 +219,7 @@ class Downsampler:
             await self._cluster.submit(SealRows(table_oid=table.oid, expected=old, seal=seal))
             await self._wait_for_all_nodes()
             if table.is_published and removal is not None:
-                await trio.sleep(limits.RETENTION_PUBLISHED_WAIT_S)
+                await trio.sleep(RETENTION_PUBLISHED_WAIT_S)
             await handover.write(
                 lambda view: ExpiringRows(before=boundary or (view.rollup.expired if view.rollup else None))
             )
@@ -250,7 +257,7 @@ class Downsampler:
         except CrateError:
             # Writes and snapshots wait for a node that has just been lost, but not for one that stays away.
             now = self._services.clock.monotonic()
-            if now - self._failing_since.setdefault(oid, now) >= limits.RETENTION_SEAL_FAILING_S:
+            if now - self._failing_since.setdefault(oid, now) >= RETENTION_SEAL_FAILING_S:
                 await self._replace_seal(table, seal, replace(seal, is_lasting=True))
             raise
         self._failing_since.pop(oid, None)

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
-from cratepy import limits
 from cratepy.errors import CrateError, UnsupportedFeature
 from cratepy.execution.engine.constants import fold
 from cratepy.model.catalog.expiry import Boundary
@@ -22,6 +21,9 @@ from cratepy.sql.plan.rollups.definition import Rollup
 from cratepy.sql.plan.rollups.group_parts import list_unmergeable
 from cratepy.types.temporal import MICROS, MILLIS
 from cratepy.types.time_spans import EARLIEST
+
+#: Rows expire into rollups in steps of at most this share of the retention period.
+RETENTION_STEP_SHARE_MAX: Final = 0.1
 
 _STEPS_MS: Final = (MILLIS.per_day, MILLIS.per_hour, MILLIS.per_minute, MILLIS.per_second)
 
@@ -45,9 +47,7 @@ def round_to_step(state: ClusterState, table: TableDefinition, bound_ms: int, pe
     readers = _describe_readers(state, table)
     if not readers or table.expiry is None or table.expiry.last is None:
         return bound_ms
-    longest_ms = min(
-        max(_find_shortest_bucket_ms(readers), MILLIS.per_hour), period_ms * limits.RETENTION_STEP_SHARE_MAX
-    )
+    longest_ms = min(max(_find_shortest_bucket_ms(readers), MILLIS.per_hour), period_ms * RETENTION_STEP_SHARE_MAX)
     step_ms = next((step for step in _STEPS_MS if step <= longest_ms), 1)
     last_ms, rounded_ms = table.expiry.last.boundary.to_ticks(MILLIS), bound_ms - bound_ms % step_ms
     return max(last_ms, rounded_ms) if rounded_ms - step_ms <= last_ms <= bound_ms else bound_ms

@@ -10,10 +10,10 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
+from typing import Final
 
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError, NodeUnavailable, ShardUnavailable
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState
@@ -21,6 +21,9 @@ from cratepy.model.cluster.view_dependencies import find_awaited_rollups, find_r
 from cratepy.upkeep.views.supervision import Supervisor, find_time_limit_s
 
 logger = logging.getLogger(__name__)
+
+#: How long retention waits for rollups whose owners may not hold it back. Expired partitions refuse writes meanwhile.
+VIEW_READERS_WAIT_S: Final = 300.0
 
 
 class ExpiryWaits:
@@ -30,10 +33,10 @@ class ExpiryWaits:
         self._supervisor, self._source, self._limit_s = supervisor, source, find_time_limit_s(state)
         protected = {view.oid for view in find_awaited_rollups(state, source.name)}
         self._readers = {view.oid for view in find_rollups_above(state, source.name)} - protected
-        self._readers_s = limits.VIEW_READERS_WAIT_S
+        self._readers_s = VIEW_READERS_WAIT_S
         progress = state.retention.get(str(source.oid))
         waited_ms = 0 if progress is None or progress.delay is None else now_ms - progress.delay.since_ms
-        self._waits_for_shards = waited_ms < limits.VIEW_READERS_WAIT_S * 1000
+        self._waits_for_shards = waited_ms < VIEW_READERS_WAIT_S * 1000
 
     @asynccontextmanager
     async def attempt(self, view: TableDefinition, stack: AsyncExitStack) -> AsyncIterator[AsyncExitStack]:

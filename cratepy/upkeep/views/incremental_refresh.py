@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any, Literal
+from typing import Any, Final, Literal
 
 from msgspec.structs import replace
 
@@ -62,6 +62,8 @@ from cratepy.upkeep.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 
 logger = logging.getLogger(__name__)
 
+#: The ranges of failed refreshes of a rollup whose rows readers go on ignoring, in case more of them arrive.
+ROLLUP_ABORTED_RANGES_KEPT: Final = 8
 #: What an insert writes: the rows for what stays in the source, expired rows, or whole rows.
 _RowKind = Literal["live", "expired", "whole"]
 #: The times for placeholders, by their function and slot.
@@ -146,7 +148,7 @@ class IncrementalRefresh:
         progress = self._progress
         progress = replace(progress, aborted=progress.failed_generations, generation=progress.started, pending=())
         if progress.readable_from == self._progress.generation and await self._delete_obsolete_rows():
-            aborted = progress.aborted[-limits.ROLLUP_ABORTED_RANGES_KEPT :]
+            aborted = progress.aborted[-ROLLUP_ABORTED_RANGES_KEPT:]
             progress = replace(progress, aborted=aborted, replaced=(), removed=())
         expired_rows, leaving, expired_marks = await self._write_expired(expiring) if expiring else (0, (), {})
         live = await self._prepare("live", reads=lambda uuid: uuid not in expiring.partitions)

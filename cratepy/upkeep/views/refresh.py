@@ -41,6 +41,9 @@ from cratepy.upkeep.views.supervision import Supervisor
 
 logger = logging.getLogger(__name__)
 
+#: The error of a view's last refresh is part of the cluster state.
+VIEW_ERROR_CHARS_MAX: Final = 1_000
+
 _CANCELLED: Final = "The refresh was cancelled"
 _ABANDONED: Final = "The refresh was interrupted: its node stopped or lost contact with the master"
 
@@ -253,7 +256,7 @@ class ViewRefresher:
         self, view: TableDefinition, claim: RefreshClaim, error: str, *, is_withdrawn: bool = False
     ) -> None:
         """Ask the master once to end a refresh with an error, which the view records unless it ``is_withdrawn``."""
-        error = error[: limits.VIEW_ERROR_CHARS_MAX]
+        error = error[:VIEW_ERROR_CHARS_MAX]
         try:
             await self._cluster.submit(
                 EndRefresh(

@@ -10,6 +10,7 @@ from __future__ import annotations
 import itertools
 import math
 from functools import partial
+from typing import Final
 
 import trio
 
@@ -28,6 +29,15 @@ from cratepy.support.records import dataclass
 from cratepy.upkeep.views.refresh import ViewRefresher, is_busy
 from cratepy.upkeep.views.supervision import Supervised, find_time_limit_s
 from cratepy.upkeep.views.turns import Turn, Waiting, choose_turn, has_long_turn
+
+#: The length of a short turn of a scheduled refresh.
+VIEW_SHORT_TURN_MS: Final = 5_000
+#: After a refresh, the schedule leaves a view alone for this many times the refresh's duration, up to a maximum.
+VIEW_REST_FACTOR: Final = 4
+VIEW_REST_MS_MAX: Final = 600_000
+#: The delay before a scheduled refresh that failed is tried again, and how often further failures double it.
+VIEW_RETRY_MS: Final = 2_000
+VIEW_RETRY_DOUBLINGS_MAX: Final = 8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -49,8 +59,8 @@ def find_due_time_ms(view: TableDefinition, last: Attempt | None) -> int | None:
         return None
     last = _find_last_attempt(view, last)
     if last.failures:
-        interval_ms = limits.VIEW_RETRY_MS << min(last.failures - 1, limits.VIEW_RETRY_DOUBLINGS_MAX)
-    rest_ms = min(last.duration_ms * limits.VIEW_REST_FACTOR, limits.VIEW_REST_MS_MAX)
+        interval_ms = VIEW_RETRY_MS << min(last.failures - 1, VIEW_RETRY_DOUBLINGS_MAX)
+    rest_ms = min(last.duration_ms * VIEW_REST_FACTOR, VIEW_REST_MS_MAX)
     return last.started_ms + max(interval_ms, last.duration_ms + rest_ms)
 
 
@@ -127,7 +137,7 @@ class RefreshSchedule:
         if due_ms is None or due_ms > now_ms or view.oid in self._running or is_busy(state, view):
             return None
         assert view.materialized is not None
-        is_slow = _find_last_attempt(view, last).duration_ms >= limits.VIEW_SHORT_TURN_MS
+        is_slow = _find_last_attempt(view, last).duration_ms >= VIEW_SHORT_TURN_MS
         return Waiting(oid=view.oid, owner=view.materialized.owner, overdue_ms=now_ms - due_ms, is_slow=is_slow)
 
     async def _take_turn(self, view: TableDefinition, turn: Turn) -> None:
@@ -156,7 +166,7 @@ class RefreshSchedule:
 
     async def _end_short_turn(self, turn: Turn, work: Supervised) -> None:
         """Once a short turn is over, let its refresh go on in a long turn, or stop it if none is free."""
-        await trio.sleep(limits.VIEW_SHORT_TURN_MS / 1000)
+        await trio.sleep(VIEW_SHORT_TURN_MS / 1000)
         if has_long_turn(turn.owner, self._running.values()):
             self._running[turn.oid] = Turn(oid=turn.oid, owner=turn.owner, is_long=True)
         else:

@@ -5,14 +5,17 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import Final
 
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError, RelationUnknown, StatementTimeout
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_materialized_view
 from cratepy.support.records import dataclass
+
+#: Setting ``cluster.materialized_views.refresh_timeout``: the default.
+VIEW_REFRESH_TIMEOUT_MS: Final = 3_600_000
 
 
 @dataclass(slots=True, kw_only=True)
@@ -68,5 +71,5 @@ class Supervisor:
 def find_time_limit_s(state: ClusterState) -> float:
     """Return how long a refresh may take that the cluster starts by itself."""
     given = state.setting("cluster.materialized_views.refresh_timeout")
-    limit_ms = float(limits.VIEW_REFRESH_TIMEOUT_MS if given is None else given)
+    limit_ms = float(VIEW_REFRESH_TIMEOUT_MS if given is None else given)
     return limit_ms / 1000 if limit_ms > 0 else math.inf

@@ -8,9 +8,17 @@ owner cannot occupy all long ones. Among the waiting views, the owner who was se
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
+from typing import Final
 
-from cratepy import limits
 from cratepy.support.records import dataclass
+
+#: The scheduled refreshes that run in the cluster at the same time in short turns.
+VIEW_SHORT_TURNS_MAX: Final = 2
+#: The longer ones that run at the same time, in all and for the views of one owner.
+VIEW_LONG_TURNS_MAX: Final = 4
+VIEW_LONG_TURNS_PER_OWNER_MAX: Final = 2
+#: A view that has waited this long for a long turn tries a short one again.
+VIEW_LONG_TURN_WAIT_MS: Final = 30_000
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -40,7 +48,7 @@ def choose_turn(
     While clients keep the node busy, there is only one turn of each kind.
     """
     short_turns = sum(not turn.is_long for turn in running)
-    has_short_turn = short_turns < (1 if are_clients_busy else limits.VIEW_SHORT_TURNS_MAX)
+    has_short_turn = short_turns < (1 if are_clients_busy else VIEW_SHORT_TURNS_MAX)
     defers_long = are_clients_busy and short_turns < len(running)
     for view in sorted(
         waiting,
@@ -54,7 +62,7 @@ def choose_turn(
         if view.is_slow and not defers_long and has_long_turn(view.owner, running):
             return Turn(oid=view.oid, owner=view.owner, is_long=True)
         # A view may have been slow only once, so it does not wait for a long turn for ever.
-        if has_short_turn and (not view.is_slow or view.overdue_ms >= limits.VIEW_LONG_TURN_WAIT_MS):
+        if has_short_turn and (not view.is_slow or view.overdue_ms >= VIEW_LONG_TURN_WAIT_MS):
             return Turn(oid=view.oid, owner=view.owner, is_long=False)
     return None
 
@@ -62,4 +70,4 @@ def choose_turn(
 def has_long_turn(owner: str, running: Iterable[Turn]) -> bool:
     """Return True if a long turn is free for a view of this owner."""
     owners = [turn.owner for turn in running if turn.is_long]
-    return len(owners) < limits.VIEW_LONG_TURNS_MAX and owners.count(owner) < limits.VIEW_LONG_TURNS_PER_OWNER_MAX
+    return len(owners) < VIEW_LONG_TURNS_MAX and owners.count(owner) < VIEW_LONG_TURNS_PER_OWNER_MAX

@@ -6,7 +6,6 @@ from collections import Counter
 
 import msgspec
 
-from cratepy import limits
 from cratepy.cluster.allocation import allocation
 from cratepy.cluster.metadata.commands import apply
 from cratepy.model.cluster.commands import CreateTable, ShardFailed, ShardsStarted, StartedCopy
@@ -22,6 +21,7 @@ from tests.cluster.states import (
     started_command,
     with_nodes,
 )
+from tests.named_limits import limits
 
 replace = msgspec.structs.replace
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cratepy.cluster.coordination.coordination_state import choose_voting_config
+from cratepy.cluster.coordination.leadership import STARTED_SHARDS_GATHER_S
 from cratepy.cluster.coordination.messages import (
     Connected,
     Disconnected,
@@ -13,7 +14,6 @@ from cratepy.cluster.coordination.messages import (
     Send,
     StepDown,
 )
-from cratepy.limits import STARTED_SHARDS_GATHER_S
 from cratepy.model.cluster.commands import Command, CreateTable, ShardsStarted, StartedCopy
 from cratepy.model.cluster.state import ClusterState
 from tests.cluster.states import definition

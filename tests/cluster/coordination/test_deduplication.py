@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.cluster.coordination.deduplication import ChangeDeduplicator
 from cratepy.cluster.coordination.messages import Change
 from cratepy.cluster.metadata.commands import apply
@@ -14,6 +13,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.commands import Command, CreateTable, DropTable, RenameTable
 from cratepy.model.cluster.state import ClusterState
 from tests.cluster.states import THREE, created, definition
+from tests.named_limits import limits
 
 T = RelationName("doc", "t")
 

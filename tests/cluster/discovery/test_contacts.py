@@ -10,10 +10,10 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.model.cluster.state import ClusterState
 from tests.cluster.services import Cluster, running_cluster
+from tests.named_limits import limits
 
 SIZE = 9
 

@@ -22,10 +22,10 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.cluster.discovery.seeds import Seeds
 from cratepy.cluster.options import SeedOptions
 from cratepy.cluster.transport.network import Address
+from tests.named_limits import limits
 
 QUERY = "_crate._srv.example.com."
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import (
     AnalyzerUnknown,
@@ -44,6 +43,7 @@ from cratepy.model.cluster.commands import (
 )
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT, UNDEFINED, DataType, Field, array_of, object_of
 from tests.cluster.states import THREE, created, definition, started
+from tests.named_limits import limits
 
 T = RelationName("doc", "t")
 V = RelationName("doc", "v")

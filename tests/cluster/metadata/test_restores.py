@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.cluster.metadata.commands import apply
 from cratepy.cluster.metadata.restores import find_unassigned_shard, restore_outcome
 from cratepy.errors import (
@@ -39,6 +38,7 @@ from cratepy.model.cluster.snapshots import RunningRestore, RunningSnapshot
 from cratepy.model.cluster.state import ClusterState
 from cratepy.types.data_types import INTEGER, TEXT
 from tests.cluster.states import created, definition, next_version, node, started, with_nodes
+from tests.named_limits import limits
 
 replace = msgspec.structs.replace
 REPOSITORY = Repository(name="r", type="fs", settings={"location": "r"})

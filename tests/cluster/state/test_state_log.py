@@ -10,7 +10,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.cluster.state.diff import diff
 from cratepy.cluster.state.state_log import StateDamaged, StateLog, StateLogFull
 from cratepy.model.catalog.passwords import parse_verifier, verify_password
@@ -20,6 +19,7 @@ from cratepy.model.cluster.state import AppliedChange, ClusterState, Coordinatio
 from tests import effort
 from tests.archives import unpack
 from tests.cluster.states import THREE, created, next_version, started
+from tests.named_limits import limits
 from tests.storage.simulated_disk import PowerCut, SimulatedDisk
 
 replace = msgspec.structs.replace

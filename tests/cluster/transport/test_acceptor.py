@@ -11,8 +11,8 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.cluster.transport.acceptor import Acceptor
+from tests.named_limits import limits
 
 #: The errors that accept(2) lists, and an undocumented one.
 ERRORS = (

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.transport import transport
 from cratepy.cluster.transport.cluster_secret import LegacyNodeTracker, find_weakness, from_secret
 from cratepy.cluster.transport.security import SecureChannel, SecurityError, TransportSecurity, tls_context
 from tests.cluster.services import running_cluster
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 
 SECRET = "correct horse battery staple"
 #: The certificate and key that an earlier version derived from SECRET.

@@ -10,12 +10,12 @@ import msgspec
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.cluster.transport.transport import Transport
 from cratepy.cluster.transport.wire import Wire
 from cratepy.errors import DiskFull, PeerUnavailable
 from cratepy.runtime.clock import SystemClock
 from cratepy.runtime.future import Future
+from tests.named_limits import limits
 
 
 class Number(msgspec.Struct):

@@ -13,7 +13,6 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.cluster.transport.cluster_secret import from_secret
 from cratepy.cluster.transport.security import (
     SecurityError,
@@ -23,6 +22,7 @@ from cratepy.cluster.transport.security import (
 )
 from cratepy.cluster.transport.transport import HandshakeRefused, Transport
 from cratepy.runtime.clock import SystemClock
+from tests.named_limits import limits
 
 SECRET = "correct horse battery staple"
 

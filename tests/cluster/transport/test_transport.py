@@ -15,7 +15,6 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.cluster.transport import connections
 from cratepy.cluster.transport.transport import HandshakeRefused, Transport
 from cratepy.errors import (
@@ -28,6 +27,7 @@ from cratepy.errors import (
 )
 from cratepy.runtime.clock import SystemClock
 from harness.processes import free_ports
+from tests.named_limits import limits
 
 BATCH = pa.record_batch({"c1": pa.array([1, 2, 3]), "c2": pa.array(["x", None, "z" * 30], pa.string_view())})
 

@@ -8,11 +8,11 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.execution.distributed import key_summaries
 from cratepy.execution.distributed.key_summaries import KeyCollector, SkewSpreader
 from cratepy.execution.engine.partitioning import Partitioning, Route
 from tests import effort
+from tests.named_limits import limits
 
 
 def _send(keys: list[int | None], route: Route, count: int, kind: pa.DataType | None = None) -> list[list[int | None]]:

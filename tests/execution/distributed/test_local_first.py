@@ -9,7 +9,6 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ColdUnavailable
 from cratepy.execution.distributed import partition_rounds, queries
 from cratepy.execution.distributed.subqueries import materialize
@@ -18,6 +17,7 @@ from cratepy.plan_analysis.shard_pruning import keep_partitions
 from cratepy.statements.session.session import Session
 from tests.execution.distributed.test_partition_rounds import CREATE, INSERT
 from tests.execution.scan.test_series_filters import connect
+from tests.named_limits import limits
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
 
 #: Of four days with 600 rows each, the first two are cold. ``n`` is below 1,200 in the local ones.

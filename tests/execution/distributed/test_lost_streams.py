@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import NodeUnavailable
 from cratepy.execution.distributed.unroutable import Unroutable
 from cratepy.model.plan.expressions import Column, SortKey
@@ -14,6 +13,7 @@ from cratepy.model.plan.relations import ExchangeInput, Sort
 from cratepy.types.data_types import BIGINT
 from tests.execution import fakes
 from tests.execution.fakes import COLUMN, TABLE_UUID, FakeShard, drain, gathered, local, nodes, wait_until
+from tests.named_limits import limits
 
 IDS = ("n1", "n2", "n3")
 SORTED_INPUT = Sort(ExchangeInput(0, (COLUMN,)), (SortKey(Column(1, "a", BIGINT)),))

@@ -11,7 +11,6 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import (
     CardinalityViolation,
     InternalError,
@@ -31,6 +30,7 @@ from cratepy.model.plan.relations import ExchangeInput, Item, Limit, Project, Sc
 from cratepy.types.data_types import BIGINT
 from tests.execution import fakes
 from tests.execution.fakes import COLUMN, TABLE, TABLE_UUID, FakeShard, Node, drain, gathered, local, nodes, wait_until
+from tests.named_limits import limits
 
 IDS = ["n1", "n2", "n3"]
 #: A relation that is not a pass-through: the engine needs all rows before it starts.

@@ -13,7 +13,6 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import NodeUnavailable, ShardUnavailable
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.distributed.delivered_rows import find_order
@@ -29,6 +28,7 @@ from cratepy.shards.lifecycle.workers import Workers
 from cratepy.types.data_types import BIGINT, TEXT
 from tests import effort
 from tests.execution.fakes import statement
+from tests.named_limits import limits
 
 Row = tuple[int, str | None]
 KEY, VALUE, HIDDEN = OutputColumn(1, "k", BIGINT), OutputColumn(2, "v", TEXT), OutputColumn(3, "h", BIGINT)

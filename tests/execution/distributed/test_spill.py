@@ -8,10 +8,10 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CircuitBreaking, DiskFull
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.shards.lifecycle.workers import Workers
+from tests.named_limits import limits
 
 
 def batch(start: int) -> pa.RecordBatch:

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.constants import compute_constants, fold
 from cratepy.execution.engine.engine import Engine, _TypedStream
@@ -19,6 +18,7 @@ from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, OutputColumn, Project, Relation
 from cratepy.types.data_types import INTEGER, TEXT, array_of
 from tests.execution.engine.tables import CONTEXT, aggregate, call, item, lit
+from tests.named_limits import limits
 
 COLUMNS = (OutputColumn(1, "n", INTEGER),)
 N = Column(1, "n", INTEGER)

@@ -8,9 +8,9 @@ from pathlib import Path
 
 from datafusion import SessionContext
 
-from cratepy import limits
 from cratepy.execution.engine import optimizer_rules as rules
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool
+from tests.named_limits import limits
 
 
 def rules_that_run(session: SessionContext) -> tuple[set[str], set[str]]:

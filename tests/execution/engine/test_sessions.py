@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from cratepy import limits
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool
+from tests.named_limits import limits
 
 
 def test_sessions_are_not_kept_for_every_memory_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,10 +8,10 @@ import re
 
 import pytest
 
-from cratepy import limits
 from cratepy.execution.promql import samples, series_reader
 from tests import effort
 from tests.execution.scan.test_series_filters import connect
+from tests.named_limits import limits
 from tests.simulation.nodes.scripts import run_local_script
 from tests.storage.series import inserting_into_heads
 

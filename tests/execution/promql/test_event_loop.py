@@ -9,7 +9,6 @@ from typing import Any
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.pending_jobs import Unanswered
 from cratepy.execution.promql import samples, stages
@@ -18,6 +17,7 @@ from cratepy.shards.lifecycle.workers import Workers
 from cratepy.statements.session.session import Session
 from cratepy.storage.head.series_codes import SeriesCodes
 from cratepy.types.data_types import TEXT
+from tests.named_limits import limits
 from tests.privileges.node import start_node
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.scripts import LocalNode, run_local_script

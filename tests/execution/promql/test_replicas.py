@@ -9,10 +9,10 @@ from collections.abc import Mapping
 import numpy as np
 import pytest
 
-from cratepy import limits
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.replicas import join_replicas
 from cratepy.functions.promql.series import Context, samples_from_rows
+from tests.named_limits import limits
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.world import World
 

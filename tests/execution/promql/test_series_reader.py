@@ -16,7 +16,6 @@ from typing import Any, Final
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import MissingPrivilege
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.promql import samples, series_labels, series_reader
@@ -24,6 +23,7 @@ from cratepy.resources.caches import COUNTERS, CacheName
 from cratepy.statements.session.session import Session
 from cratepy.storage.head.series_head import SeriesHead
 from tests import effort
+from tests.named_limits import limits
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
 from tests.storage.series import inserting_into_heads
 

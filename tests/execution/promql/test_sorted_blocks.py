@@ -7,9 +7,9 @@ from functools import partial
 
 import pytest
 
-from cratepy import limits
 from cratepy.execution.promql import samples
 from tests import effort
+from tests.named_limits import limits
 from tests.simulation.nodes.scenarios import find_master, run_scenario
 from tests.simulation.nodes.world import World
 

@@ -9,13 +9,13 @@ from itertools import product
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.execution.multi_step import collect_rows
 from cratepy.statements.session.session import Session
 from cratepy.types.data_types import TIMESTAMPTZ
 from tests import effort
 from tests.execution.promql.reference import MINUTE, Data, Series, draw_boundaries, draw_query
+from tests.named_limits import limits
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.world import World

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import (
     BadRequest,
     CircuitBreaking,
@@ -18,6 +17,7 @@ from cratepy.execution.promql.parts import QueryTimes
 from cratepy.functions.promql.labels import from_dicts, to_dicts
 from cratepy.functions.promql.series import Context, Steps
 from cratepy.sql.promql.parser import parse_query
+from tests.named_limits import limits
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.world import World
 

@@ -15,7 +15,6 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.batches import batch_of_rows
 from cratepy.execution.engine.constants import fold
@@ -36,6 +35,7 @@ from cratepy.types.data_types import TEXT, DataType, TypeKind, array_of
 from cratepy.types.registry import DEFINITIONS
 from harness.prometheus import STALE
 from tests import effort
+from tests.named_limits import limits
 from tests.sql.analyze.helpers import analysis, with_tables
 
 STATE = with_tables(

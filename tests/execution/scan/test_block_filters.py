@@ -9,9 +9,9 @@ from typing import Any, Final
 
 import pytest
 
-from cratepy import limits
 from tests import effort
 from tests.execution.scan.test_series_filters import Run, connect
+from tests.named_limits import limits
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
 
 _CREATE: Final = """CREATE TABLE events (

@@ -8,13 +8,13 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from cratepy import limits
 from cratepy.execution.scan.block_groups import find_obstacle, group_blocks
 from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.model.plan.expressions import Aggregate, Column
 from cratepy.model.plan.relations import Aggregation, ExchangeInput, Item, ScanColumn
 from cratepy.types.arrow import arrow_schema
 from cratepy.types.data_types import BIGINT, TEXT
+from tests.named_limits import limits
 from tests.storage.shards import insert, open_shard
 
 COLUMNS = ScanColumn(1, "n", BIGINT, "c1"), ScanColumn(2, "t", TEXT, "c2")

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.execution.scan.index_scans import build_scan_reader
 from cratepy.execution.scan.sources import to_scan_schema
@@ -21,6 +20,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Scan, ScanColumn, TextMatch, TopKLimit
 from cratepy.storage.operations import ColumnRange, SearchRequest
 from cratepy.types.data_types import BIGINT, BOOLEAN, REAL, TEXT, array_of
+from tests.named_limits import limits
 
 Row = tuple[int, str]
 

@@ -14,13 +14,13 @@ from typing import Any, Final, NamedTuple
 
 import pytest
 
-from cratepy import limits
 from cratepy.execution.scan.indexes import notes, order
 from cratepy.execution.scan.indexes.interface import EngineIndex, ScanIndex, SegmentIndex, ShardIndex
 from cratepy.model.settings.access_paths import AccessPath
 from tests import effort
 from tests.corpus.configurations import INDEX_PATHS
 from tests.execution.scan.test_series_filters import Run, connect
+from tests.named_limits import limits
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
 
 _PAGE: Final = Path(__file__).parents[3] / "docs/architecture/indexes.md"

@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.execution.scan.inline_searches import InlineSearches
 from cratepy.execution.scan.sources import LocalSources
@@ -23,6 +22,7 @@ from cratepy.storage.operations import SearchRequest
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, REAL, TEXT
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.shards import delete, insert, open_shard
 from tests.storage.text.texts import fulltext, match
 

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import pytest
 
-from cratepy import limits
 from cratepy.execution.multi_step import collect_rows
 from cratepy.statements.session.session import Session
 from cratepy.storage.chunks.column_cache import ColumnCache
@@ -22,6 +21,7 @@ from cratepy.storage.segment.mapped_segments import MappedFile
 from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from tests import effort
+from tests.named_limits import limits
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
 from tests.storage.series import inserting_into_heads
 

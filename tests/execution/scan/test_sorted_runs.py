@@ -10,11 +10,11 @@ from typing import Any, Final
 
 import pytest
 
-from cratepy import limits
 from cratepy.execution.multi_step import collect_rows
 from cratepy.statements.session.session import Session
 from cratepy.storage.chunks.column_cache import ColumnCache
 from tests import effort
+from tests.named_limits import limits
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
 
 Run = Callable[[str], Awaitable[Any]]

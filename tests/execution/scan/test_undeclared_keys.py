@@ -9,10 +9,10 @@ from unittest import mock
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.execution.scan import undeclared_keys
 from cratepy.model.plan.relations import Join
 from cratepy.model.plan.walk import map_relations, operators
+from tests.named_limits import limits
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 
 JOIN = "SELECT count(*) FROM facts f JOIN kinds k ON f.kind = k.id"

@@ -15,13 +15,13 @@ from unittest import mock
 
 import pytest
 
-from cratepy import limits
 from cratepy.functions.analysis.term_tests import has_term
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.storage.segment import object_keys
 from tests import effort
 from tests.execution.scan.test_indexes import list_notes
 from tests.execution.scan.test_series_filters import Run, connect
+from tests.named_limits import limits
 from tests.search.odd_records import draw_json, draw_term, draw_text
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.cluster.metadata.commands import apply
 from cratepy.cluster.missing_nodes import MissingNode
 from cratepy.execution.system import checks
@@ -15,6 +14,7 @@ from cratepy.model.cluster.state import ClusterState, Coordination, ShardCopy, S
 from cratepy.model.cluster.table_health import tolerated_node_failures
 from cratepy.model.cluster.watermarks import to_free_bytes
 from tests.cluster.states import THREE, created, definition, node, with_nodes
+from tests.named_limits import limits
 
 replace = msgspec.structs.replace
 GB = 1 << 30

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from cratepy import limits
 from cratepy.execution.job_metrics import DurationHistogram
 from cratepy.execution.system.load_history import LoadHistory
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 
 
 def test_each_sample_has_the_work_since_the_previous_one_and_old_samples_are_dropped() -> None:

@@ -12,7 +12,6 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, DuplicateKey, NotNullViolation, ShardUnavailable
 from cratepy.execution.results import BulkItem
 from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_combine
@@ -22,6 +21,7 @@ from cratepy.model.plan.parameter_columns import ParameterColumns, concat_parame
 from cratepy.model.plan.relations import Item
 from cratepy.types.data_types import DOUBLE
 from tests.execution.writes.fakes import context, open_cluster, parameters_plan, table
+from tests.named_limits import limits
 
 PLAN = parameters_plan(table(), ("id", "a", "n"))
 

@@ -9,7 +9,6 @@ import msgspec
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import ColumnUnknown, ConversionError, CrateError, InvalidColumnName, SQLParseError
 from cratepy.execution.writes.rows.objects import infer_column_type
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, TableDefinition
@@ -29,6 +28,7 @@ from cratepy.types.data_types import (
     object_of,
 )
 from tests.execution.writes.fakes import Cluster, Node, column, context, error_of, open_cluster, table
+from tests.named_limits import limits
 
 ID = column(1, "id", INTEGER)
 

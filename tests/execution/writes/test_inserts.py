@@ -10,7 +10,6 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import (
     CheckViolation,
     ConversionError,
@@ -54,6 +53,7 @@ from tests.execution.writes.fakes import (
     table,
     values_plan,
 )
+from tests.named_limits import limits
 
 A = Column(2, "a", TEXT)
 N = Column(3, "n", BIGINT)

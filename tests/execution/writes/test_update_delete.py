@@ -9,7 +9,6 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CheckViolation, NotNullViolation, SQLParseError
 from cratepy.model.catalog.schema import CheckConstraint
 from cratepy.model.plan.expressions import Column, Parameter
@@ -32,6 +31,7 @@ from tests.execution.writes.fakes import (
     table,
     values_plan,
 )
+from tests.named_limits import limits
 
 N = Column(3, "n", BIGINT)
 

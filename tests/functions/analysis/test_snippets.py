@@ -10,7 +10,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS
 from cratepy.functions.analysis.index_analyzers import get_analyzer
@@ -18,6 +17,7 @@ from cratepy.functions.analysis.snippets import Search, Searches, highlight
 from cratepy.functions.analysis.word_offsets import locate_tokens
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from tests.costs.allocations import measure, small_node
+from tests.named_limits import limits
 
 
 def custom(name, tokenizer="standard", *filters, char_filter=None, **settings):

@@ -12,7 +12,6 @@ from fractions import Fraction
 import numpy as np
 import pytest
 
-from cratepy import limits
 from cratepy.errors import CircuitBreaking, PromqlEvaluationError
 from cratepy.functions.promql import aggregations, exchange, labels, series
 from cratepy.functions.promql.aggregations import Grouping
@@ -20,6 +19,7 @@ from cratepy.functions.promql.series import Context, Steps, Vector
 from tests import effort
 from tests.functions.promql.evaluator import STALE, Answer, Series, ask, assert_same, at
 from tests.functions.promql.references import exact_mean, exact_sum, extreme, quantile, variance
+from tests.named_limits import limits
 
 NAN, INF = math.nan, math.inf
 _REDUCERS: dict[str, Callable[[list[float]], float]] = {

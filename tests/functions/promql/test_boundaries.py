@@ -6,12 +6,12 @@ import random
 
 import pytest
 
-from cratepy import limits
 from cratepy.functions.promql.series import Context, Steps
 from tests import effort
 from tests.execution.promql.reference import compute_at_boundaries
 from tests.functions.promql.evaluator import LOOKBACK_MS, STALE, Answer, Series, ask, assert_same, at
 from tests.functions.promql.test_native import histogram, over_time
+from tests.named_limits import limits
 
 
 @pytest.mark.parametrize("seed", effort.seeds(short=4, long=100))

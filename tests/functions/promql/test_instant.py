@@ -10,11 +10,11 @@ import random
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import PromqlEvaluationError, UnsupportedFeature
 from cratepy.functions.promql import instant, labels
 from cratepy.functions.promql.series import Context, Steps
 from tests.functions.promql.evaluator import STALE, Series, ask, at
+from tests.named_limits import limits
 
 NAN, INF = math.nan, math.inf
 

@@ -10,11 +10,11 @@ from typing import Any
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import PromqlEvaluationError
 from cratepy.functions.promql.series import Context, Steps
 from tests import effort
 from tests.functions.promql.evaluator import STALE, Series, ask, at
+from tests.named_limits import limits
 
 NAN, INF = math.nan, math.inf
 

@@ -12,13 +12,13 @@ from fractions import Fraction
 import numpy as np
 import pytest
 
-from cratepy import limits
 from cratepy.errors import JobKilled, PromqlEvaluationError, UnsupportedFeature
 from cratepy.functions.promql import labels, ranges, selection
 from cratepy.functions.promql.series import Context, Samples, Steps
 from tests import effort
 from tests.functions.promql.evaluator import LOOKBACK_MS, STALE, Answer, Series, ask, assert_same, at, to_samples
 from tests.functions.promql.references import exact_mean, exact_sum, extreme, quantile, variance
+from tests.named_limits import limits
 
 NAN, INF = math.nan, math.inf
 Window = list[tuple[int, float]]

@@ -9,9 +9,9 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.cluster.series_placement import place_all_series, place_series, place_target
+from tests.named_limits import limits
 
 
 def test_patterns_match_like_those_of_a_shell() -> None:

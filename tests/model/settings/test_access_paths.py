@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.execution.job_metrics import PathCounts
 from cratepy.model.settings.access_paths import (
@@ -29,6 +28,7 @@ from cratepy.model.settings.access_paths import (
     take_path,
 )
 from cratepy.statements.session.session_settings import SessionSettings
+from tests.named_limits import limits
 from tests.reference.access_paths import PAGE, build_page
 
 

@@ -17,9 +17,9 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from prometheus_client.parser import text_string_to_metric_families
 
-from cratepy import limits
 from cratepy.server.cli.commands.terminal import Progress
 from harness.processes import Cluster, polls
+from tests.named_limits import limits
 from tests.processes.web import request
 
 

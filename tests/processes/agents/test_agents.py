@@ -17,9 +17,9 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.model.catalog.names import quoted_name
 from harness.processes import Cluster, Node, SqlError
+from tests.named_limits import limits
 from tests.processes.guides import blocks, run_shell, sql_blocks
 from tests.processes.web import request
 

@@ -12,7 +12,7 @@ from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import (
     ExportMetricsServiceResponse,
 )
 
-from cratepy import limits
+from tests.named_limits import limits
 from tests.processes.web import request
 
 NOW_MS = 1_767_225_600_000

@@ -11,11 +11,11 @@ import pytest
 from h2.errors import ErrorCodes
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceResponse
 
-from cratepy import limits
 from cratepy.telemetry.decoders.otlp.grpc import Code
 from harness.grpc_client import METHODS, GrpcClient, encode_frame, frame_message
 from harness.processes import Cluster, peak_memory_mib, polls
 from harness.prometheus import encode_fields
+from tests.named_limits import limits
 from tests.processes.web import request
 from tests.telemetry.decoders.test_bad_records import export, log, metric, point, span
 

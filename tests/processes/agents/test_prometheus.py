@@ -9,7 +9,6 @@ from base64 import b64encode
 
 import pytest
 
-from cratepy import limits
 from cratepy.telemetry.decoders.compression import decompress
 from cratepy.telemetry.decoders.prometheus.messages import ReadResponse
 from harness.processes import polls
@@ -25,6 +24,7 @@ from harness.prometheus import (
     encode_version_2,
     zigzag,
 )
+from tests.named_limits import limits
 from tests.processes.web import request
 
 NOW = 1_767_225_600_000

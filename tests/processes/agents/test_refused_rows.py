@@ -11,8 +11,8 @@ import pyarrow as pa
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from cratepy import limits
 from harness.processes import Cluster
+from tests.named_limits import limits
 from tests.processes.agents.test_agents import STREAM, T0, query, to_stream, write
 from tests.processes.web import request
 

@@ -20,9 +20,9 @@ import pyarrow as pa
 import pytest
 
 import cratepy
-from cratepy import limits
 from cratepy.library import launcher
 from harness.processes import START_TIMEOUT_S, Cluster, Node, free_ports, polls, wait_until_ended
+from tests.named_limits import limits
 from tests.processes.examples import ROOT, find_examples
 
 EXAMPLES = find_examples((ROOT / "docs/guides/python.md").read_text())

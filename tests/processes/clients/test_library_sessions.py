@@ -12,9 +12,9 @@ import urllib.request
 import pytest
 
 import cratepy
-from cratepy import limits
 from cratepy.library.connection import Connection
 from harness.processes import START_TIMEOUT_S, Cluster, polls
+from tests.named_limits import limits
 
 STATE = """
     SELECT current_user, current_schemas(true), current_setting('timezone'), '2026-01-01'::timestamptz::text,

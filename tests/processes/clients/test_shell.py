@@ -12,11 +12,11 @@ import sys
 
 import pytest
 
-from cratepy import limits
 from cratepy.server.cli.commands.client import NodeClient
 from cratepy.server.cli.commands.line_editor import StatementHistory
 from cratepy.server.cli.commands.shell import Shell
 from harness.processes import Cluster
+from tests.named_limits import limits
 
 
 @pytest.fixture(scope="module")

@@ -22,10 +22,11 @@ import psutil
 import psycopg
 import pytest
 
-from cratepy import __version__, limits
+from cratepy import __version__
 from cratepy.cluster.discovery.discovery import BOOTSTRAP_GRACE_S
 from cratepy.model.cluster.state import format_address
 from harness.processes import SqlError, polls
+from tests.named_limits import limits
 from tests.processes.guides import blocks, sql_blocks
 from tests.processes.kubelet import MANIFESTS, Pod, StatefulSet, build_environment, read_manifest
 

@@ -8,8 +8,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from cratepy import limits
 from harness.processes import Cluster
+from tests.named_limits import limits
 from tests.processes.files.test_log_files import copy, has_warning, stored, to_json, upload
 from tests.processes.web import request
 from tests.protocols.log_reader.logger_lines import (

@@ -8,8 +8,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from cratepy import limits
 from harness.processes import Cluster, SqlError
+from tests.named_limits import limits
 from tests.processes.web import request
 
 YEAR_10000_MS = 253_402_300_800_000

@@ -6,10 +6,10 @@ import urllib.request
 
 import pytest
 
-from cratepy import limits
 from cratepy.server.cli import main
 from harness.processes import free_ports
 from harness.prometheus import HEADERS, STALE, compress, encode_fields, encode_labels, encode_series, zigzag
+from tests.named_limits import limits
 from tests.processes.promql.test_promql_comparison import prometheus  # noqa: F401 - it is a fixture
 from tests.processes.promql_api import START, Api, refresh, write_samples
 

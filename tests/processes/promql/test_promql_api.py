@@ -8,9 +8,9 @@ from urllib.parse import urlencode
 
 import pytest
 
-from cratepy import limits
 from harness.processes import polls
 from harness.prometheus import encode_fields, encode_labels, encode_series, zigzag
+from tests.named_limits import limits
 from tests.processes.jobs import Running, jobs_like, wait_running
 from tests.processes.promql_api import FORM, START, Api, write_lines, write_samples
 from tests.processes.web import request

@@ -24,11 +24,11 @@ import pytest
 
 from benchmarks import time_series  # noqa: TID251 - its queries are the subject
 from benchmarks.machine_data import workload  # noqa: TID251
-from cratepy import limits
 from cratepy.model.settings.access_paths import AccessPath
 from harness import prometheus
 from harness.processes import Cluster, Node, polls
 from tests import effort
+from tests.named_limits import limits
 from tests.processes import steady_node
 from tests.processes.promql_api import write_samples
 

@@ -10,10 +10,10 @@ import psutil
 import psycopg
 import pytest
 
-from cratepy import limits
 from harness.answers import difference
 from harness.processes import Cluster, peak_memory_mib, polls
 from tests import effort
+from tests.named_limits import limits
 from tests.processes.jobs import figure
 
 ROWS = 400_000

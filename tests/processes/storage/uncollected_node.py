@@ -3,8 +3,8 @@
 import gc
 import sys
 
-from cratepy import limits
 from cratepy.server.cli import main
+from tests.named_limits import limits
 
 if __name__ == "__main__":
     gc.disable()

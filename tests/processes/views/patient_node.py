@@ -5,8 +5,8 @@ Usually a slow table goes on beside the next round.
 
 import sys
 
-from cratepy import limits
 from cratepy.server.cli import main
+from tests.named_limits import limits
 
 if __name__ == "__main__":
     assert limits.RETENTION_TABLE_WAIT_S < 600

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import psycopg
 
-from cratepy import limits
 from harness.processes import Cluster
+from tests.named_limits import limits
 
 
 def test_a_bucket_that_was_recomputed_counts_once(tmp_path: Path) -> None:

@@ -9,8 +9,8 @@ from typing import Any
 import psycopg
 import pytest
 
-from cratepy import limits
 from harness.processes import Cluster, SqlError
+from tests.named_limits import limits
 
 PADDING = " " * limits.STATEMENT_CHARS_MAX
 #: For each column, the ways in which a row spells its value. ``#`` is the number of the row.

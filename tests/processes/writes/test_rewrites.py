@@ -11,9 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 
-from cratepy import limits
 from harness.processes import Cluster, SqlError, polls
 from tests import effort
+from tests.named_limits import limits
 from tests.processes.waiting import wait_for, wait_until_green
 
 LOADED = 3_000

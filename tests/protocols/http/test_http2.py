@@ -10,7 +10,6 @@ from h2.connection import H2Connection
 from h2.errors import ErrorCodes
 from h2.settings import SettingCodes
 
-from cratepy import limits
 from cratepy.protocols.http.http2 import (
     BodyEnded,
     BodyPiece,
@@ -21,6 +20,7 @@ from cratepy.protocols.http.http2 import (
 )
 from harness.grpc_client import encode_frame
 from tests import effort
+from tests.named_limits import limits
 
 HEAD = [(":method", "POST"), (":scheme", "http"), (":path", "/a/b?c"), (":authority", "host")]
 #: A head that uses only HPACK's static table: POST, http, / and an empty authority.

@@ -8,7 +8,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, SQLParseError
 from cratepy.protocols.http.statements import column_type, has_query_flag, parse_body, value_type
 from cratepy.server.http.arguments import BulkArguments, convert_arguments
@@ -28,6 +27,7 @@ from cratepy.types.data_types import (
     bounded_numeric,
 )
 from cratepy.types.input_casts import read_argument
+from tests.named_limits import limits
 from tests.nesting import PARSER_DEPTH_EXCEEDED
 
 

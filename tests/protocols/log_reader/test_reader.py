@@ -6,12 +6,12 @@ import random
 import pytest
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 
-from cratepy import limits
 from cratepy.protocols.log_reader.context import FieldNames
 from cratepy.telemetry.decoders.otlp.decoder import decode_export_request
 from cratepy.telemetry.decoders.shippers.json_lines import decode_json_lines
 from harness import shippers
 from tests import effort
+from tests.named_limits import limits
 from tests.protocols.log_reader.logger_lines import (
     ISO,
     LINES,

@@ -7,9 +7,9 @@ import struct
 
 import pytest
 
-from cratepy import limits
 from cratepy.protocols.node.frames import HEADER_BYTES, Frame, FrameDecoder, FrameError, Kind, encode_header
 from tests import effort
+from tests.named_limits import limits
 
 FRAMES = [
     Frame(Kind.HELLO, 0, b""),

@@ -4,9 +4,9 @@ from urllib.parse import urlencode
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.protocols.promql.parameters import MILLISECONDS_MAX, Parameters, unescape_name
+from tests.named_limits import limits
 
 
 def given(**values):

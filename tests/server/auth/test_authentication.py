@@ -20,7 +20,6 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import BadRequest, Unauthorized
 from cratepy.model.catalog.passwords import make_verifier, parse_verifier, verify_password
 from cratepy.protocols.postgres.scram import ScramServer
@@ -29,6 +28,7 @@ from cratepy.server.auth.host_based import Client, Rule
 from cratepy.server.http.listener import HttpServer
 from cratepy.server.postgres.listener import PostgresServer
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.protocols.postgres.frames import frame
 from tests.server.auth.logins import PASSWORD, ROLES
 from tests.server.fakes import Fakes, serving

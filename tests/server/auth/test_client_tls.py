@@ -19,13 +19,13 @@ import psycopg
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientCertificates, TlsError
 from cratepy.server.auth.host_based import Rule
 from cratepy.server.http.listener import HttpServer
 from cratepy.server.postgres.listener import PostgresServer
 from cratepy.types.data_types import BIGINT, TEXT
+from tests.named_limits import limits
 from tests.server.auth.logins import PASSWORD, ROLES, tls_config
 from tests.server.fakes import Fakes, big_result, columns_of, serving
 from tests.supervisors import make_supervisor

@@ -20,7 +20,6 @@ import psycopg
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.model.catalog.passwords import make_verifier
 from cratepy.model.catalog.roles import JwtIdentity, Role
 from cratepy.server.auth.authentication import Authenticator
@@ -29,6 +28,7 @@ from cratepy.server.auth.host_based import Rule
 from cratepy.server.http.listener import HttpServer
 from cratepy.server.postgres.listener import PostgresServer
 from cratepy.support.records import dataclass
+from tests.named_limits import limits
 from tests.server.auth.logins import KEYS, Issuer, tls_config
 from tests.server.fakes import Fakes, serving
 

@@ -10,12 +10,12 @@ import jwt
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import Unauthorized
 from cratepy.model.catalog.roles import JwtIdentity, Role
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.host_based import Rule
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.server.auth.logins import KEYS, Issuer
 
 

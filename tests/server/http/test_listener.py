@@ -16,11 +16,11 @@ import pytest
 import trio
 from crate import client as crate_client
 
-from cratepy import limits
 from cratepy.errors import RowDivisionByZero
 from cratepy.execution.results import Result
 from cratepy.server.http.listener import HttpServer
 from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, INTERVAL, NUMERIC, OBJECT, TEXT, DataType, array_of
+from tests.named_limits import limits
 from tests.server.fakes import DUPLICATE, Fakes, big_result, columns_of, know_blocking, serving
 
 

@@ -6,10 +6,10 @@ import logging
 
 import pytest
 
-from cratepy import limits
 from cratepy.server.auth.refused_logins import RefusedLogins
 from cratepy.server.monitoring.logs import NodeLogFormatter
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 
 
 def test_a_user_name_cannot_forge_log_lines() -> None:

@@ -5,10 +5,10 @@ import socket
 
 import trio
 
-from cratepy import limits
 from cratepy.server.net.listening import ClientListener
 from cratepy.server.net.sockets import listen_on
 from cratepy.statements.client_memory import ClientMemory
+from tests.named_limits import limits
 
 BACKLOG = 20
 

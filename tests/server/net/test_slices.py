@@ -5,9 +5,9 @@ from __future__ import annotations
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import CircuitBreaking
 from cratepy.server.net.slices import rows_per_slice
+from tests.named_limits import limits
 
 
 def _batch(rows: int, size: int) -> pa.RecordBatch:

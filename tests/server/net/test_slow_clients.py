@@ -15,7 +15,6 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.execution.results import Result
 from cratepy.library.launcher import polls
 from cratepy.limits import KIB, MIB
@@ -25,6 +24,7 @@ from cratepy.server.postgres.listener import PostgresServer
 from cratepy.statements.client_memory import ClientMemory, Holding, Pace, Share
 from cratepy.types.data_types import TEXT
 from cratepy.types.memory_checks import NODE_MEMORY
+from tests.named_limits import limits
 from tests.protocols.postgres.frames import frame
 from tests.server.auth.logins import tls_config
 from tests.server.fakes import INSERT, Fakes, columns_of, serving

@@ -17,11 +17,11 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import DocumentMissing, NotJoined
 from cratepy.execution.results import Result
 from cratepy.server.postgres.listener import PostgresServer
 from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, TEXT
+from tests.named_limits import limits
 from tests.protocols.postgres.frames import EXECUTE, STARTUP, bind, frame
 from tests.server.fakes import DUPLICATE, Fakes, big_result, columns_of, know_blocking, serving
 from tests.server.postgres.wire import SYNC, Wire, execute, parse, plain_bind, shown

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from types import SimpleNamespace
 from typing import Any
 
-from cratepy import limits
 from cratepy.shards.lifecycle.aging import PartitionAges
+from tests.named_limits import limits
 
 
 @dataclass(eq=False)

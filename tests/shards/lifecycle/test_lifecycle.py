@@ -12,7 +12,6 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import NoMaster, ShardFailed
 from cratepy.execution.distributed import messages
 from cratepy.execution.distributed.messages import RunPlan
@@ -24,6 +23,7 @@ from cratepy.shards.lifecycle.early_copies import Assignment
 from cratepy.shards.lifecycle.lifecycle import ShardLifecycle, find_assigned_primaries
 from cratepy.shards.lifecycle.workers import Workers
 from tests.execution.fakes import TABLE_UUID, FakeCluster, FakeShard, statement, table_definition, wait_until
+from tests.named_limits import limits
 
 replace = msgspec.structs.replace
 

@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable
 import trio
 import trio.lowlevel
 
-from cratepy import limits
 from cratepy.shards.lifecycle.open_queue import OpenQueue
 from cratepy.shards.lifecycle.workers import Workers
+from tests.named_limits import limits
 from tests.supervisors import make_supervisor
 
 

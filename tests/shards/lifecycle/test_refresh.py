@@ -12,7 +12,6 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.runtime.background import Task
 from cratepy.runtime.clock import SystemClock
@@ -22,6 +21,7 @@ from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore
 from tests.execution.fakes import table_definition
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.shards import insert
 from tests.storage.text.texts import fulltext
 from tests.supervisors import make_supervisor

@@ -10,12 +10,12 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.runtime.clock import SystemClock
 from cratepy.shards.lifecycle.scrubbing import Scrubber, ScrubQueue
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.store import ShardStore
 from tests.execution.fakes import table_definition
+from tests.named_limits import limits
 from tests.supervisors import make_supervisor
 
 

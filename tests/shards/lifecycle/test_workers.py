@@ -6,9 +6,9 @@ import time
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.resources.scheduler import CURRENT_USER
 from cratepy.shards.lifecycle.workers import Workers, offer_thread
+from tests.named_limits import limits
 
 
 def compute_until_cancelled(offer):

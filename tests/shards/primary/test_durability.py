@@ -10,7 +10,6 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import OutcomeUnknown, ShardFailed, TooManyRequests
 from cratepy.runtime.future import Future
 from cratepy.shards.primary.durability import Durability
@@ -18,6 +17,7 @@ from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.shards import insert, table
 
 

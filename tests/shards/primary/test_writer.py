@@ -12,7 +12,6 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import CrateError, DuplicateKey, NotNullViolation, OutcomeUnknown, TooManyRequests
 from cratepy.model.cluster.routing import shard_router
 from cratepy.storage.io.filesystem import AppendFile, RealFileSystem
@@ -27,6 +26,7 @@ from tests.execution.writes.fakes import (
     table,
     values_plan,
 )
+from tests.named_limits import limits
 
 #: Large enough that a hundred of them exceed the test's limit.
 TEXT = "x" * 8192

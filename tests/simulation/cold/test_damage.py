@@ -7,9 +7,9 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import ColdUnavailable, RepositoryFailed, RestoreFailed
 from cratepy.storage.repository.directories import DirectoryStore
+from tests.named_limits import limits
 from tests.simulation.cold.archive import ROOT, TOTAL, WAIT, Archive, run, until
 
 

@@ -9,9 +9,9 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.errors import RepositoryInUse, RepositoryUnknown, ResourceUnknown, SQLParseError
 from cratepy.model.cluster.commands import UpdateColdOwner
+from tests.named_limits import limits
 from tests.simulation.cold.archive import CREATE_REPOSITORY, ROOT, TOTAL, WAIT, Archive, run, until
 from tests.simulation.nodes.node import Process
 

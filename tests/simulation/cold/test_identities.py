@@ -9,11 +9,11 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.errors import ColdUnavailable, CrateError, RepositoryFailed, SnapshotFailed
 from cratepy.model.cluster.commands import PutRepository
 from cratepy.storage.repository import cold_files
 from cratepy.storage.repository.directories import DirectoryStore
+from tests.named_limits import limits
 from tests.simulation.cold.archive import ROOT, TOTAL, WAIT, Archive, run, until
 
 STRANGER = "lacks the repository's identity"

@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy import limits
 from cratepy.model.cluster.state import ClusterState
 from tests.crash.disk import DIRECTORY, Image
+from tests.named_limits import limits
 from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.node import HOME
 from tests.simulation.nodes.serving import ServingProcess

@@ -17,8 +17,8 @@ from unittest import mock
 import trio
 
 import cratepy
-from cratepy import limits
 from cratepy.errors import first_cause
+from tests.named_limits import limits
 from tests.simulation.database import checks, leftovers
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster

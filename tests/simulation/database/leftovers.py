@@ -9,8 +9,8 @@ from typing import Final
 
 import trio
 
-from cratepy import limits
 from tests.crash.disk import DIRECTORY, SimulatedDisk
+from tests.named_limits import limits
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.model import ORDERS_SCHEMA, Database
 from tests.simulation.nodes.ledger import Violation

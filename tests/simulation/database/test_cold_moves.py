@@ -8,9 +8,9 @@ from unittest import mock
 
 import pytest
 
-from cratepy import limits
 from cratepy.storage.repository import cold_files
 from tests import effort
+from tests.named_limits import limits
 from tests.simulation.database.generator import Setup
 from tests.simulation.database.history import History, replay
 from tests.simulation.database.mutants import broken

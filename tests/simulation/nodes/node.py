@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import trio
 
-from cratepy import limits
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, first_cause
@@ -32,6 +31,7 @@ from cratepy.telemetry.alerts.state_files import StateFiles
 from cratepy.telemetry.ingest.calls import IngestLoad
 from cratepy.types.data_types import DataType
 from tests.crash.disk import FIRST_DRAWN, KILLED, Image, SimulatedDisk
+from tests.named_limits import limits
 from tests.simulation.nodes.engine_loop import SimulatedLoop
 from tests.simulation.nodes.sockets import HostNetwork
 

@@ -10,8 +10,8 @@ from unittest import mock
 
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError
+from tests.named_limits import limits
 from tests.simulation.nodes.clients import Client
 from tests.simulation.nodes.ledger import Ledger, Violation
 from tests.simulation.nodes.lost_writes import ZERO, change_a_row_after_a_lost_write

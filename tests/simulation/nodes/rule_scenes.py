@@ -9,7 +9,7 @@ from unittest import mock
 
 import trio
 
-from cratepy import limits
+from tests.named_limits import limits
 from tests.simulation.database.disks import Disks
 from tests.simulation.nodes.protocol_clients import HttpClient, Refused
 from tests.simulation.nodes.receivers import Receivers

@@ -10,7 +10,6 @@ from unittest import mock
 
 import trio
 
-from cratepy import limits
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.execution.multi_step import collect_rows
@@ -19,6 +18,7 @@ from cratepy.runtime.clock import SystemClock
 from cratepy.server.statement_services import StatementServices
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.statements.session.session import Session
+from tests.named_limits import limits
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.world import World
 

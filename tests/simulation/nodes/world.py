@@ -19,7 +19,6 @@ import trio
 import trio.testing
 from trio._core import _run
 
-from cratepy import limits
 from cratepy.cluster.coordination import leadership
 from cratepy.errors import Condition, CrateError
 from cratepy.model.cluster.state import ClusterState, ShardRouting
@@ -28,6 +27,7 @@ from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.storage.repository.directories import DirectoryStore
 from cratepy.storage.repository.object_store import StoredObject
 from tests.crash.disk import DIRECTORY, Faults, Image, SimulatedDisk
+from tests.named_limits import limits
 from tests.simulation.loop import RandomStreams
 from tests.simulation.nodes.freezing import Freezer
 from tests.simulation.nodes.ledger import Violation

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cratepy.limits import SIMILAR_NAMES_MAX, SUGGESTED_NAMES_MAX
-from cratepy.sql.analyze.similar_names import similar_names
+from cratepy.sql.analyze.similar_names import SIMILAR_NAMES_MAX, SUGGESTED_NAMES_MAX, similar_names
 
 
 @pytest.mark.parametrize(

@@ -5,13 +5,13 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardUnavailable
 from cratepy.model.plan.expressions import Cast, Column, Expression, InList, Literal
 from cratepy.model.plan.plans import QueryPlan, direct_leaf, key_read
 from cratepy.model.plan.relations import KeyRead, Limit, Project, Relation, RowCount, Scan, ScanColumn, Sort
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT, array_of
+from tests.named_limits import limits
 from tests.sql.plan.building import (
     Builder,
     both,

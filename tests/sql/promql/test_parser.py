@@ -9,7 +9,6 @@ from functools import partial
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import CrateError, ParsingError, PromqlEvaluationError, StatementTooComplex, UnsupportedFeature
 from cratepy.functions.promql.durations import compute_duration
 from cratepy.model.plan.promql import (
@@ -31,6 +30,7 @@ from cratepy.sql.promql.generic_queries import generalize_query
 from cratepy.sql.promql.parser import parse_query, parse_selector
 from cratepy.telemetry.api.api_calls import ApiCall
 from tests import effort
+from tests.named_limits import limits
 
 _A = LabelMatcher("__name__", "=", "a")
 

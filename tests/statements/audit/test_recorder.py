@@ -6,7 +6,6 @@ from random import Random
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import BadRequest, MissingPrivilege, Unauthorized
 from cratepy.model.plan.audit_events import AuditEvent
 from cratepy.statements.audit.entries import Actor, AuditEntry
@@ -15,6 +14,7 @@ from cratepy.statements.audit.saved_entries import SavedEntries
 from cratepy.storage.io.filesystem import RealFileSystem
 from tests import effort
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 
 ANN = Actor(username="ann", address="10.0.0.1", protocol="http")
 #: A file of saved entries, as the first version with an audit log writes it.

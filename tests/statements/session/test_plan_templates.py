@@ -11,7 +11,6 @@ import trio
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from cratepy import limits
 from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import CrateError
 from cratepy.execution.engine.constants import fold
@@ -29,6 +28,7 @@ from cratepy.sql.plan.generic_plans import fill_in
 from cratepy.sql.session_view import SessionView
 from cratepy.statements.session.compiling import Compiler
 from tests import effort
+from tests.named_limits import limits
 from tests.sql.analyze.helpers import with_tables
 
 DAY = 86_400_000

@@ -14,7 +14,6 @@ import msgspec
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import CopiesBehind, SegmentBuildFailed
 from cratepy.model.catalog.full_text import IndexedSource, MatchQuery
 from cratepy.model.catalog.mirrors import HashRange
@@ -32,6 +31,7 @@ from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMPTZ, Field, object_of
 from tests import effort
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.shards import delete, insert, open_shard, scanned, table
 
 SOURCES = ("_id", "_seq_no", "_version", "c1", "c2", "c3['host']", "c3['x']")

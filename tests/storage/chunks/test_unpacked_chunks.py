@@ -9,13 +9,13 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.chunks.packing import is_packed
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.shard import Shard
 from cratepy.types.arrow import to_arrow
 from cratepy.types.data_types import BIGINT, BOOLEAN, DATE, DOUBLE, REAL, TEXT, array_of
+from tests.named_limits import limits
 from tests.storage.shards import delete, open_shard, table
 
 ROWS = 4_000

@@ -21,7 +21,6 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import DependentObjects, DiskFull, NotUtf8, ShardFailed
 from cratepy.model.catalog.expiry import Boundary, Seal, TableExpiry
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT, TableDefinition
@@ -37,6 +36,7 @@ from cratepy.storage.translog import translog_file
 from cratepy.storage.write import writer
 from cratepy.types.data_types import DOUBLE, TEXT
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.series import SAMPLE_COLUMNS, samples_table, scrape, series_batch, stored_rows, to_ordinary
 from tests.storage.shards import delete, open_shard, scanned, table
 from tests.storage.simulated_disk import SimulatedDisk

@@ -21,7 +21,6 @@ from unittest import mock
 import pyarrow as pa
 from msgspec.structs import replace as replace_fields
 
-from cratepy import limits
 from cratepy.errors import DiskFull, UnknownSeries
 from cratepy.model.catalog.mirrors import HashRange
 from cratepy.model.catalog.schema import ColumnDefinition
@@ -43,6 +42,7 @@ from cratepy.storage.translog.log_reader import LogReader
 from cratepy.storage.translog.records import decode_record
 from cratepy.storage.translog.translog_file import TranslogWriter
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, SMALLINT, TEXT, TIMESTAMPTZ, array_of
+from tests.named_limits import limits
 from tests.storage.series import SAMPLE_COLUMNS, SERIES_COLUMNS, series_batch, stored_rows, to_ordinary
 from tests.storage.shards import open_shard, table
 from tests.storage.simulated_disk import SimulatedDisk

@@ -16,13 +16,13 @@ import pyarrow as pa
 import pytest
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.cluster.state.state_log import StateLog
 from cratepy.errors import DiskFull
 from cratepy.runtime import portability
 from cratepy.storage.io import background_files
 from cratepy.storage.io.background_files import BackgroundFiles
 from cratepy.storage.io.filesystem import RealFileSystem
+from tests.named_limits import limits
 from tests.storage.shards import insert, open_shard, scanned
 
 BIG = 5 * limits.MIB

@@ -10,13 +10,13 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import SegmentBuildFailed, ShardFailed
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
 from tests import effort
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.failing_builds import STAGES, failing
 from tests.storage.shards import delete, insert, open_shard, rows, scanned
 

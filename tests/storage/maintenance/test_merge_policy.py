@@ -6,7 +6,6 @@ import random
 from collections.abc import Sequence
 from dataclasses import replace
 
-from cratepy import limits
 from cratepy.storage.maintenance.merge_policy import (
     SegmentSize,
     choose_conversions,
@@ -15,6 +14,7 @@ from cratepy.storage.maintenance.merge_policy import (
     choose_merge,
     choose_optimize,
 )
+from tests.named_limits import limits
 
 _ROW_BYTES = 100
 

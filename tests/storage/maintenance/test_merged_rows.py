@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from cratepy import limits
 from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import DOUBLE, REAL, TEXT
 from tests import effort
+from tests.named_limits import limits
 from tests.storage.shards import delete, open_shard, rows, scanned, table
 
 COLUMNS = (("t", TEXT), ("x", DOUBLE), ("r", REAL))

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import SegmentBuildFailed, ShardFailed
 from cratepy.storage.maintenance import segment_files
 from cratepy.storage.shard import Shard
+from tests.named_limits import limits
 from tests.storage.shards import delete, insert, open_shard, scanned, table
 
 

@@ -9,7 +9,6 @@ import msgspec
 import numpy as np
 import pytest
 
-from cratepy import limits
 from cratepy.storage.chunks import packing
 from cratepy.storage.maintenance import run_merging
 from cratepy.storage.maintenance.merge_policy import SegmentSize, choose_merge
@@ -17,6 +16,7 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.gathered_rows import GatheredRows
 from cratepy.storage.shard import Shard
 from tests import effort
+from tests.named_limits import limits
 from tests.storage.maintenance.test_sorted_merges import (
     BLOCK_ROWS,
     DAY_MS,

@@ -16,7 +16,6 @@ import msgspec
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.model.catalog.mirrors import ChangeCursor, HashRange
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT, TableDefinition
 from cratepy.model.cluster.routing import composite_ids
@@ -32,6 +31,7 @@ from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMPTZ, array_of
 from tests import effort
+from tests.named_limits import limits
 from tests.storage.shards import delete, open_shard, rows, table
 
 COLUMNS = (("host", TEXT), ("ts", TIMESTAMPTZ), ("x", DOUBLE), ("n", BIGINT), ("list", array_of(BIGINT)))

@@ -6,13 +6,13 @@ import random
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import StaleRouting
 from cratepy.model.catalog.mirrors import HashRange, MirrorSource, Resize
 from cratepy.model.cluster.routing import routing_hash
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.translog.log_batches import HistoryTrimmed
 from tests import effort
+from tests.named_limits import limits
 from tests.storage.shards import delete, insert, open_shard, rows, scanned, table
 
 ALL = HashRange(4, 0, 4)

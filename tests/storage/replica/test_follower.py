@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import CopiesBehind, ShardFailed, StaleRouting
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.replica.follower import Diverged, OutOfOrder, PrimaryHistory
@@ -18,6 +17,7 @@ from cratepy.storage.translog.log_batches import HistoryTrimmed
 from cratepy.storage.translog.log_reader import LogCursor, LogReader
 from tests import effort
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.failing_builds import failing
 from tests.storage.shards import delete, insert, open_shard, scanned
 

@@ -12,10 +12,10 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from cratepy import limits
 from cratepy.errors import CrateError, RepositoryFailed
 from cratepy.storage.repository.object_store import ObjectMissing, StoredObject
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 
 #: How long a request can be in flight.
 PATIENCE_S = limits.REPOSITORY_RETRY_S + limits.REPOSITORY_REQUEST_S

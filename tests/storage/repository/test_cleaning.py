@@ -12,7 +12,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.errors import RepositoryFailed
 from cratepy.storage.repository.claims import Claim
 from cratepy.storage.repository.cleaning import clean
@@ -21,6 +20,7 @@ from cratepy.storage.repository.layout import SnapshotContents, SnapshotHead, Sn
 from cratepy.storage.repository.transfer import missing_files, send_file
 from tests import effort
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.repository.interleaved import TurnStore, World
 from tests.storage.repository.manifests import head, id_of, manifest, pieces
 

@@ -9,12 +9,12 @@ import pytest
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from cratepy import limits
 from cratepy.errors import RepositoryFailed, StoreUnavailable
 from cratepy.model.cluster.repositories import Repository
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
 from cratepy.storage.repository.remote import RemoteStore, _put_bucket_in_host
 from cratepy.storage.repository.transfer import FileReader
+from tests.named_limits import limits
 from tests.outbound.stores import open_store
 from tests.storage.repository.s3_server import ACCESS_KEY, BUCKET, SECRET_KEY, S3Server
 

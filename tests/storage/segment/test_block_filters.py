@@ -10,7 +10,6 @@ from typing import Any
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.storage.operations import ColumnRange, WriteBatch
 from cratepy.storage.segment.mapped_segments import MappedFile
@@ -20,6 +19,7 @@ from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, TEXT, TIMESTAMPTZ, DataType, Field, object_of
 from tests import effort
 from tests.archives import unpack
+from tests.named_limits import limits
 from tests.storage.shards import open_shard, rows, table
 
 Columns = Sequence[tuple[str, DataType]]

@@ -11,7 +11,6 @@ import msgspec
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.model.cluster.digest_ids import join_ids
 from cratepy.model.cluster.routing import IdGenerator, composite_id, routing_hash
@@ -21,6 +20,7 @@ from cratepy.storage.segment.generated_ids import split_id, split_ids
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMP, DataType, Field, TypeKind, object_of
 from tests import effort
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.segment.keyed_shards import batch_of, id_bytes, id_encodings
 from tests.storage.shards import open_shard, scanned, table
 

@@ -9,7 +9,6 @@ import msgspec
 import numpy as np
 import pytest
 
-from cratepy import limits
 from cratepy.model.cluster.digest_ids import DIGEST_BYTES, make_digest_ids
 from cratepy.model.cluster.routing import IdGenerator
 from cratepy.storage.chunks.encoding import Encoding
@@ -20,6 +19,7 @@ from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT
 from tests import effort
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.segment.keyed_shards import batch_of, id_encodings
 from tests.storage.shards import delete, open_shard, scanned, table
 

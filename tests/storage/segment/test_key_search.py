@@ -11,7 +11,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.routing import IdGenerator, composite_id
 from cratepy.resources.caches import COUNTERS, CacheName
@@ -22,6 +21,7 @@ from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMP
 from tests import effort
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.segment.keyed_shards import KEY_TYPES, batch_of, id_encodings, id_of, random_value
 from tests.storage.shards import delete, open_shard, scanned, table
 

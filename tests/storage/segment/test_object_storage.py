@@ -17,7 +17,6 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT, TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn
@@ -48,6 +47,7 @@ from cratepy.types.data_types import (
     object_of,
 )
 from tests import effort
+from tests.named_limits import limits
 from tests.storage.shards import delete, open_shard, table
 
 STRINGS = ["", "a", "host-1", "é😀", "null", "s", 'say "s":"x"', "a\\", "l\n\t", "\x01", "{", "}],[:", '","s":"', "NaN"]

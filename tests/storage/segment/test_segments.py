@@ -11,7 +11,6 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.storage.chunks.encoding import Encoding
@@ -35,6 +34,7 @@ from cratepy.types.data_types import (
     array_of,
 )
 from tests import effort
+from tests.named_limits import limits
 from tests.storage.shards import open_shard, table
 
 CODECS = ("default", "best_compression")

@@ -12,7 +12,6 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.storage.operations import WriteBatch
 from cratepy.storage.read import series_selection
 from cratepy.storage.read.series_selection import SegmentSeries
@@ -22,6 +21,7 @@ from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMPTZ, Field, object_of
 from tests import effort
+from tests.named_limits import limits
 from tests.storage.shards import open_shard, rows, table
 
 LABELS = object_of((Field("pod", TEXT), Field("rack", BIGINT), Field("rare", TEXT)))

@@ -12,7 +12,6 @@ import msgspec
 import numpy as np
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.functions.analysis.term_tests import get_term, has_term
 from cratepy.storage.read.term_search import TermFinder, mask_slices
@@ -25,6 +24,7 @@ from cratepy.types.arrow import from_arrow
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, TEXT, Field, array_of, object_of
 from tests import effort
 from tests.archives import unpack
+from tests.named_limits import limits
 from tests.search.odd_records import draw_json, draw_term, draw_text
 from tests.storage.segment.test_block_filters import find_blocks, write
 from tests.storage.shards import delete, open_shard, table

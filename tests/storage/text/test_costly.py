@@ -8,11 +8,11 @@ import msgspec
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.text.fields import costly_fields, refused_rows
+from tests.named_limits import limits
 from tests.storage.shards import insert, open_shard, scanned
 from tests.storage.text.texts import found, fulltext, match
 

@@ -302,7 +302,7 @@ def test_a_view_follows_refreshes_and_removes_obsolete_files(tmp_path: Path) -> 
 
 
 def test_the_number_of_open_views_is_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cratepy.limits.TEXT_VIEWS_MAX", 2)
+    monkeypatch.setattr("cratepy.storage.text.shard_text.TEXT_VIEWS_MAX", 2)
     shards = []
     for name in "abc":
         shard = open_shard(tmp_path / name, definition=fulltext())
@@ -351,7 +351,7 @@ def test_views_work_with_a_simulated_disk() -> None:
 
 
 def test_big_segments_are_built_on_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cratepy.limits.TEXT_BUILD_MEMORY_BYTES_MAX", 0)
+    monkeypatch.setattr("cratepy.storage.text.scratch.TEXT_BUILD_MEMORY_BYTES_MAX", 0)
     shard = several_segments(tmp_path)
     assert len(found(shard, match("x"))) == 27
     assert not list((tmp_path / "s" / scratch.BUILD).iterdir())

@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.functions.analysis.match_options import FORMULA
 from cratepy.model.catalog.full_text import Formula, IndexDefinition, MatchQuery
@@ -22,6 +21,7 @@ from cratepy.storage.segment.blocks import COMPACT
 from cratepy.storage.shard import Shard
 from cratepy.storage.text import building, joining
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 from tests.storage.shards import delete, insert, open_shard
 from tests.storage.text.texts import found, fulltext, match
 

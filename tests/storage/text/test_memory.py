@@ -6,9 +6,9 @@ import threading
 
 import pytest
 
-from cratepy import limits
 from cratepy.storage.text import memory
 from cratepy.storage.text.memory import Budget, build_memory
+from tests.named_limits import limits
 
 
 class Stopped(Exception):

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from cratepy import limits
 from cratepy.storage.io.filesystem import AppendFile, RealFileSystem, SyncFailed, is_disk_full
 from cratepy.storage.translog.translog_file import HEADER_BYTES, TranslogReader, TranslogWriter, create_translog
+from tests.named_limits import limits
 
 
 class Disk(RealFileSystem):

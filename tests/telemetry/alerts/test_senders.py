@@ -8,12 +8,12 @@ from collections.abc import Sequence
 
 import pytest
 
-from cratepy import limits
 from cratepy.model.catalog.names import RelationName
 from cratepy.telemetry.alerts.senders import Progress, Senders
 from cratepy.telemetry.alerts.timing import Backlog, find_hole_start
 from cratepy.telemetry.ingest.receipts import Receipt
 from tests import effort
+from tests.named_limits import limits
 
 TABLE = RelationName("prometheus", "samples")
 

@@ -6,13 +6,13 @@ import random
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.functions.promql.label_json import print_label_sets, split_label_sets
 from cratepy.functions.promql.labels import from_dicts
 from cratepy.model.plan.promql import LabelMatcher
 from cratepy.protocols.promql.numbers import print_value
 from cratepy.telemetry.api.formats.exemplars import ExemplarList, Wanted
 from cratepy.telemetry.api.formats.replies import ListReply
+from tests.named_limits import limits
 
 
 def make_text(chance):

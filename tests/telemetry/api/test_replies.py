@@ -8,9 +8,9 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.telemetry.api.formats.replies import ListReply, compress
 from cratepy.telemetry.api.formats.series import print_series, slice_series
+from tests.named_limits import limits
 
 EDGES = [0.0, -0.0, 1.0, 100.0, 1e-5, 1e-6, 9.9e-7, 1e15, 1e16, 9.9e20, 1e21, 5e-324, math.inf, -math.inf, math.nan]
 

@@ -7,7 +7,6 @@ from functools import partial
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.decoded_rows import expand_rows
@@ -18,6 +17,7 @@ from cratepy.telemetry.decoders.prometheus.remote_read import decode_read_reques
 from cratepy.telemetry.decoders.prometheus.remote_write import decode_write_request
 from harness.prometheus import encode_fields as fields
 from harness.prometheus import encode_query, encode_references, encode_series, encode_version_2
+from tests.named_limits import limits
 
 NOW_NS = 1_767_225_600 * 10**9
 decode_otlp = partial(decode_export_request, schema="s", now_us=0, is_json=False)

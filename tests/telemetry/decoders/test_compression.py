@@ -7,9 +7,9 @@ import google_crc32c
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.telemetry.decoders.compression import decompress
+from tests.named_limits import limits
 
 DATA = random.Random(0).randbytes(1000) + bytes(2**20)
 STREAM = b"\xff\x06\x00\x00sNaPpY"

@@ -9,7 +9,6 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import BodyTooLarge, CircuitBreaking, TooManyRequests
 from cratepy.limits import MIB
 from cratepy.model.catalog.names import RelationName
@@ -25,6 +24,7 @@ from cratepy.telemetry.decoders.slices import plan_write
 from cratepy.types.memory_checks import NODE_MEMORY, promise_memory
 from harness.prometheus import encode_fields as fields
 from harness.prometheus import encode_references, encode_series, encode_version_2
+from tests.named_limits import limits
 from tests.telemetry.decoders.arrow.test_streams import to_stream
 from tests.telemetry.decoders.test_bad_records import export, log, pair, span
 

@@ -11,11 +11,11 @@ import numpy as np
 import pytest
 import xxhash
 
-from cratepy import limits
 from cratepy.protocols.decoding.series import KeyByKey, SeriesIdentity, series_id
 from cratepy.telemetry.decoders import series_cache
 from cratepy.telemetry.decoders.series_cache import KnownSeries, SeriesCache
 from tests import effort
+from tests.named_limits import limits
 
 
 class Decoder:

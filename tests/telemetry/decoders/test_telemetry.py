@@ -11,7 +11,6 @@ from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsSer
 from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import ExportMetricsServiceRequest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.decoded_rows import expand_rows
@@ -25,6 +24,7 @@ from cratepy.telemetry.decoders.prometheus.remote_write import decode_write_requ
 from cratepy.telemetry.decoders.series_cache import SeriesCache
 from harness.prometheus import STALE, encode_fields, encode_query, encode_series
 from tests import effort
+from tests.named_limits import limits
 
 SIGNALS = {
     "logs": ExportLogsServiceRequest,

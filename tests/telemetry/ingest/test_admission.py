@@ -6,12 +6,12 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import TooManyRequests
 from cratepy.protocols.http.requests import Request
 from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.admission import PROMPT, Arrival
 from cratepy.telemetry.ingest.calls import Call, IngestLoad
+from tests.named_limits import limits
 from tests.server.fakes import Fakes
 
 LARGE = Request(method="POST", path="/", query="", headers={}, body=bytes(10**6), is_kept_alive=True, is_http_1_0=False)

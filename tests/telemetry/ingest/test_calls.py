@@ -8,12 +8,12 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import BodyTooLarge, CircuitBreaking, TooManyRequests
 from cratepy.protocols.http.requests import Request
 from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.calls import Call, IngestLoad
 from cratepy.types.memory_checks import NODE_MEMORY
+from tests.named_limits import limits
 from tests.server.fakes import Fakes
 
 POOL_BYTES = 30 * limits.MIB

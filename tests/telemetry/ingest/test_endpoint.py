@@ -7,13 +7,14 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import errors, limits
+from cratepy import errors
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.protocols.http.requests import Request
 from cratepy.statements.client_memory import ClientMemory, Holding, Pace
 from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.calls import Call, IngestLoad
 from cratepy.telemetry.ingest.endpoint import Endpoint, Reply, serve
+from tests.named_limits import limits
 from tests.server.fakes import Fakes
 
 REQUEST = Request(method="POST", path="/", query="", headers={}, body=b"12", is_kept_alive=True, is_http_1_0=False)

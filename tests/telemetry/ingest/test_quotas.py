@@ -8,11 +8,11 @@ import numpy as np
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import TooManyRequests
 from cratepy.model.catalog.roles import UserLimits
 from cratepy.protocols.decoding.batches import Outcome
 from cratepy.telemetry.ingest.quotas import ActiveSeries, Quota
+from tests.named_limits import limits
 
 
 def test_active_series_are_always_admitted_and_new_ones_while_there_is_room():

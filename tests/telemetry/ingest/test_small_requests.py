@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.protocols.decoding.batches import TupleBatch
 from cratepy.protocols.http.requests import Request
 from cratepy.resources.work_budget import is_on_event_loop
@@ -21,6 +20,7 @@ from cratepy.telemetry.decoders.shippers.loki import decode_protobuf_push
 from cratepy.telemetry.decoders.shippers.parameters import Target, read_field_names
 from cratepy.telemetry.ingest.calls import Call, IngestLoad
 from harness.prometheus import encode_fields
+from tests.named_limits import limits
 from tests.server.fakes import Fakes
 
 _TEXT = "GET /basket took 12 ms " * 8

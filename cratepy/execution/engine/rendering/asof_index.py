@@ -22,7 +22,6 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.execution.engine.partitioning import take
 from cratepy.execution.engine.rendering.expressions import RenderContext, join_conditions, render
 from cratepy.functions.kernel_utils import null_mask, to_numbers
@@ -33,6 +32,8 @@ from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, is_text
 
+#: The values in the index of an ASOF join. Arrow's string views address less than 2 GiB of one buffer.
+ASOF_INDEX_BYTES_MAX: Final = 2**31 - 1
 #: The index copies its values once, and sorting takes several numbers for each row.
 _VALUE_COPIES: Final = 2
 _SORT_BYTES_PER_ROW: Final = 24
@@ -111,7 +112,7 @@ class AsofIndex:
         """Create an empty index for the comparison ``left time <operator> right time``."""
         self._operator = operator
         self._value_types = value_types
-        self._bytes_left = min(memory_bytes, _VALUE_COPIES * limits.ASOF_INDEX_BYTES_MAX)
+        self._bytes_left = min(memory_bytes, _VALUE_COPIES * ASOF_INDEX_BYTES_MAX)
         self._lock = threading.Lock()
         self._group_count = 0
         self._sizes: list[np.ndarray] = []

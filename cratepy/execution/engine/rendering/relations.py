@@ -24,7 +24,6 @@ from typing import Final, assert_never
 
 import msgspec
 
-from cratepy import limits
 from cratepy.errors import BadRequest, UnsupportedFeature
 from cratepy.execution.engine.rendering.aggregates import render_aggregate, render_window
 from cratepy.execution.engine.rendering.asof_index import render_asof_join
@@ -82,6 +81,9 @@ from cratepy.model.plan.walk import column_ids, identity_items, operators, refer
 from cratepy.plan_analysis.row_order import ARRIVAL
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
+
+#: The copies of a row with up to this many columns take about as much memory as the set itself, so it is not cut.
+UNCUT_SET_COLUMNS_MAX: Final = 3
 
 _JOINS = {
     "inner": "JOIN",
@@ -477,7 +479,7 @@ class Renderer:
             checked += [f"{render_positions(calls, self._ctx)} AS s{number}" for number in positions]
             source = f"(SELECT {', '.join([*checked, *arrays.values()])} FROM {source}) AS {self._new_alias()}"
             arrays |= {number: f"s{number}" for number in positions}
-        if len(passed) > limits.UNCUT_SET_COLUMNS_MAX:
+        if len(passed) > UNCUT_SET_COLUMNS_MAX:
             pieces = [
                 f"unnest({render_pieces(arrays[item.id], item.expression.type, self._ctx)}) AS p{item.id}"
                 for item in relation.items

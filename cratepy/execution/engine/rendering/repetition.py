@@ -28,6 +28,8 @@ from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DataType, TypeKind
 
+#: How many times the engine's SQL may repeat a large subexpression.
+RENDERED_COPIES_MAX: Final = 4
 #: The height above which an expression gets an optimization barrier: 2 nested CASEs, 5 casts or 20 calls
 #: (:func:`added_height`).
 HEIGHT_WITHOUT_BARRIER_MAX: Final = 20
@@ -84,9 +86,9 @@ class RepetitionTracker:
             return True
         copies = self.copies * times
         nodes_max = max(limits.SMALL_OPERAND_NODES_MAX // self.copies, limits.COPIED_NODES_MAX // 2 // copies)
-        if (
-            copies > limits.RENDERED_COPIES_MAX and count_nodes(operand, up_to=nodes_max + 1) > nodes_max
-        ) or is_volatile(operand):
+        if (copies > RENDERED_COPIES_MAX and count_nodes(operand, up_to=nodes_max + 1) > nodes_max) or is_volatile(
+            operand
+        ):
             return False
         self._repeated[id(operand)] = (operand, times)
         return True

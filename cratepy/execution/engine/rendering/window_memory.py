@@ -11,7 +11,6 @@ from typing import Final
 
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, check_batch
 from cratepy.execution.engine.failures import out_of_memory_error
 from cratepy.execution.engine.rendering.expressions import RenderContext, render
@@ -21,6 +20,9 @@ from cratepy.functions.kernel_utils import to_numbers
 from cratepy.functions.registry import window_of
 from cratepy.model.plan.expressions import Window
 from cratepy.model.plan.relations import OutputColumn, WindowCalculation, output_columns
+
+#: Rows in a window frame when the input of a moving aggregate does not fit in memory and each frame becomes a list.
+GATHERED_FRAME_ROWS_MAX: Final = 2_048
 
 _VALUE_BYTES: Final = 16
 #: The engine builds each row's result separately, and then copies them into one array.
@@ -50,7 +52,7 @@ def _frame_check(window: Window, ctx: RenderContext) -> str:
     """
 
     def check(sizes: pa.Array) -> pa.Array:
-        if to_numbers(sizes).max(initial=0) > limits.GATHERED_FRAME_ROWS_MAX:
+        if to_numbers(sizes).max(initial=0) > GATHERED_FRAME_ROWS_MAX:
             raise out_of_memory_error(ctx.context.job_id, ctx.memory_bytes)
         return pa.repeat(True, len(sizes))
 

@@ -44,6 +44,9 @@ from cratepy.runtime import portability
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.types.arrow import from_arrow
 
+#: The bytes that are gathered for one row group of a Parquet file.
+PARQUET_ROW_GROUP_BYTES: Final = 16 * limits.MIB
+
 _GZIP_LEVEL: Final = 6
 _NULLS_NOTICE: Final = "NULLs were written as empty cells; COPY FROM reads them with unquoted_empty_as_null = true"
 _NO_SPACE: Final = frozenset({28, 122})  # ENOSPC, EDQUOT
@@ -317,7 +320,7 @@ class _ParquetFile(_OutputFiles):
     def append(self, batch: pa.RecordBatch) -> None:
         """Buffer the rows, and write a row group once enough bytes have accumulated."""
         self._waiting.append(self._columns.convert(batch))
-        if sum(waiting.nbytes for waiting in self._waiting) >= limits.PARQUET_ROW_GROUP_BYTES:
+        if sum(waiting.nbytes for waiting in self._waiting) >= PARQUET_ROW_GROUP_BYTES:
             self._write_group(is_last=False)
 
     def publish(self) -> None:

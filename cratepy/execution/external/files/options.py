@@ -14,7 +14,6 @@ from typing import Final
 
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.execution.external.files.encodings import codec_name
 from cratepy.execution.external.files.log_patterns import KNOWN_PATTERNS, expand_pattern, list_groups
@@ -24,6 +23,9 @@ from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.epoch_units import NANOS_PER_UNIT
 from cratepy.types.time_zones import TimeZone, parse_zone_setting
+
+#: ``COPY FROM``'s ``bulk_size``; CrateDB's default.
+COPY_BULK_ROWS: Final = 10_000
 
 _OPTIONS: Final = frozenset(
     {
@@ -110,7 +112,7 @@ class CopyOptions:
     readers_max: int | None = None
     overwrite_duplicates: bool = False
     fail_fast: bool = False
-    bulk_rows: int = limits.COPY_BULK_ROWS
+    bulk_rows: int = COPY_BULK_ROWS
 
     @property
     def needs_message(self) -> bool:
@@ -185,7 +187,7 @@ def parse_copy_options(options: Mapping[str, SettingValue], format: str | None) 
         readers_max=_non_negative_option(options, "num_readers", 0) or None,
         overwrite_duplicates=_boolean_option(options, "overwrite_duplicates", default=False),
         fail_fast=fail_fast,
-        bulk_rows=max(1, _non_negative_option(options, "bulk_size", limits.COPY_BULK_ROWS)),
+        bulk_rows=max(1, _non_negative_option(options, "bulk_size", COPY_BULK_ROWS)),
     )
 
 

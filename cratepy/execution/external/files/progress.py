@@ -8,11 +8,15 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import field
+from typing import Final
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.file_reports import FileReport
 from cratepy.support.records import dataclass
+
+#: Distinct error messages, and line numbers of each, in ``RETURN SUMMARY``.
+COPY_SUMMARY_ERRORS_MAX: Final = 25
+COPY_SUMMARY_LINES_MAX: Final = 50
 
 
 @dataclass(slots=True)
@@ -46,11 +50,11 @@ class FileSummary:
             self.first, self.first_line = error, line
         self.error_count = (self.error_count or 0) + 1
         message = error.message
-        if message not in self.counts and len(self.counts) >= limits.COPY_SUMMARY_ERRORS_MAX:
+        if message not in self.counts and len(self.counts) >= COPY_SUMMARY_ERRORS_MAX:
             return
         self.counts[message] += 1
         lines = self.lines.setdefault(message, [])
-        if line is not None and len(lines) < limits.COPY_SUMMARY_LINES_MAX:
+        if line is not None and len(lines) < COPY_SUMMARY_LINES_MAX:
             lines.append(line)
 
     def fail(self, error: CrateError) -> None:

@@ -20,6 +20,8 @@ from cratepy.execution.external.files.sources import SourceFile
 from cratepy.protocols.log_reader import usual_fields as usual
 from cratepy.protocols.log_reader.line_heads import read_head
 
+#: The lines at the start of a file of log records among which a header of CSV is looked for.
+LOG_HEADER_LINES_MAX: Final = 5
 #: No logger writes these names, so one of them shows an export.
 _EXPORTED_NAMES: Final = frozenset({"is_body_json", "observed_time", "time_partition", "resource_schema_url"})
 _HEADER_NAMES: Final = frozenset({*usual.TIME_FIELDS, *usual.MESSAGE_FIELDS, *_EXPORTED_NAMES, "severity_text"})
@@ -68,7 +70,7 @@ def _choose_format(file: SourceFile, options: CopyOptions, beginning: bytes) -> 
         return "json"
     if not may_be_lines(file, options.given):
         return "csv"
-    for line in sample_lines(beginning)[: options.skip_lines + limits.LOG_HEADER_LINES_MAX].to_pylist():
+    for line in sample_lines(beginning)[: options.skip_lines + LOG_HEADER_LINES_MAX].to_pylist():
         if read_head(line).time:
             break
         cells = [cell.strip('" ').lower() for cell in re.split(r"[,;|\t]", line)]

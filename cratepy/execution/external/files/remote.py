@@ -27,6 +27,9 @@ from cratepy.outbound.store_proxy import StoreProxy
 from cratepy.storage.repository.environment import hide_cloud_variables
 from cratepy.storage.repository.panics import convert_panics
 
+#: The redirects that the request for a file follows.
+REDIRECTS_MAX: Final = 5
+
 BUCKET_SCHEMES: Final = ("s3", "az")
 _WILDCARDS: Final = {"**/": "(?:.*/)?", "**": ".*", "*": "[^/]*"}
 
@@ -114,7 +117,7 @@ class WebFile:
     def _get(self, headers: dict[str, str]) -> http.client.HTTPResponse:
         """Send a GET request and follow redirects. Raises RemoteFailed on an error status."""
         url = self._url
-        for _ in range(limits.REDIRECTS_MAX + 1):
+        for _ in range(REDIRECTS_MAX + 1):
             response = send_get(url, headers, outside=self._outside, named_by="user", timeout_s=limits.REMOTE_TIMEOUT_S)
             if response.status in (200, 206, 416):  # 416 is the reply to a request for the first byte of an empty file.
                 return response
@@ -122,7 +125,7 @@ class WebFile:
             if response.status not in (301, 302, 303, 307, 308):
                 raise RemoteFailed(f"{mask_secrets(self._url)}: the server answers {response.status} {response.reason}")
             url = urljoin(url, response.getheader("Location", ""))
-        raise RemoteFailed(f"{mask_secrets(self._url)}: more than {limits.REDIRECTS_MAX} redirects")
+        raise RemoteFailed(f"{mask_secrets(self._url)}: more than {REDIRECTS_MAX} redirects")
 
 
 class Bucket:

@@ -47,6 +47,10 @@ from cratepy.types.arrow import arrow_schema, arrow_type, stored_type
 from cratepy.types.data_types import TEXT, DataType, TypeKind
 from cratepy.types.input_casts import convert_raw
 
+#: Rows of a Parquet file that a query takes at once.
+FILE_BATCH_ROWS: Final = 65_536
+#: The engine decodes Parquet files itself if there are at most this many.
+DECODED_FILES_MAX: Final = 1_024
 #: A deliberately low estimate of the size of a row, so that large files are assumed to have many rows.
 _ROW_BYTES: Final = 8
 _UPLOAD_HINT: Final = (
@@ -74,7 +78,7 @@ class FileScan:
         self._options = replace(
             parse_copy_options(table.options, None),
             missing_words=table.missing_words,
-            bulk_rows=limits.FILE_BATCH_ROWS,
+            bulk_rows=FILE_BATCH_ROWS,
             now_ms=context.now_ms,
             inferred_separators={c.source: c.decimal_separator for c in table.columns if c.decimal_separator},
             inferred_orders={c.source: c.date_order for c in table.columns if c.date_order},
@@ -152,7 +156,7 @@ class FileScan:
         if self._options.ignore_errors or any(column.source in self._path_columns for column in self._scan.columns):
             return None
         paths = tuple(file.path for file in files)
-        if len(set(paths)) < len(paths) or len(paths) > limits.DECODED_FILES_MAX:
+        if len(set(paths)) < len(paths) or len(paths) > DECODED_FILES_MAX:
             return None
         schemas, rows, size = set(), 0, 0
         for file in files:

@@ -31,6 +31,11 @@ from cratepy.model.masking import mask_secrets
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.support.records import dataclass
 
+#: Files of one COPY FROM.
+COPY_FILES_MAX: Final = 100_000
+#: A Parquet file that has to be fetched whole, because its server gives no ranges.
+DOWNLOAD_BYTES_MAX: Final = 16 * 1024 * limits.MIB
+
 _WILDCARDS: Final = frozenset("*?[")
 #: Formats by file extension, after removing that of the compression. Any other extension means JSON, as in CrateDB.
 _FORMATS: Final = {".csv": "csv", ".tsv": "csv", ".parquet": "parquet", ".parq": "parquet"}
@@ -65,7 +70,7 @@ def find_files(uris: Sequence[str], options: CopyOptions, outside: ExternalAcces
     for uri in uris:
         shown = f"file://{uri}" if os.path.isabs(uri) else mask_secrets(uri)
         try:
-            files = list(islice(_expand_uri(uri, shown, options, outside), limits.COPY_FILES_MAX + 1))
+            files = list(islice(_expand_uri(uri, shown, options, outside), COPY_FILES_MAX + 1))
         except CrateError as error:
             files = [SourceFile(uri=shown, error=error)]
         files = files or [SourceFile(uri=shown, error=BadRequest(f"Cannot find any URI matching: {shown}"))]
@@ -73,8 +78,8 @@ def find_files(uris: Sequence[str], options: CopyOptions, outside: ExternalAcces
             fixed = shown[: wildcard.start()]
             files = [replace(file, matched_folders=_count_matched_folders(file, fixed)) for file in files]
         found += (_with_format(file, options, outside) for file in sorted(files, key=lambda file: file.uri))
-        if len(found) > limits.COPY_FILES_MAX:
-            raise BadRequest(f"{shown}: more than {limits.COPY_FILES_MAX} files")
+        if len(found) > COPY_FILES_MAX:
+            raise BadRequest(f"{shown}: more than {COPY_FILES_MAX} files")
     return found
 
 
@@ -157,8 +162,8 @@ def _open_seekable(file: SourceFile, outside: ExternalAccessPolicy) -> IO[bytes]
         copy = stack.enter_context(tempfile.TemporaryFile(dir=outside.scratch_path))
         while piece := raw.read(limits.COPY_CHUNK_BYTES):
             trio.from_thread.check_cancelled()
-            if copy.tell() > limits.DOWNLOAD_BYTES_MAX:
-                raise BadRequest(f"the server gives no ranges, and the file has over {limits.DOWNLOAD_BYTES_MAX} bytes")
+            if copy.tell() > DOWNLOAD_BYTES_MAX:
+                raise BadRequest(f"the server gives no ranges, and the file has over {DOWNLOAD_BYTES_MAX} bytes")
             copy.write(piece)
         copy.seek(0)
         stack.pop_all()

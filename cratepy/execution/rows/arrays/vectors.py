@@ -24,6 +24,8 @@ from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.data_types import FLOAT_KINDS, INTEGER_KINDS, TIMESTAMP_KINDS, DataType, TypeKind
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, unpack_booleans, unpack_validity, view_numbers
 
+#: The strings or lists of one column that it copies or repeats. The engine accounts for larger ones.
+ARRAY_EXECUTOR_BYTES_MAX: Final = 8 * limits.MIB
 #: Kinds whose values are equal and ordered exactly as the integers that represent them.
 WHOLE_KINDS: Final = INTEGER_KINDS | TIMESTAMP_KINDS | {TypeKind.DATE}
 NUMBER_KINDS: Final = WHOLE_KINDS | FLOAT_KINDS
@@ -138,7 +140,7 @@ def check_row_count(count: int) -> None:
 
 def check_bytes(size: int) -> None:
     """Raise NeedsEngine if strings or lists of this size are too large to be made without the engine's accounting."""
-    if size > limits.ARRAY_EXECUTOR_BYTES_MAX:
+    if size > ARRAY_EXECUTOR_BYTES_MAX:
         raise NeedsEngine
     if size > limits.INLINE_WORK_NS:
         leave_event_loop()

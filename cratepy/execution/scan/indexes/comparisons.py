@@ -33,6 +33,9 @@ from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.column_index import has_postings
 
+#: A scan tests simple conditions itself, on one thread, if that means comparing at most this many numbers, or sixteen
+#: times as many dictionary codes.
+ROW_SELECTION_ROWS_MAX: Final = 4_194_304
 #: Comparing a dictionary code is this many times as fast as comparing a number.
 _CODES_PER_NUMBER: Final = 16
 #: Up to this many rows are tested however many pass. That covers the blocks at both ends of a time range.
@@ -87,7 +90,7 @@ class Comparisons(msgspec.Struct, frozen=True):
             if ranges:
                 rows_to_test += rows.row_count
                 cost_rows += _weigh_rows(rows, ranges[0])
-        if cost_rows > limits.ROW_SELECTION_ROWS_MAX * self._speedup:
+        if cost_rows > ROW_SELECTION_ROWS_MAX * self._speedup:
             return None
 
         kept: list[BlockRows] = []

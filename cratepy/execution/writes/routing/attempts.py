@@ -47,6 +47,9 @@ from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.support.records import dataclass
 
+#: The safety margin added to the age of a retried write. It is far longer than a message takes to arrive.
+WRITE_REPEAT_MARGIN_S: Final = 1.0
+
 WAIT_FOR_ACTIVE: Final = "write.wait_for_active_shards"
 #: The errors with which one attempt can end.
 ATTEMPT_ERRORS: Final = (StaleRouting, PeerUnavailable, RequestTimeout, CrateError)
@@ -294,7 +297,7 @@ class RetryingWrite:
         """
         if self._first_sent is None:
             # A retry spends some time in transit, and must not appear younger than it is when it arrives.
-            self._first_sent = at - limits.WRITE_REPEAT_MARGIN_S
+            self._first_sent = at - WRITE_REPEAT_MARGIN_S
 
     async def _wait_before_retry(self, state: ClusterState) -> None:
         """Wait for a newer cluster state or for a backoff pause, or raise an error if the write has waited too long.

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Final
 
 import msgspec
 import pyarrow as pa
@@ -39,6 +40,9 @@ from cratepy.shards.primary.write_requests import (
 )
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.rows.ids import IdArray
+
+#: Bytes of rows in one message with the batches of several shards. A larger batch is sent alone.
+WRITE_MESSAGE_BYTES: Final = 16 * limits.MIB
 
 
 class NodeWriter:
@@ -121,14 +125,14 @@ class NodeWriter:
         for batch in batches:
             ids, rows = batch.writes.ids, batch.writes.rows
             target = find_remote_primary(self._cluster, batch.writes.definition, batch.shard)
-            if target is None or target.node_id != node_id or size >= limits.WRITE_MESSAGE_BYTES:
+            if target is None or target.node_id != node_id or size >= WRITE_MESSAGE_BYTES:
                 unsent.append(batch)
                 continue
             if (series := batch.references or batch.encoded_series) is not None:
                 batch_bytes = sum(map(len, series))
                 needed = Capability.SERIES_ROWS if batch.references is None else Capability.SERIES_REFERENCES
                 if self._cluster.transport.message_version(node_id) < needed or (
-                    sent and size + batch_bytes > limits.WRITE_MESSAGE_BYTES
+                    sent and size + batch_bytes > WRITE_MESSAGE_BYTES
                 ):
                     unsent.append(batch)
                     continue
@@ -143,7 +147,7 @@ class NodeWriter:
                 # The batches of one write are parts of one record batch.
                 schema = schema or rows.schema.serialize().to_pybytes()
                 encoded = rows.serialize().to_pybytes()
-                if sent and size + len(encoded) > limits.WRITE_MESSAGE_BYTES:
+                if sent and size + len(encoded) > WRITE_MESSAGE_BYTES:
                     unsent.append(batch)
                     continue
                 size += len(encoded)

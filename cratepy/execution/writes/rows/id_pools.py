@@ -13,7 +13,7 @@ import math
 import threading
 from collections import deque
 from collections.abc import Callable
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import numpy as np
 import pyarrow as pa
@@ -24,6 +24,17 @@ from cratepy.model.cluster.routing import IdGenerator, shards_of_hashes
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.storage.rows.ids import IdArray
 
+#: The first batches of a table are spread over its shards: this many for each shard. Later ones stay together.
+ID_POOL_SPREAD_BATCHES: Final = 4
+#: The fewest ids that are generated and hashed at a time for a pool.
+ID_POOL_REFILL_IDS: Final = 8_192
+#: Tables with a pool of ids, of 40 bytes each.
+ID_POOLS_MAX: Final = 32
+#: Consecutive single rows that go to one shard. This must be a power of two.
+ID_TURN_ROWS_MAX: Final = 1_024
+#: Ids for the other shards are kept for their turns. The most shards, and the ids that are generated at a time.
+ID_TURN_SHARDS_MAX: Final = 16
+ID_TURN_REFILL_IDS: Final = 128
 #: Unused ids, and the routing hash of each.
 RoutedIds: TypeAlias = tuple[IdArray, np.ndarray[Any, np.dtype[np.int64]]]
 
@@ -39,7 +50,7 @@ class _TablePool:
     def take(self, count: int, definition: TableDefinition, generator: IdGenerator) -> RoutedIds:
         """Take ids of the shard that has the most left, which is the one that has received the fewest rows."""
         while not self.by_shard or max(len(hashes) for _, hashes in self.by_shard.values()) < count:
-            self._refill(max(count * definition.shards, limits.ID_POOL_REFILL_IDS), definition, generator)
+            self._refill(max(count * definition.shards, ID_POOL_REFILL_IDS), definition, generator)
         shard = max(self.by_shard, key=lambda shard: len(self.by_shard[shard][1]))
         ids, hashes = self.by_shard[shard]
         self.by_shard[shard] = ids[count:], hashes[count:]
@@ -70,9 +81,7 @@ class IdPools:
     def __init__(self, generator: IdGenerator) -> None:
         self._generator = generator
         self._lock = threading.Lock()
-        self._pools: Cache[tuple[str, int, int], _TablePool] = Cache(
-            CacheName.ID_POOLS, limits.ID_POOLS_MAX, is_by_table=True
-        )
+        self._pools: Cache[tuple[str, int, int], _TablePool] = Cache(CacheName.ID_POOLS, ID_POOLS_MAX, is_by_table=True)
 
     def take(self, count: int, definition: TableDefinition) -> RoutedIds | None:
         """Return ``count`` new ids that route to as few shards as possible, or None if they need all shards.
@@ -87,7 +96,7 @@ class IdPools:
         with self._lock:
             pool = self._pools.get(key) or self._pools.put(key, _TablePool())
             pool.rows += count
-            part_max = min(pool.rows // limits.ID_POOL_SPREAD_BATCHES, limits.ID_POOL_IDS_MAX) // shards
+            part_max = min(pool.rows // ID_POOL_SPREAD_BATCHES, limits.ID_POOL_IDS_MAX) // shards
             parts = math.ceil(count / max(part_max, 1))
             if parts >= max(min(shards, limits.ID_POOL_PARTS_MAX), 2):
                 return None
@@ -111,7 +120,7 @@ class _TableTurns:
 
     def __init__(self, shards: int) -> None:
         self.rows = 0
-        self.spare = [deque[str](maxlen=limits.ID_TURN_ROWS_MAX) for _ in range(min(shards, limits.ID_TURN_SHARDS_MAX))]
+        self.spare = [deque[str](maxlen=ID_TURN_ROWS_MAX) for _ in range(min(shards, ID_TURN_SHARDS_MAX))]
 
 
 class RowTurns:
@@ -119,7 +128,7 @@ class RowTurns:
 
     def __init__(self, generator: IdGenerator) -> None:
         self._generator = generator
-        self._tables: Cache[str, _TableTurns] = Cache(CacheName.ID_POOLS, limits.ID_POOLS_MAX, is_by_table=True)
+        self._tables: Cache[str, _TableTurns] = Cache(CacheName.ID_POOLS, ID_POOLS_MAX, is_by_table=True)
 
     def take(self, definition: TableDefinition, shard_of: Callable[[str], int], count: int) -> list[str]:
         """Return a few new ids, which in a busy table nearly always route to the shard whose turn it is.
@@ -133,11 +142,11 @@ class RowTurns:
             definition.uuid, _TableTurns(shards), layout
         )
         rows, table.rows = table.rows, table.rows + count
-        share = min(rows // (shards * limits.ID_POOL_SPREAD_BATCHES), limits.ID_TURN_ROWS_MAX)
-        if share < max(count, limits.WRITE_INLINE_ROWS) or shards > limits.ID_TURN_SHARDS_MAX:
+        share = min(rows // (shards * ID_POOL_SPREAD_BATCHES), ID_TURN_ROWS_MAX)
+        if share < max(count, limits.WRITE_INLINE_ROWS) or shards > ID_TURN_SHARDS_MAX:
             return self._generator.take(count)
         spare = table.spare[(rows >> share.bit_length() - 1) % shards]
         if len(spare) < count:
-            for row_id in self._generator.take(max(limits.ID_TURN_REFILL_IDS, 2 * count * shards)):
+            for row_id in self._generator.take(max(ID_TURN_REFILL_IDS, 2 * count * shards)):
                 table.spare[shard_of(row_id)].append(row_id)
         return [spare.popleft() for _ in range(count)] if len(spare) >= count else self._generator.take(count)

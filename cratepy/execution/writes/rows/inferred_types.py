@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, Obstacle
 from cratepy.execution.column_values import (
     ValueConverter,
@@ -57,6 +56,8 @@ from cratepy.types.casts import JSON_SCALAR_TYPES, has_time_form
 from cratepy.types.data_types import DataType, TypeKind, innermost, is_undetermined, with_element
 from cratepy.types.input_casts import ARROW_ERRORS
 
+#: The warnings about converted values that one statement gives.
+WRITE_WARNINGS_MAX: Final = 20
 #: A checked cast between these Arrow types either preserves every value or fails.
 _CHECKED_NUMBERS: Final = frozenset({pa.int8(), pa.int16(), pa.int32(), pa.int64(), pa.float64()})
 
@@ -92,7 +93,7 @@ class InferredTypeTracker:
             if self._warnings is None or (other := respell(value, data_type)) is value or other == value:
                 raise
         found = self.convert_or_widen(other, data_type, keys)
-        if len(self._warnings) < limits.WRITE_WARNINGS_MAX:
+        if len(self._warnings) < WRITE_WARNINGS_MAX:
             self._warnings[respelling_warning(self._name, keys, found[1])] = None
         return found
 

@@ -17,15 +17,18 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.execution.writes.rows.known_objects import KnownObjects
 from cratepy.execution.writes.rows.row_block import encode_json, make_string_array
+from cratepy.limits import MIB
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.parameter_columns import ObjectTexts
 from cratepy.protocols.http.json_numbers import has_long_numbers
 from cratepy.resources.caches import CacheName, CountedCache
 from cratepy.support.records import dataclass
 
+#: Memory for the stored texts of objects that clients send repeatedly, and the columns that have such texts.
+OBJECT_CACHE_BYTES_MAX: Final = 16 * MIB
+OBJECT_CACHE_COLUMNS_MAX: Final = 64
 #: The memory of an entry, apart from the characters of its two texts.
 _ENTRY_BYTES: Final = 140
 #: A column that gains nothing from the cache skips it for this many times the rows that filled it.
@@ -67,14 +70,14 @@ class ObjectCache(CountedCache):
     """The node's cache of stored object texts. Any thread may use it."""
 
     def __init__(self) -> None:
-        super().__init__(CacheName.OBJECTS, limits.OBJECT_CACHE_BYTES_MAX)
+        super().__init__(CacheName.OBJECTS, OBJECT_CACHE_BYTES_MAX)
         self._columns: dict[KnownObjects, _ColumnEntries] = {}
 
     def encode(self, objects: ObjectTexts, known: KnownObjects) -> EncodedObjects | None:
         """Return the texts that the column stores for the objects, or None if one of them needs the general path."""
         with self._lock:
             entries = self._columns.setdefault(known, _ColumnEntries())
-            if len(self._columns) > limits.OBJECT_CACHE_COLUMNS_MAX:
+            if len(self._columns) > OBJECT_CACHE_COLUMNS_MAX:
                 del self._columns[next(iter(self._columns))]
                 self._count_size()
         if entries.uncached_rows > 0:

@@ -3,20 +3,22 @@
 from __future__ import annotations
 
 import functools
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.functions.kernel_utils import constant_value_of
 
 if TYPE_CHECKING:
     from cratepy.functions.scalar.geo.shape_relations import Planar
 
+#: The constant shapes that stay parsed for the kernel of ``within``.
+SHAPES_CACHED_MAX: Final = 16
 
-@functools.lru_cache(limits.SHAPES_CACHED_MAX)
+
+@functools.lru_cache(SHAPES_CACHED_MAX)
 def _parse_planar(text: str) -> Planar:
     """Parse GeoJSON text into a planar shape."""
     from cratepy.functions.scalar.geo.shape_relations import Planar

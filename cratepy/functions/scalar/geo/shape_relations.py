@@ -19,10 +19,11 @@ from typing import Any, Final
 import numpy
 import shapely
 
-from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.types.shapes import simple_shapes
 
+#: Pairs of edges that may cross in one comparison of shapes: about a second, and far more than two countries need.
+SHAPE_CHECKS_MAX: Final = 300_000
 #: The pairs of edges that one query of the index may return, which bounds its memory.
 _PAIRS_PER_QUERY: Final = 4_000_000
 
@@ -132,11 +133,11 @@ def _collect(parts: Any) -> Any:
 def _check_crossings(left: Planar, right: Planar) -> None:
     """Raise SQLParseError if too many pairs of edges have overlapping bounding boxes, and so may cross."""
     # Every edge meets itself and its two neighbours.
-    remaining = limits.SHAPE_CHECKS_MAX + 3 * min(left.edge_count, right.edge_count)
+    remaining = SHAPE_CHECKS_MAX + 3 * min(left.edge_count, right.edge_count)
     if left.edge_count * right.edge_count <= remaining:
         return
     step = max(_PAIRS_PER_QUERY // left.edge_count, 1)
     for start in range(0, right.edge_count, step):
         remaining -= left.edges.query(right.edges.geometries[start : start + step]).shape[1]
         if remaining < 0:
-            raise SQLParseError(f"Shapes are too large to be compared: more than {limits.SHAPE_CHECKS_MAX} checks")
+            raise SQLParseError(f"Shapes are too large to be compared: more than {SHAPE_CHECKS_MAX} checks")

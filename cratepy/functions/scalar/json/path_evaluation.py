@@ -13,7 +13,6 @@ from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
-from cratepy import limits
 from cratepy.errors import BadRequest, StatementTooComplex
 from cratepy.functions.scalar.json.json_documents import type_of
 from cratepy.functions.scalar.json.path_parser import LAST_LEVEL, PREDICATES, Path, Step
@@ -22,6 +21,10 @@ from cratepy.functions.scalar.numbers.division import divide_numerics
 from cratepy.functions.scalar.text.patterns import contains_match
 from cratepy.functions.scalar.text.regex_translation import translate_pattern
 from cratepy.types.values import EXACT_CONTEXT, truncate_near_bigint
+
+#: The items that a JSON path may visit: so many, and so many more for each character of the document.
+JSON_PATH_STEPS_MIN: Final = 20_000
+JSON_PATH_STEPS_PER_CHARACTER: Final = 16
 
 _COMPARE: Final[dict[str, Callable[[Any, Any], bool]]] = {
     "==": operator.eq, "!=": operator.ne, "<>": operator.ne,
@@ -59,7 +62,7 @@ class Evaluation:
         self._path = path
         self._document = document
         self._variables = variables
-        self._steps_left = limits.JSON_PATH_STEPS_MIN + limits.JSON_PATH_STEPS_PER_CHARACTER * size
+        self._steps_left = JSON_PATH_STEPS_MIN + JSON_PATH_STEPS_PER_CHARACTER * size
 
     def items(self) -> Iterator[Any]:
         """Yield the items of the path. Raises PathMismatch."""

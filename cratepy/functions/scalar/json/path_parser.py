@@ -12,6 +12,9 @@ from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex, UnsupportedFeature
 from cratepy.types.canonical_strings import json_document
 
+#: The longest JSON path.
+JSON_PATH_CHARS_MAX: Final = 8_192
+
 COMPARISONS: Final = frozenset({"==", "!=", "<>", "<", "<=", ">", ">="})
 #: The kinds of steps that are true, false or unknown.
 PREDICATES: Final = COMPARISONS | {"&&", "||", "!", "exists", "is unknown", "starts with", "like_regex"}
@@ -44,8 +47,8 @@ class Path(NamedTuple):
 @functools.lru_cache(limits.TEMPLATES_CACHED_MAX)
 def parse_path(text: str) -> Path:
     """Parse a path. Raise SQLParseError if it is invalid, and StatementTooComplex if it is too long."""
-    if len(text) > limits.JSON_PATH_CHARS_MAX:
-        raise StatementTooComplex(f"A JSON path is longer than the limit of {limits.JSON_PATH_CHARS_MAX} characters")
+    if len(text) > JSON_PATH_CHARS_MAX:
+        raise StatementTooComplex(f"A JSON path is longer than the limit of {JSON_PATH_CHARS_MAX} characters")
     parser = _Parser(text)
     is_strict = parser.take("strict", "lax") == "strict"
     top = parser.parse_disjunction()

@@ -14,7 +14,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from cratepy import limits
 from cratepy.errors import RowDivisionByZero, RowOverflow
 from cratepy.functions.scalar.numbers.decimal_math import raise_to_power
 from cratepy.functions.scalar.numbers.numeric_kernels import checked_arithmetic, float_power
@@ -34,6 +33,9 @@ from cratepy.types.data_types import (
 from cratepy.types.sortable_numbers import WHOLE_DIGITS_MAX, out_of_range
 from cratepy.types.temporal import MICROS, TICKS_PER_DAY, TimeUnit
 from cratepy.types.values import EXACT_CONTEXT, checked_date, checked_integer, decimal_of, float32, numeric_text
+
+#: Digits involved in a multiplication, modulo or power of numerics: about a millisecond of work.
+NUMERIC_WORK_DIGITS_MAX: Final = 16_384
 
 _SAME_TYPE_SIGNATURES: Final = (
     "integer,integer -> integer",
@@ -125,7 +127,7 @@ def _numeric_row(symbol: str) -> Callable[[str, str], str]:
 
     def calculate(left: str, right: str) -> str:
         first, second = decimal_of(left), decimal_of(right)
-        if is_superlinear and len(left) + len(right) > limits.NUMERIC_WORK_DIGITS_MAX:
+        if is_superlinear and len(left) + len(right) > NUMERIC_WORK_DIGITS_MAX:
             first, second = EXACT_CONTEXT.normalize(first), EXACT_CONTEXT.normalize(second)
             # Computing a remainder also computes the digits of the quotient.
             quotient = max(first.adjusted() - second.adjusted(), 0) if symbol == "%" else 0
@@ -137,10 +139,10 @@ def _numeric_row(symbol: str) -> Callable[[str, str], str]:
 
 def check_digit_limit(symbol: str, digits: float) -> None:
     """Raise RowOverflow if a numeric operation would process more digits than the limit allows."""
-    if digits > limits.NUMERIC_WORK_DIGITS_MAX:
+    if digits > NUMERIC_WORK_DIGITS_MAX:
         raise RowOverflow(
             f"numeric {symbol} numeric would work on {int(digits)} digits, "
-            f"more than the limit of {limits.NUMERIC_WORK_DIGITS_MAX}"
+            f"more than the limit of {NUMERIC_WORK_DIGITS_MAX}"
         )
 
 

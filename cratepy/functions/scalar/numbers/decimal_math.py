@@ -11,9 +11,11 @@ from collections.abc import Callable
 from decimal import Decimal
 from typing import Final
 
-from cratepy import limits
 from cratepy.errors import RowOverflow, SQLParseError
 from cratepy.types.values import EXACT_CONTEXT
+
+#: A logarithm or a fractional power uses this many digits of its argument, because its time grows with their cube.
+LOGARITHM_DIGITS_MAX: Final = 160
 
 _DIGITS: Final = 34
 _GUARD_DIGITS: Final = 40
@@ -21,7 +23,7 @@ _WORK: Final = decimal.Context(
     prec=_DIGITS + _GUARD_DIGITS, rounding=decimal.ROUND_HALF_EVEN, Emax=200_000, Emin=-200_000
 )
 _FINAL: Final = decimal.Context(prec=_DIGITS, rounding=decimal.ROUND_HALF_UP, Emax=200_000, Emin=-200_000)
-_ARGUMENT: Final = decimal.Context(prec=limits.LOGARITHM_DIGITS_MAX)
+_ARGUMENT: Final = decimal.Context(prec=LOGARITHM_DIGITS_MAX)
 #: Terms of a series; each adds at least half a digit after argument reduction.
 _TERMS_MAX: Final = 400
 

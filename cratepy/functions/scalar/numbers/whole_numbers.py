@@ -11,7 +11,6 @@ from typing import Any, Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import RowDivisionByZero, RowOverflow
 from cratepy.functions.kernel_utils import PartialResult, null_mask, to_numbers
 from cratepy.functions.scalar.numbers.arithmetic import check_digit_limit
@@ -19,6 +18,8 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.data_types import DataType, TypeKind, decimal_digits
 from cratepy.types.values import EXACT_CONTEXT, checked_integer, decimal_of, numeric_text, truncate_near_bigint
 
+#: The largest number whose factorial a numeric holds.
+FACTORIAL_ARGUMENT_MAX: Final = 32_177
 #: The factors of a factorial that are multiplied as integers, before their product becomes a decimal.
 _FACTORS_PER_STEP: Final = 128
 
@@ -34,8 +35,8 @@ def _divide_truncating(left: str, right: str) -> str:
 def _factorial(number: int) -> str:
     if number < 0:
         raise RowOverflow("factorial of a negative number is undefined")
-    if number > limits.FACTORIAL_ARGUMENT_MAX:
-        raise RowOverflow(f"the argument of factorial exceeds the limit of {limits.FACTORIAL_ARGUMENT_MAX}")
+    if number > FACTORIAL_ARGUMENT_MAX:
+        raise RowOverflow(f"the argument of factorial exceeds the limit of {FACTORIAL_ARGUMENT_MAX}")
     starts = range(1, number + 1, _FACTORS_PER_STEP)
     parts = (Decimal(math.prod(range(start, min(start + _FACTORS_PER_STEP, number + 1)))) for start in starts)
     return numeric_text(functools.reduce(EXACT_CONTEXT.multiply, parts, Decimal(1)))

@@ -26,6 +26,9 @@ from cratepy.resources.work_budget import leave_event_loop
 from cratepy.types.data_types import BOOLEAN, TEXT, DataType
 from cratepy.types.memory_checks import check_result
 
+#: Longer patterns are refused, because compiling one cannot be interrupted.
+LIKE_PATTERN_CHARS_MAX: Final = limits.MIB
+
 _LIKE_TESTS_MAX: Final = 64
 _QUANTIFIED_LIKE: Final = re.compile("op_(?:any|all)_(not_)?(i?like)")
 #: Steps that LIKE may take without a time limit while holding the GIL: about ten milliseconds.
@@ -43,7 +46,7 @@ def compile_like(pattern: str, escape: str, *, ignores_case: bool) -> re.Pattern
         return known
     if len(escape) > 1:
         raise SQLParseError("ESCAPE must be a single character")
-    check_pattern_length("Pattern", pattern, limits.LIKE_PATTERN_CHARS_MAX)
+    check_pattern_length("Pattern", pattern, LIKE_PATTERN_CHARS_MAX)
     check_result("a pattern of LIKE", 0, work_bytes=ITEM_BYTES * len(pattern))
     runs: list[list[str]] = [[]]  # the pieces between % signs
     position = 0
@@ -109,7 +112,7 @@ def expand_quantified_like(call: Call) -> list[Call] | None:
             0 < len(patterns) <= _LIKE_TESTS_MAX
         ):
             if any(
-                pattern is None or pattern.endswith("\\") or len(pattern) > limits.LIKE_PATTERN_CHARS_MAX
+                pattern is None or pattern.endswith("\\") or len(pattern) > LIKE_PATTERN_CHARS_MAX
                 for pattern in patterns
             ):
                 return None

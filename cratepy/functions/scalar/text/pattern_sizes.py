@@ -17,6 +17,13 @@ from regex import _regex_core
 from cratepy import limits
 from cratepy.types.memory_checks import check_result
 
+#: Items of a regular expression when its counted repetitions are written out, as the compiler does: 300 bytes each.
+REGEX_EXPANDED_ITEMS_MAX: Final = 100_000
+#: A longer literal in a regular expression is matched in pieces, because preparing one takes cubic time.
+REGEX_LITERAL_CHARS_MAX: Final = 64
+#: How much of one such literal a text is searched for at once, and how much if the literal only repeats itself.
+REGEX_SEARCHED_CHARS_MAX: Final = 4_096
+REGEX_PERIODIC_CHARS_MAX: Final = 400
 #: The package's type stubs do not describe its parser.
 _PARSER: Final[Any] = _regex_core
 #: The memory that compiling takes for one item of a pattern.
@@ -29,9 +36,9 @@ def _choose_searched_string(literal: Any, reverse: bool) -> tuple[int, Any]:
 
     The tables cost much only if a long end of the string occurs earlier in it too.
     """
-    direction, step = -1 if reverse else 1, limits.REGEX_LITERAL_CHARS_MAX
-    characters = literal.characters[::direction][: limits.REGEX_SEARCHED_CHARS_MAX]
-    text, length_min = "".join(map(chr, characters)), limits.REGEX_PERIODIC_CHARS_MAX
+    direction, step = -1 if reverse else 1, REGEX_LITERAL_CHARS_MAX
+    characters = literal.characters[::direction][:REGEX_SEARCHED_CHARS_MAX]
+    text, length_min = "".join(map(chr, characters)), REGEX_PERIODIC_CHARS_MAX
     if literal.case_flags & regex.IGNORECASE:
         text, length_min = "".join(letter.upper().casefold()[0] for letter in text), length_min // 2
     first_ends = {text[end - step : end]: end for end in range(len(text), step - 1, -1)}
@@ -47,7 +54,7 @@ def _pack_literal_in_pieces(info: Any, characters: list[int], case_flags: int, i
     """
     packed: list[Any] = []
     _pack_literal(info, characters, case_flags, packed)
-    step = limits.REGEX_LITERAL_CHARS_MAX
+    step = REGEX_LITERAL_CHARS_MAX
     for item in packed:
         is_long = isinstance(item, _PARSER.String) and len(item.characters) > step
         if is_long and item.case_flags != _PARSER.FULLIGNORECASE:
@@ -68,7 +75,7 @@ def _split_long_literals() -> None:
     if (original := vars(_PARSER.Sequence).get("_flush_characters")) is None:
         return
     _PARSER.Sequence._flush_characters = staticmethod(_pack_literal_in_pieces)
-    text = "a" * limits.REGEX_LITERAL_CHARS_MAX + "bc"
+    text = "a" * REGEX_LITERAL_CHARS_MAX + "bc"
     with contextlib.suppress(Exception):
         if regex.compile(text, cache_pattern=False).fullmatch(text):
             return
@@ -90,8 +97,8 @@ def compile_bounded(pattern: str, options: int = 0) -> tuple[regex.Pattern[str],
     """
     try:
         items = _count_items(_parse(pattern, options)) if "{" in pattern or "+" in pattern else len(pattern)
-        if items > max(limits.REGEX_EXPANDED_ITEMS_MAX, 2 * len(pattern)):
-            raise regex.error(f"its repetitions expand to more than {limits.REGEX_EXPANDED_ITEMS_MAX} items")
+        if items > max(REGEX_EXPANDED_ITEMS_MAX, 2 * len(pattern)):
+            raise regex.error(f"its repetitions expand to more than {REGEX_EXPANDED_ITEMS_MAX} items")
         check_result("a regular expression", 0, work_bytes=items * ITEM_BYTES)
         return regex.compile(pattern, options, cache_pattern=False), items
     except RecursionError:

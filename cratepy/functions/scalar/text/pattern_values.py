@@ -12,6 +12,8 @@ from typing import Final
 
 from cratepy import limits
 
+#: A regular expression that is a choice of at most this many strings selects rows like an IN list.
+PATTERN_VALUES_MAX: Final = 2_048
 #: Characters that stand for themselves, with or without a backslash.
 _WORD: Final = r"(?>[^\\.^$*+?()\[\]{}|]++|\\[ -/:-@\[-`{-~])*+"
 _CHOICE: Final = rf"{_WORD}(?>\|{_WORD})*+"
@@ -39,7 +41,7 @@ def list_matches(pattern: str, *, is_searched: bool) -> tuple[list[str], bool] |
     choices = [
         _split(group) if group else [_unescape(word)] for group, word in _PART.findall(found[1]) if group or word
     ]
-    if math.prod(map(len, choices)) > limits.PATTERN_VALUES_MAX:
+    if math.prod(map(len, choices)) > PATTERN_VALUES_MAX:
         return None
     return list(map("".join, itertools.product(*choices))), found[2] is not None
 

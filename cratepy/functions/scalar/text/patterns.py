@@ -3,7 +3,7 @@
 The canonical names are ``op_~`` and ``op_~*``, which must match the whole string, as in CrateDB. The NOT form of an
 operator is ``op_not`` applied to it. ``regexp_functions`` declares the functions.
 
-Backtracking can take exponential time. A match therefore has a time limit (``limits.REGEX_S``), releases the GIL if it
+Backtracking can take exponential time. A match therefore has a time limit (``REGEX_S``), releases the GIL if it
 does not finish quickly, and is never evaluated at compile time (``is_costly``).
 
 The behaviour follows CrateDB's RegexpMatchOperator and regexp functions, which use Java's regular expressions. The
@@ -29,6 +29,13 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.size_prediction import check_text_length
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.types.memory_checks import check_result
+
+#: The short replacement strings of ``regexp_replace`` that stay parsed.
+REPLACEMENTS_CACHED_MAX: Final = 512
+#: A long literal may be compared at every position, so a pattern gets that microsecond once more for each so many of
+#: its characters, up to this factor.
+REGEX_CHARS_PER_ALLOWANCE: Final = 128
+REGEX_ALLOWANCES_MAX: Final = 8
 
 _REPLACEMENT_CACHED_CHARS: Final = 1_024
 #: The memory of a match object, and the memory that the matcher keeps for each repetition of a group.
@@ -94,7 +101,7 @@ def match_with_limits(match: Callable[[float, bool], _T], pattern: str, text: st
 
     Raises SQLParseError if it runs out of time or memory.
     """
-    allowances = min(1 + len(pattern) // limits.REGEX_CHARS_PER_ALLOWANCE, limits.REGEX_ALLOWANCES_MAX)
+    allowances = min(1 + len(pattern) // REGEX_CHARS_PER_ALLOWANCE, REGEX_ALLOWANCES_MAX)
     seconds = limits.REGEX_S + limits.REGEX_CHARACTER_S * allowances * len(text)
     if len(text) >= limits.LARGE_VALUE_BYTES and _REPEATED_GROUP.search(pattern):
         check_result("a regular expression", 0, work_bytes=_REPETITION_BYTES * len(text))
@@ -200,7 +207,7 @@ def _parse_replacement(expression: regex.Pattern[str], written: str) -> tuple[st
     return (*parts, written[end:])
 
 
-_short_replacement = functools.lru_cache(limits.REPLACEMENTS_CACHED_MAX)(_parse_replacement)
+_short_replacement = functools.lru_cache(REPLACEMENTS_CACHED_MAX)(_parse_replacement)
 
 
 def regexp_replace(text: str, pattern: str, written: str, flags: str = "", *, start: int = 0, skipped: int = 0) -> str:

@@ -12,6 +12,9 @@ from cratepy.functions.scalar.text.string_kernels import make_pad_kernel, replac
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.resources.work_budget import spend_work
 
+#: Python's ``strip`` compares each character with all that it may remove, so more of them are looked up in a set.
+STRIPPED_CHARACTERS_MAX: Final = 64
+
 _WORD: Final = re.compile(r"[^\W_]+")
 _TRIMMED: Final = " "
 _LOOKUP_NS: Final = 50
@@ -49,7 +52,7 @@ def _translate(text: str, source: str, target: str) -> str:
 
 def _trim(text: str, characters: str = _TRIMMED, mode: str = "BOTH") -> str:
     mode = mode.upper()
-    if len(characters) > limits.STRIPPED_CHARACTERS_MAX:
+    if len(characters) > STRIPPED_CHARACTERS_MAX:
         spend_work(_LOOKUP_NS * (len(text) + len(characters)))
         removed, start, end = set(characters), 0, len(text)
         while mode != "TRAILING" and start < end and text[start] in removed:

@@ -18,8 +18,10 @@ from prompt_toolkit.filters import Condition, has_focus
 from prompt_toolkit.history import History
 from prompt_toolkit.key_binding import KeyBindings, KeyPressEvent
 
-from cratepy import limits
 from cratepy.model.masking import mask_secrets
+
+#: The number of statements in the shell's history.
+SHELL_HISTORY_MAX: Final = 1_000
 
 _KEYWORDS: Final = """
     ALL ALTER ANALYZE AND ARRAY AS ASC BETWEEN BIGINT BOOLEAN BY CASE CAST CLUSTER CLUSTERED COLUMN CONFLICT COPY CREATE
@@ -50,8 +52,8 @@ class StatementHistory(History):
         """
         try:
             lines = self._path.read_bytes().splitlines(keepends=True)
-            if len(lines) > limits.SHELL_HISTORY_MAX:
-                lines = lines[-limits.SHELL_HISTORY_MAX :]
+            if len(lines) > SHELL_HISTORY_MAX:
+                lines = lines[-SHELL_HISTORY_MAX:]
                 self._path.write_bytes(b"".join(lines))
         except OSError:
             return []

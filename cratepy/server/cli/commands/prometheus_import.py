@@ -18,8 +18,8 @@ from urllib.parse import quote, unquote, urlsplit
 import pyarrow as pa
 from google.protobuf.message import DecodeError
 
-from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
+from cratepy.limits import KIB, MIB
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.runtime.clock import Clock
 from cratepy.server.cli.commands.client import RequestFailed
@@ -27,6 +27,14 @@ from cratepy.sql.promql.parser import parse_selector
 from cratepy.telemetry.decoders.compression import decompress
 from cratepy.telemetry.decoders.prometheus.messages import ReadRequest, ReadResponse, WriteRequest
 
+#: ``cratepy import-prometheus`` reads windows of about so many samples, and writes them in requests of this size.
+PROMETHEUS_IMPORT_READ_SAMPLES: Final = 2_000_000
+PROMETHEUS_IMPORT_READ_BYTES_MAX: Final = 1024 * MIB
+PROMETHEUS_IMPORT_WINDOW_MS_MAX: Final = 2 * 3_600_000
+PROMETHEUS_IMPORT_WRITE_BYTES: Final = 512 * KIB
+#: It sends a request so often, with pauses that double from one second.
+PROMETHEUS_IMPORT_ATTEMPTS_MAX: Final = 8
+PROMETHEUS_IMPORT_TIMEOUT_S: Final = 300.0
 #: The operators of matchers, in the order of their numbers in remote read.
 _OPERATORS: Final = ("=", "!=", "=~", "!~")
 _HEADERS: Final = {"Content-Type": "application/x-protobuf", "Content-Encoding": "snappy"}
@@ -44,7 +52,7 @@ class Endpoint:
             parts = urlsplit(url if "://" in url else f"http://{url}")
             kind = {"http": http.client.HTTPConnection, "https": http.client.HTTPSConnection}[parts.scheme]
             address = parts.netloc.rpartition("@")[2]
-            self._connection = kind(address, timeout=limits.PROMETHEUS_IMPORT_TIMEOUT_S)
+            self._connection = kind(address, timeout=PROMETHEUS_IMPORT_TIMEOUT_S)
         except (KeyError, ValueError, http.client.InvalidURL) as error:
             raise RequestFailed("a server needs an address like http://127.0.0.1:9090") from error
         if user is None and parts.username:
@@ -69,7 +77,7 @@ class Endpoint:
                 return text
             answer = f"answers {status}" if status else "does not answer"
             problem = f"{self.url} {answer}: {text[:_MESSAGE_BYTES].decode(errors='replace').strip()!r}"
-            if (attempt := attempt + 1) == limits.PROMETHEUS_IMPORT_ATTEMPTS_MAX or status not in (
+            if (attempt := attempt + 1) == PROMETHEUS_IMPORT_ATTEMPTS_MAX or status not in (
                 0,
                 429,
                 502,
@@ -110,8 +118,8 @@ def import_history(
         if count:
             print(f"{total:,} samples up to {_format_time(until_ms)}", file=sys.stderr)
         # Prometheus builds a reply in memory. An empty time says nothing about the next, so the window grows slowly.
-        fitting_ms = window_ms * limits.PROMETHEUS_IMPORT_READ_SAMPLES // max(count, 1)
-        longest_ms = limits.PROMETHEUS_IMPORT_WINDOW_MS_MAX if count else max(window_ms, 10 * _FIRST_WINDOW_MS)
+        fitting_ms = window_ms * PROMETHEUS_IMPORT_READ_SAMPLES // max(count, 1)
+        longest_ms = PROMETHEUS_IMPORT_WINDOW_MS_MAX if count else max(window_ms, 10 * _FIRST_WINDOW_MS)
         first_ms, window_ms = until_ms + 1, max(1_000, min(fitting_ms, 2 * window_ms, longest_ms))
     if refusals:
         raise RequestFailed(f"{total:,} samples were sent, but some were refused in {refusals:,} of the requests")
@@ -127,7 +135,7 @@ def _read(source: Endpoint, matchers: Sequence[LabelMatcher], first_ms: int, las
     query = {"start_timestamp_ms": first_ms, "end_timestamp_ms": last_ms, "matchers": conditions}
     reply = source.post(ReadRequest(queries=[query]))
     try:
-        message = decompress(reply, "snappy", bytes_max=limits.PROMETHEUS_IMPORT_READ_BYTES_MAX)
+        message = decompress(reply, "snappy", bytes_max=PROMETHEUS_IMPORT_READ_BYTES_MAX)
         (result,) = ReadResponse.FromString(message).results
     except BodyTooLarge:
         raise RequestFailed(f"{source.url} has too many series for one reply. Divide them with --match") from None
@@ -144,7 +152,7 @@ def _split(series: Iterable[Any]) -> Iterator[tuple[Any, int]]:
         if count := len(time_series.samples) + len(time_series.histograms):
             request.timeseries.append(time_series)
             samples, size_bytes = samples + count, size_bytes + time_series.ByteSize()
-        if size_bytes >= limits.PROMETHEUS_IMPORT_WRITE_BYTES:
+        if size_bytes >= PROMETHEUS_IMPORT_WRITE_BYTES:
             yield request, samples
             request, samples, size_bytes = WriteRequest(), 0, 0
     if samples:

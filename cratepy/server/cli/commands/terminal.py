@@ -6,12 +6,14 @@ import itertools
 import sys
 import time
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from tqdm import tqdm
 
-from cratepy import limits
 from cratepy.server.monitoring.logs import escape_unprintable
+
+#: The delay after which the progress of a long operation is shown.
+PROGRESS_AFTER_S: Final = 2.0
 
 
 def print_table(names: Sequence[str], rows: Sequence[Sequence[str]]) -> None:
@@ -44,7 +46,7 @@ class Progress:
     """
 
     def __init__(self) -> None:
-        self._shown_from = time.monotonic() + limits.PROGRESS_AFTER_S
+        self._shown_from = time.monotonic() + PROGRESS_AFTER_S
         self._bar: Any = None
         self._tenths = -1
 

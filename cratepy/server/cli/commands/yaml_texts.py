@@ -14,6 +14,9 @@ import yaml
 from cratepy import limits
 from cratepy.errors import BadRequest
 
+#: The nesting of the values in a rule file.
+RULE_FILE_DEPTH_MAX: Final = 50
+
 _NULLS: Final = ("", "~", "null", "Null", "NULL")
 _TAGS: Final = (None, *(f"tag:yaml.org,2002:{name}" for name in ("str", "int", "float", "bool", "map", "seq")))
 
@@ -41,7 +44,7 @@ class _Builder:
     def build(self, event: Any, depth: int) -> Any:
         """Return the value that starts with an event."""
         size_before = self._size
-        if depth > limits.RULE_FILE_DEPTH_MAX:
+        if depth > RULE_FILE_DEPTH_MAX:
             raise _refuse(event, "the values are nested too deeply")
         if isinstance(event, yaml.AliasEvent):
             if event.anchor not in self._anchors:

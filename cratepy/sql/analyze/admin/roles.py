@@ -67,6 +67,11 @@ from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import TEXT, TIMESTAMPTZ
 from cratepy.types.zoned_casts import convert_in_zone
 
+#: The length of a token's name.
+TOKEN_NAME_CHARS_MAX: Final = 128
+#: The largest ``max_rows_per_second`` and ``max_active_series``.
+USER_QUOTA_MAX: Final = 1_000_000_000
+
 _PERMISSIONS: Final[dict[str, Permission]] = {permission.lower(): permission for permission in PERMISSIONS}
 _JWT_FIELDS: Final = ("iss", "username", "aud")
 #: The options that only another user may set, with their fields in ``UserLimits``.
@@ -196,9 +201,9 @@ def _parse_valid_until(context: Context, text: str) -> int | None:
 def _parse_quota(name: str, value: Any) -> int | None:
     """Return a number of rows or series, or None for NULL and 0, which remove the limit."""
     text = "0" if value is None else str(value)
-    if text.isdecimal() and len(text) <= len(str(limits.USER_QUOTA_MAX)) and int(text) <= limits.USER_QUOTA_MAX:
+    if text.isdecimal() and len(text) <= len(str(USER_QUOTA_MAX)) and int(text) <= USER_QUOTA_MAX:
         return int(text) or None
-    raise SQLParseError(f"{name} has to be a whole number between 1 and {limits.USER_QUOTA_MAX}, or 0 for no limit")
+    raise SQLParseError(f"{name} has to be a whole number between 1 and {USER_QUOTA_MAX}, or 0 for no limit")
 
 
 def _parse_ceiling(name: str, value: Any) -> int | None:
@@ -220,8 +225,8 @@ def _parse_ceiling(name: str, value: Any) -> int | None:
 def _create_token(context: Context, node: statement_tree.CreateTokenNode) -> AnalyzedStatement:
     """Analyze CREATE TOKEN. Its one row holds the secret, which is made when the statement runs."""
     context.require(Capability.AGENT_CREDENTIALS, "Tokens")
-    if not 0 < len(node.name) <= limits.TOKEN_NAME_CHARS_MAX:
-        raise SQLParseError(f"The name of a token has between 1 and {limits.TOKEN_NAME_CHARS_MAX} characters")
+    if not 0 < len(node.name) <= TOKEN_NAME_CHARS_MAX:
+        raise SQLParseError(f"The name of a token has between 1 and {TOKEN_NAME_CHARS_MAX} characters")
     valid_until_ms = None if node.valid_until is None else _parse_valid_until(context, node.valid_until)
     token = NamedToken(name=node.name, created_by=context.session.user, valid_until_ms=valid_until_ms)
     plan = RolePlan(command=CreateToken(user=node.user, token=token))

@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterable
 from typing import Any, Final, assert_never
 
-from cratepy import limits
 from cratepy.errors import InvalidSnapshotName, RepositoryUnknown, SQLParseError
 from cratepy.model.catalog.names import AUDIT_LOG
 from cratepy.model.catalog.retention import parse_age_ms
@@ -21,7 +20,10 @@ from cratepy.sql.analyze.expression.partition_clause import partition_uuid, part
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
 
-_NAME: Final = re.compile(rf"[a-z0-9][a-z0-9_-]{{0,{limits.SNAPSHOT_POLICY_NAME_CHARS_MAX - 1}}}")
+#: The length of a policy's name, which is part of its snapshots' names.
+SNAPSHOT_POLICY_NAME_CHARS_MAX: Final = 64
+
+_NAME: Final = re.compile(rf"[a-z0-9][a-z0-9_-]{{0,{SNAPSHOT_POLICY_NAME_CHARS_MAX - 1}}}")
 #: The length of an option's value.
 _OPTION_CHARS_MAX: Final = 1_000
 
@@ -52,7 +54,7 @@ def _create(context: Context, node: statement_tree.CreateSnapshotPolicyNode) -> 
     """Analyze CREATE SNAPSHOT POLICY. The first snapshot is due at once."""
     if not _NAME.fullmatch(node.name):
         raise InvalidSnapshotName(
-            f"Invalid snapshot policy name [{node.name}], must have 1 to {limits.SNAPSHOT_POLICY_NAME_CHARS_MAX} "
+            f"Invalid snapshot policy name [{node.name}], must have 1 to {SNAPSHOT_POLICY_NAME_CHARS_MAX} "
             "lowercase letters, digits, '_' or '-', and start with a letter or digit"
         )
     if node.repository not in context.catalog.state.repositories:

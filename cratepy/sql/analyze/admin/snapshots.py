@@ -8,7 +8,7 @@ Elasticsearch (``SnapshotsService.validate``).
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import assert_never
+from typing import Final, assert_never
 
 from cratepy import limits
 from cratepy.errors import (
@@ -56,6 +56,9 @@ from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyzed_statements import AnalyzedDirect, AnalyzedStatement
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import BIGINT, OBJECT, TEXT
+
+#: The longest snapshot name. Together with the snapshot's id it must be a valid file name.
+SNAPSHOT_NAME_BYTES_MAX: Final = 128
 
 _Node = (
     statement_tree.CreateRepositoryNode
@@ -281,8 +284,8 @@ def _check_new_name(repository: str, name: str) -> None:
         problem = "must be lowercase"
     elif any(character in '\\/*?"<>|' for character in name):
         problem = 'must not contain the following characters [\\, /, *, ?, ", <, >, |]'
-    elif len(name.encode()) > limits.SNAPSHOT_NAME_BYTES_MAX:
-        problem = f"must not be longer than {limits.SNAPSHOT_NAME_BYTES_MAX} bytes"
+    elif len(name.encode()) > SNAPSHOT_NAME_BYTES_MAX:
+        problem = f"must not be longer than {SNAPSHOT_NAME_BYTES_MAX} bytes"
     if problem is not None:
         raise InvalidSnapshotName(f"[{repository}:{name}] Invalid snapshot name [{name}], {problem}")
 

@@ -7,11 +7,10 @@ state may be newer.
 
 from __future__ import annotations
 
-from typing import assert_never
+from typing import Final, assert_never
 
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.errors import (
     DependentObjects,
     OperationOnInaccessibleRelation,
@@ -70,6 +69,9 @@ from cratepy.sql.analyze.expression.stored_expressions import as_written, to_sto
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyzed_statements import AnalyzedStatement, wrap_plan
 from cratepy.sql.parse import statement_tree
+
+#: Comments are part of the cluster state.
+COMMENT_CHARS_MAX: Final = 8192
 
 _Node = (
     statement_tree.CreateTableNode
@@ -168,8 +170,8 @@ def _wrap_command(command: Command, tag: str) -> tuple[AnalyzedStatement, str]:
 
 def _analyze_comment(context: Context, node: statement_tree.CommentNode) -> Plan:
     """Analyze COMMENT ON a table, view or column. A comment on a view's column only produces a notice."""
-    if len(node.text) > limits.COMMENT_CHARS_MAX:
-        raise SQLParseError(f"A comment has at most {limits.COMMENT_CHARS_MAX} characters, not {len(node.text)}")
+    if len(node.text) > COMMENT_CHARS_MAX:
+        raise SQLParseError(f"A comment has at most {COMMENT_CHARS_MAX} characters, not {len(node.text)}")
     found = context.catalog.relation(node.name, permission="DDL")
     if isinstance(found, ViewDefinition):
         if node.column is not None:

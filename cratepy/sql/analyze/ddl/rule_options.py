@@ -8,7 +8,6 @@ from collections.abc import Collection, Sequence
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.catalog_objects import Receiver
 from cratepy.model.catalog.retention import parse_age_ms
@@ -20,6 +19,10 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.parse import tree
 
+#: The schemas or receivers that one option lists.
+RULE_OPTION_NAMES_MAX: Final = 32
+RULE_INTERVAL_MS_MIN: Final = 1_000
+RULE_DURATION_MS_MAX: Final = 366 * 86_400_000
 #: The fields that the options of each kind of object set.
 GROUP_FIELDS: Final = GroupOptions.__struct_fields__
 ALERT_FIELDS: Final = ("for_ms", "keep_firing_for_ms", "labels", "annotations")
@@ -97,8 +100,8 @@ def _read_value(name: str, value: Any) -> Any:
             raise SQLParseError(f"A key of '{name}' must not be empty or {NAME_LABEL}")
         return {key: _read_text(f"{name}.{key}", value[key]) for key in sorted(value)}
     if name in ("sources", "receivers", "search_path"):
-        if not isinstance(value, list) or len(value) > limits.RULE_OPTION_NAMES_MAX:
-            raise SQLParseError(f"Setting '{name}' must be an array of at most {limits.RULE_OPTION_NAMES_MAX} names")
+        if not isinstance(value, list) or len(value) > RULE_OPTION_NAMES_MAX:
+            raise SQLParseError(f"Setting '{name}' must be an array of at most {RULE_OPTION_NAMES_MAX} names")
         return tuple(dict.fromkeys(_read_text(name, item) for item in value))
     text = _read_text(name, value)
     if name == "enabled":
@@ -124,10 +127,10 @@ def _read_duration_ms(name: str, value: Any) -> int:
     if duration_ms is None:
         with contextlib.suppress(SQLParseError):
             duration_ms = parse_age_ms(name, text)
-    if not text or duration_ms is None or duration_ms > limits.RULE_DURATION_MS_MAX:
+    if not text or duration_ms is None or duration_ms > RULE_DURATION_MS_MAX:
         raise SQLParseError(f"Setting '{name}' must be a duration of at most a year, such as '1m30s' or '5 minutes'")
-    if name == "interval" and duration_ms < limits.RULE_INTERVAL_MS_MIN:
-        raise SQLParseError(f"Setting 'interval' must be at least {limits.RULE_INTERVAL_MS_MIN / 1000:g} s")
+    if name == "interval" and duration_ms < RULE_INTERVAL_MS_MIN:
+        raise SQLParseError(f"Setting 'interval' must be at least {RULE_INTERVAL_MS_MIN / 1000:g} s")
     return duration_ms
 
 

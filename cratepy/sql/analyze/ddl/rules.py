@@ -42,6 +42,10 @@ from cratepy.sql.promql.parser import parse_query
 from cratepy.sql.promql.precedence import list_untrusted
 from cratepy.sql.promql.sources import check_may_read, describe_untrusted
 
+#: The rules and the encoded size of a group. They are in the cluster state.
+GROUP_RULES_MAX: Final = 1_000
+RULE_GROUP_BYTES_MAX: Final = 1 * limits.MIB
+
 _AGGREGATES: Final = ("count", "sum", "avg", "min", "max")
 
 
@@ -73,8 +77,8 @@ def analyze_rule_statement(context: Context, node: RuleStatement) -> Plan:
         made = _adopt(context, _build_group(context, node, blank, group), group)
         if node.dumped_owner not in ("", user):
             made = _restore_owner(context, made, node.dumped_owner, group)
-    if len(msgspec.msgpack.encode(made)) > limits.RULE_GROUP_BYTES_MAX:
-        raise SQLParseError(f"The {made.key} is larger than {limits.RULE_GROUP_BYTES_MAX:,} bytes")
+    if len(msgspec.msgpack.encode(made)) > RULE_GROUP_BYTES_MAX:
+        raise SQLParseError(f"The {made.key} is larger than {RULE_GROUP_BYTES_MAX:,} bytes")
     if node.action == "alter":
         return CommandPlan(command=PutObjects(objects=(made,), if_exists="replace", expected=known))
     if_exists = "replace" if node.or_replace else "skip" if node.is_optional else "fail"
@@ -142,8 +146,8 @@ def _warn_of_shared_receiver(context: Context, receiver: Receiver) -> None:
 
 def _build_group(context: Context, node: RuleStatement, blank: RuleGroup, known: RuleGroup | None) -> RuleGroup:
     """Return the group that CREATE defines. It stays paused if the one that it replaces is."""
-    if len(node.rules) > limits.GROUP_RULES_MAX:
-        raise SQLParseError(f"A group has at most {limits.GROUP_RULES_MAX} rules")
+    if len(node.rules) > GROUP_RULES_MAX:
+        raise SQLParseError(f"A group has at most {GROUP_RULES_MAX} rules")
     of_group, of_alert = _read_changes(context, node)
     options = replace(GroupOptions(enabled=known is None or known.options.enabled), **of_group)
     catalog, session_path = context.catalog, context.catalog.search_path

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import textwrap
+from typing import Final
 
-from cratepy import limits
 from cratepy.errors import SQLParseError, UserFunctionUnknown
+from cratepy.limits import KIB
 from cratepy.model.catalog.catalog_objects import RuleGroup, UserFunction
 from cratepy.model.catalog.names import check_relation_name
 from cratepy.model.catalog.rule_text import CARRIER_PREFIX, name_carrier
@@ -15,6 +16,9 @@ from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.parse.statement_tree import FunctionNode
 from cratepy.types.data_types import DataType
+
+#: The longest source text of a user-defined function.
+FUNCTION_SOURCE_CHARS_MAX: Final = 64 * KIB
 
 
 def analyze_function_ddl(context: Context, node: FunctionNode) -> Command:
@@ -34,8 +38,8 @@ def analyze_function_ddl(context: Context, node: FunctionNode) -> Command:
         raise SQLParseError(f"'{node.language}' is not a valid UDF language: javascript and python are")
     if node.language == "python":
         context.catalog.access.require("PYTHON")
-    if len(node.source) > limits.FUNCTION_SOURCE_CHARS_MAX:
-        raise SQLParseError(f"The source of a function has at most {limits.FUNCTION_SOURCE_CHARS_MAX} characters")
+    if len(node.source) > FUNCTION_SOURCE_CHARS_MAX:
+        raise SQLParseError(f"The source of a function has at most {FUNCTION_SOURCE_CHARS_MAX} characters")
     if node.is_aggregate and not parameters:
         raise SQLParseError("An aggregate needs a parameter")
     function = UserFunction(

@@ -8,10 +8,10 @@ from __future__ import annotations
 import zlib
 from collections import Counter
 from collections.abc import Iterable
+from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.errors import DuplicateObject, SQLParseError, TypeUnknown
 from cratepy.model.catalog.catalog_objects import user_type
 from cratepy.model.catalog.names import check_relation_name
@@ -22,6 +22,10 @@ from cratepy.sql.analyze.expression.storable import check_composite
 from cratepy.sql.parse.statement_tree import AddLabelNode, CreateTypeNode, DropNode
 from cratepy.types.data_types import DataType, Field, NamedType, TypeKind
 from cratepy.types.registry import TYPE_NAMES, type_oid
+
+#: Labels of an enum, and bytes of one (PostgreSQL's): every plan that reads a column carries them.
+ENUM_LABELS_MAX: Final = 1_000
+ENUM_LABEL_BYTES_MAX: Final = 63
 
 
 def create_type(context: Context, node: CreateTypeNode) -> PutObjects:
@@ -85,11 +89,9 @@ def _resolve_type_for_ddl(context: Context, name: tuple[str, ...]) -> DataType:
 
 
 def _build_enum(named: NamedType, labels: tuple[str, ...]) -> DataType:
-    if len(labels) > limits.ENUM_LABELS_MAX or any(
-        len(label.encode()) > limits.ENUM_LABEL_BYTES_MAX for label in labels
-    ):
+    if len(labels) > ENUM_LABELS_MAX or any(len(label.encode()) > ENUM_LABEL_BYTES_MAX for label in labels):
         raise SQLParseError(
-            f"Enum {named.name} may have at most {limits.ENUM_LABELS_MAX} labels of {limits.ENUM_LABEL_BYTES_MAX} bytes"
+            f"Enum {named.name} may have at most {ENUM_LABELS_MAX} labels of {ENUM_LABEL_BYTES_MAX} bytes"
         )
     _check_distinct("enum label", labels)
     return DataType(TypeKind.ENUM, named=replace(named, labels=labels))

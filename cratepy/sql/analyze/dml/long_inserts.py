@@ -33,6 +33,9 @@ from cratepy.types.data_types import BOOLEAN, DATETIME_KINDS, DOUBLE, NUMERIC, T
 from cratepy.types.memory_checks import reserve
 from cratepy.types.values import INTEGER_RANGES
 
+#: The memory that it takes to write one value and one row of a long INSERT, apart from the characters.
+INSERT_VALUE_BYTES: Final = 32
+INSERT_ROW_BYTES: Final = 200
 #: Analyzes a value, given its column's name and type, its syntax and the number of its row.
 AnalyzeValue = Callable[[str, DataType, tree.Node, int], Expression]
 
@@ -64,7 +67,7 @@ def read_long_values(values: LongValues, columns: Sequence[LongColumn]) -> None:
     for chunk in values.chunks:
         start, end, is_simple = chunk
         allow_for_values(end - start)
-        reserve("an INSERT", 0, work_bytes=end - start + limits.INSERT_CHUNK_VALUES * limits.INSERT_ROW_BYTES)
+        reserve("an INSERT", 0, work_bytes=end - start + limits.INSERT_CHUNK_VALUES * INSERT_ROW_BYTES)
         texts = list_values(values.source, chunk)
         for first, column in enumerate(columns):
 
@@ -76,9 +79,7 @@ def read_long_values(values: LongValues, columns: Sequence[LongColumn]) -> None:
             column.extend(texts[first :: values.width], parse, is_simple=is_simple)
         count += len(texts)
     rows = count // values.width
-    reserve(
-        "an INSERT", len(values.source), work_bytes=count * limits.INSERT_VALUE_BYTES + rows * limits.INSERT_ROW_BYTES
-    )
+    reserve("an INSERT", len(values.source), work_bytes=count * INSERT_VALUE_BYTES + rows * INSERT_ROW_BYTES)
 
 
 class LongColumn:

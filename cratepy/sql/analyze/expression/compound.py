@@ -9,9 +9,8 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
-from cratepy import limits
 from cratepy.errors import FunctionUnknown, SQLParseError, StatementTooComplex
 from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InList, Literal
 from cratepy.resources.work_budget import spend_steps
@@ -48,6 +47,9 @@ from cratepy.types.numeric_keys import LONG_NUMBER
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+
+#: The keys, at all levels, that an object constructor may take over from the types of its values.
+CONSTRUCTED_OBJECT_KEYS_MAX: Final = 5_000
 
 
 def analyze_case(a: ExpressionAnalyzer, node: tree.CaseNode) -> Expression:
@@ -188,10 +190,8 @@ def _check_key_count(types: list[DataType]) -> None:
     while types:
         fields = innermost(types.pop()).fields
         count += len(fields)
-        if count > limits.CONSTRUCTED_OBJECT_KEYS_MAX:
-            raise StatementTooComplex(
-                f"The values of an object have more than {limits.CONSTRUCTED_OBJECT_KEYS_MAX} keys"
-            )
+        if count > CONSTRUCTED_OBJECT_KEYS_MAX:
+            raise StatementTooComplex(f"The values of an object have more than {CONSTRUCTED_OBJECT_KEYS_MAX} keys")
         types.extend(field.type for field in fields)
     spend_steps(4 * count)
 

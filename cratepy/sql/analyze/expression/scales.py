@@ -12,7 +12,6 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.model.plan.expressions import (
     BIND,
     BOUND_OPERAND,
@@ -49,6 +48,9 @@ from cratepy.types.parsing import Unparsable, parse_decimal
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.context import Context
+
+#: The digits after the point up to which a computed numeric is filled with zeros when it is written.
+DISPLAY_SCALE_MAX: Final = 1000
 
 _Expression = TypeVar("_Expression", bound=Expression)
 _WHOLE: Final = (0, 0)
@@ -214,7 +216,7 @@ def _constant_scales(context: Context, constant: Literal) -> Scales:
 
 
 def _limit(digits: int, zero_digits: int) -> Scale:
-    return min(max(digits, 0), limits.DISPLAY_SCALE_MAX), min(max(zero_digits, 0), limits.DISPLAY_SCALE_MAX)
+    return min(max(digits, 0), DISPLAY_SCALE_MAX), min(max(zero_digits, 0), DISPLAY_SCALE_MAX)
 
 
 def _merge(context: Context, choices: Sequence[Expression], bound: Sequence[Scales]) -> Scales:

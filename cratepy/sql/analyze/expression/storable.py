@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy import limits
 from cratepy.errors import UnsupportedFeature
 from cratepy.limits import ARRAY_DEPTH_MAX
 from cratepy.types.data_types import (
@@ -20,6 +19,9 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.registry import definition_of
 
+#: Attributes of a composite type, including nested types, and its depth. Each level doubles the quotes in a value.
+COMPOSITE_ATTRIBUTES_MAX: Final = 1_600
+COMPOSITE_DEPTH_MAX: Final = 6
 #: The type in which earlier versions store a computed NUMERIC. They cannot refresh a view that has another.
 EARLIER_NUMERIC: Final = numeric(38, 18)
 
@@ -59,11 +61,11 @@ def check_composite(kind: DataType) -> None:
     attribute type.
     """
     level, count = [kind], 0
-    for _ in range(limits.COMPOSITE_DEPTH_MAX + 1):
+    for _ in range(COMPOSITE_DEPTH_MAX + 1):
         level = [innermost(field.type) for outer in level for field in outer.attributes]
         count += len(level)
-        if count > limits.COMPOSITE_ATTRIBUTES_MAX:
-            raise UnsupportedFeature(f"A composite type has at most {limits.COMPOSITE_ATTRIBUTES_MAX} attributes")
+        if count > COMPOSITE_ATTRIBUTES_MAX:
+            raise UnsupportedFeature(f"A composite type has at most {COMPOSITE_ATTRIBUTES_MAX} attributes")
         for inner in level:
             if (
                 inner.kind in (TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR, TypeKind.OIDVECTOR, TypeKind.RECORD)
@@ -71,4 +73,4 @@ def check_composite(kind: DataType) -> None:
             ):
                 raise UnsupportedFeature(f"An attribute of a composite type cannot be of type `{inner.name}`")
     if level:
-        raise UnsupportedFeature(f"Composite types are nested deeper than {limits.COMPOSITE_DEPTH_MAX} levels")
+        raise UnsupportedFeature(f"Composite types are nested deeper than {COMPOSITE_DEPTH_MAX} levels")

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.functions import registry
 from cratepy.model.catalog.catalog_objects import CatalogObject, user_type
 from cratepy.model.catalog.full_text import subcolumn_path
@@ -48,6 +47,8 @@ from cratepy.sql.parse.tokens import STRING, Cursor, tokenize_statements
 from cratepy.types.data_types import BOOLEAN, DataType
 from cratepy.types.registry import TYPE_NAMES
 
+#: The stored expressions, such as defaults and checks, whose syntax trees are kept.
+STORED_EXPRESSIONS_CACHED_MAX: Final = 4_096
 #: The prefix that turns a stored expression into a statement that can be parsed.
 _SELECT: Final = "SELECT "
 #: A string without quotes in it, in any of its spellings.
@@ -236,7 +237,7 @@ def _closes_last(text: str) -> bool:
     return cursor.start == len(text) - 1
 
 
-@functools.lru_cache(limits.STORED_EXPRESSIONS_CACHED_MAX)
+@functools.lru_cache(STORED_EXPRESSIONS_CACHED_MAX)
 def _parse_expression(text: str) -> tree.Node:
     (statement,) = parse(_SELECT + text)
     query = statement.tree

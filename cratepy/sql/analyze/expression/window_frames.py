@@ -6,7 +6,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.errors import InvalidFrameOffset, InvalidWindow, SQLParseError, TypeMismatch, UnsupportedFeature
 from cratepy.functions.scalar.comparison_keys import SORTED_BY
 from cratepy.model.plan.expressions import (
@@ -40,6 +39,9 @@ from cratepy.types.data_types import (
     TypeKind,
     decimal_digits,
 )
+
+#: The digits after the point by which a RANGE frame with an offset compares numerics that have no precision.
+RANGE_KEY_SCALE: Final = 18
 
 _BOUNDS_IN_ORDER: Final = ("unbounded_preceding", "preceding", "current_row", "following", "unbounded_following")
 #: The keys whose distances are lengths of time, whatever the calendar says.
@@ -97,7 +99,7 @@ def _widen_key(key: Expression) -> Expression:
     """Cast a numeric sort key to the widest decimal, to which the engine can add the offsets of a RANGE frame."""
     if key.type.kind != TypeKind.NUMERIC:
         return key
-    digits, scale = decimal_digits(key.type) or (0, limits.RANGE_KEY_SCALE)
+    digits, scale = decimal_digits(key.type) or (0, RANGE_KEY_SCALE)
     if digits >= NUMERIC_DIGITS_MAX:
         return key
     return Cast(key, DataType(TypeKind.NUMERIC, precision=NUMERIC_DIGITS_MAX, scale=scale), is_implicit=True)

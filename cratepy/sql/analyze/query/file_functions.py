@@ -6,7 +6,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.stored_sql import FILE_FUNCTIONS
@@ -23,6 +22,9 @@ from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.type_names import parse_type
 from cratepy.sql.parse.tokens import END, tokenize_statements
 from cratepy.types.data_types import TEXT, Field, with_millis
+
+#: Rows that a query samples to infer the types of a file, unless it specifies another number.
+FILE_SAMPLE_ROWS: Final = 20_000
 
 _RECORD_OPTIONS: Final = frozenset({"log_records", "message_field", "service"})
 
@@ -110,7 +112,7 @@ def _parse_file_call(context: Context, node: tree.Function) -> FileCall:
                 raise SQLParseError(f"Options of {name} have names, as in delimiter => ';'")
     types = _parse_column_types(context, options.pop("types", {}))
     inferred_types = _parse_column_types(context, options.pop("guessed_types", {}))
-    sample = options.pop("sample_size", -1 if context.stores_rows else limits.FILE_SAMPLE_ROWS)
+    sample = options.pop("sample_size", -1 if context.stores_rows else FILE_SAMPLE_ROWS)
     if type(sample) is not int or (sample < 1 and sample != -1):
         raise SQLParseError(f"sample_size is a number of rows, or -1 for all, not {sample}")
     require_scalars(options)

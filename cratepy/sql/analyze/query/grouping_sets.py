@@ -15,7 +15,6 @@ import itertools
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from cratepy import limits
 from cratepy.errors import GroupingError, SQLParseError, StatementTooComplex
 from cratepy.model.plan.expressions import Branch, Call, Case, Column, Expression, InList, Literal
 from cratepy.model.plan.relations import (
@@ -37,6 +36,9 @@ from cratepy.sql.parse import tree
 from cratepy.sql.plan.distribute.aggregations import SplitAggregates, split_aggregates
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import BOOLEAN, INTEGER, array_of
+
+#: The grouping sets of one GROUP BY, as in PostgreSQL.
+GROUPING_SETS_MAX: Final = 4_096
 
 WrittenSet = tuple[tree.Node, ...]
 #: The bits of a positive integer.
@@ -78,9 +80,9 @@ def _concatenate(sets: Iterable[WrittenSet]) -> WrittenSet:
 
 def _limit_sets(sets: Iterable[WrittenSet]) -> list[WrittenSet]:
     """Collect the sets in a list. Raise StatementTooComplex as soon as there are too many."""
-    found = list(itertools.islice(sets, limits.GROUPING_SETS_MAX + 1))
-    if len(found) > limits.GROUPING_SETS_MAX:
-        raise StatementTooComplex(f"too many grouping sets present (maximum {limits.GROUPING_SETS_MAX})")
+    found = list(itertools.islice(sets, GROUPING_SETS_MAX + 1))
+    if len(found) > GROUPING_SETS_MAX:
+        raise StatementTooComplex(f"too many grouping sets present (maximum {GROUPING_SETS_MAX})")
     return found
 
 

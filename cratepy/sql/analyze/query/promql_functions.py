@@ -13,7 +13,6 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex, UnsupportedFeature
 from cratepy.functions.promql.durations import DURATION_FUNCTION
 from cratepy.model.catalog.cut_keys import WarningText
@@ -65,6 +64,8 @@ if TYPE_CHECKING:
     from cratepy.sql.promql.sample_source import SampleSource
     from cratepy.sql.promql.sources import Precedence
 
+#: The scans of one query: one for each selector and each table that may have its series.
+PROMQL_SCANS_MAX: Final = 512
 #: The declared keys tell this type from that of other objects. A table that is made from it can take any label.
 _LABELS: Final = ("labels", object_of((Field("instance", TEXT), Field("job", TEXT))))
 #: For each function: what it returns, its columns, and the numbers of arguments that it takes before its options.
@@ -172,8 +173,8 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
         wanted.sort(key=lambda scan: scan.is_yielding)
         for source, precedence, selector, bounds, is_exclusive, is_yielding in wanted:
             # A list has one selector, so the number of tables bounds its scans.
-            if not is_listing and len(scans) >= limits.PROMQL_SCANS_MAX:
-                too_many = f"A PromQL query may scan {limits.PROMQL_SCANS_MAX} tables"
+            if not is_listing and len(scans) >= PROMQL_SCANS_MAX:
+                too_many = f"A PromQL query may scan {PROMQL_SCANS_MAX} tables"
                 if not is_yielding:
                     raise StatementTooComplex(too_many)
                 context.notices.append(WarningText(f"{too_many}, so some of '{source.table.schema}' were left out"))

@@ -8,8 +8,8 @@ fractions. PostgreSQL refuses such a query instead.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Final
 
-from cratepy import limits
 from cratepy.errors import InvalidRecursion, RelationUnknown, TypeMismatch, UnsupportedFeature
 from cratepy.model.plan.expressions import Call, Cast, Column, Expression
 from cratepy.model.plan.relations import OutputColumn, RecursiveQuery
@@ -27,6 +27,9 @@ from cratepy.sql.analyze.query.scope import NameTrace, Scope, WithBinding
 from cratepy.sql.analyze.view_binding import walk_syntax
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import CHARACTER_KINDS, DataType, TypeKind, innermost, unbounded
+
+#: How often the step of a recursive query is analyzed with wider types. One column can widen another each time.
+RECURSION_WIDENINGS_MAX: Final = 32
 
 
 def names_itself(item: tree.WithItem, part: tree.QueryBody) -> bool:
@@ -70,7 +73,7 @@ def _analyze_step(
     relation_count, star_count = len(trace.relations), len(trace.stars)
     # The step may produce numbers with more digits than the base has.
     types = [unbounded(column.type) for column in base.columns]
-    for _ in range(limits.RECURSION_WIDENINGS_MAX):
+    for _ in range(RECURSION_WIDENINGS_MAX):
         previous = WithBinding(item, binding.names, binding.parent, reference=tuple(zip(names, types, strict=True)))
         step = analyze_body(context, body, parent=binding.parent, with_names={**binding.names, item.name: previous})
         if len(step.columns) != len(types):

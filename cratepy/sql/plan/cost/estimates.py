@@ -15,7 +15,6 @@ from collections.abc import Iterable, Mapping, Set
 from dataclasses import field, replace
 from typing import Final
 
-from cratepy import limits
 from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.state import TableState
 from cratepy.model.plan.expressions import Literal
@@ -40,6 +39,14 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.statistics import Statistics, no_statistics
 from cratepy.support.records import dataclass
 
+#: A join side estimated below this many rows is broadcast instead of partitioned.
+BROADCAST_ROWS_MAX: Final = 50_000
+#: A table with up to this many rows is read on the handler node if it has shard copies there. A larger one is read on
+#: several nodes.
+NEAR_ROWS_MAX: Final = 100_000
+#: Groups of an input with up to this many rows are merged on the handler node. A larger input may have many groups, so
+#: every node merges some of them.
+GATHERED_ROWS_MAX: Final = 2_000_000
 #: The assumed row count of a system table. Such tables are about as large as the schema or the cluster.
 SYSTEM_TABLE_ROWS: Final = 1_000
 
@@ -108,17 +115,17 @@ class Estimates:
     def is_small(self, relation: Relation) -> bool:
         """Return True if the relation is known to be small enough to broadcast to every node or to gather on one."""
         rows = self.rows(relation)
-        return rows is not None and rows <= limits.BROADCAST_ROWS_MAX
+        return rows is not None and rows <= BROADCAST_ROWS_MAX
 
     def should_spread(self, scan: Scan) -> bool:
         """Return True if the table is, or may be, so large that several nodes read it faster than one."""
         rows = self.table_rows.get(scan.table_uuid)
-        return rows is None or rows > limits.NEAR_ROWS_MAX
+        return rows is None or rows > NEAR_ROWS_MAX
 
     def is_large(self, relation: Relation) -> bool:
         """Return True if the relation is known to have so many rows that one node should not merge all their groups."""
         rows = self.rows(relation)
-        return rows is not None and rows > limits.GATHERED_ROWS_MAX
+        return rows is not None and rows > GATHERED_ROWS_MAX
 
     def _estimate_limit(self, limit: Limit) -> int | None:
         """Estimate the number of rows after a LIMIT, or return None if it is unknown."""

@@ -34,7 +34,7 @@ from cratepy.support.records import dataclass
 
 #: If only the largest groups are needed, raw rows are sent only for groups with up to this many rows on average.
 _RAW_TOP_GROUP_ROWS_MAX: Final = 1.5
-#: ``limits.GATHERED_GROUPS_MAX`` applies to this many senders. With more, it shrinks in proportion.
+#: ``GATHERED_GROUPS_MAX`` applies to this many senders. With more, it shrinks in proportion.
 _GATHERING_NODES: Final = 3
 
 

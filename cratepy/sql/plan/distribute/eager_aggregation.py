@@ -29,7 +29,6 @@ from typing import Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.model.plan.expressions import Aggregate, Cast, Column, Expression
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -49,6 +48,10 @@ from cratepy.sql.plan.distribute.aggregations import pass_through_keys, split_ag
 from cratepy.sql.plan.join_keys import find_equi_join_keys, is_partitionable
 from cratepy.types.data_types import TypeKind
 
+#: Eager aggregation groups the larger side of a join first only if it has at least this many rows.
+EARLY_GROUPING_ROWS_MIN: Final = 20_000
+#: Eager aggregation must also reduce the rows by at least this factor.
+EARLY_GROUPING_FACTOR: Final = 4
 #: The join kinds whose left (right) side may be grouped first: those that keep or drop all rows of a group alike.
 _LEFT_KINDS: Final = frozenset({"inner", "left", "semi", "anti"})
 _RIGHT_KINDS: Final = frozenset({"inner", "right"})
@@ -86,7 +89,7 @@ def _group_before_join(
     # Rows that the join would drop would not have been grouped at all.
     rows = min(estimate_cardinality(side, estimates) or 0, estimate_cardinality(join, estimates) or 0)
     groups = _max_groups({key.id for key in keys}, side, bounds, estimates)
-    if rows < limits.EARLY_GROUPING_ROWS_MIN or groups * limits.EARLY_GROUPING_FACTOR > rows:
+    if rows < EARLY_GROUPING_ROWS_MIN or groups * EARLY_GROUPING_FACTOR > rows:
         return None
     parts = split_aggregates(aggregation.aggregates, new_id) if all(_may_group(key) for key in keys) else None
     if parts is None:

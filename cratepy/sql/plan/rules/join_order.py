@@ -16,8 +16,8 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Sequence
 from itertools import islice
+from typing import Final
 
-from cratepy import limits
 from cratepy.model.plan.expressions import Call, Expression, conjuncts
 from cratepy.model.plan.relations import Join, Project, Relation, children, output_columns, with_children
 from cratepy.model.plan.walk import column_ids, is_pass_through, output_ids, with_output
@@ -32,6 +32,11 @@ from cratepy.sql.plan.cost.cardinality import (
 from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.support.records import dataclass
+
+#: Joins are reordered only if the estimated cost falls by at least this factor.
+JOIN_ORDER_GAIN_MIN: Final = 1.5
+#: Candidate pairs for the next join, which keeps planning time linear in the number of joins.
+JOIN_CANDIDATES_MAX: Final = 100
 
 Members = frozenset[int]
 
@@ -83,7 +88,7 @@ def order_joins(relation: Relation, estimates: Estimates = UNKNOWN) -> Relation:
     after = _order_greedily(subtrees, conditions)
     # The members have to be read in any order, and that is the cheaper part of the work.
     reading = 0 if estimates is UNKNOWN else 0.9 * sum(sizes)
-    if after.products < before.products or (after.work - reading) * limits.JOIN_ORDER_GAIN_MIN <= before.work - reading:
+    if after.products < before.products or (after.work - reading) * JOIN_ORDER_GAIN_MIN <= before.work - reading:
         return with_output(after.relation, output_columns(relation))
     return written
 
@@ -212,7 +217,7 @@ def _choose_next_pair(subtrees: Sequence[_JoinTree], conditions: Sequence[_Condi
             is_equal or _equates(condition, subtrees[pair[0]], subtrees[pair[1]]),
             selectivity * condition.selectivity,
         )
-        if len(links) == limits.JOIN_CANDIDATES_MAX:
+        if len(links) == JOIN_CANDIDATES_MAX:
             break
 
     def rank(pair: tuple[int, int]) -> tuple[bool, float, tuple[int, int]]:

@@ -9,12 +9,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import orjson
 
-from cratepy import limits
+from cratepy.limits import KIB
 from cratepy.types import lazy_compute as pc
 from cratepy.types.string_arrays import string_offsets
 
 if TYPE_CHECKING:
     import pyarrow as pa
+
+#: A shorter reply is not compressed.
+PROMQL_API_GZIP_BYTES_MIN: Final = KIB
 
 TRUNCATED: Final = "results truncated due to limit"
 #: An annotation with this beginning is not a warning.
@@ -95,7 +98,7 @@ def print_seconds(time_ms: int) -> int | float:
 
 def compress(body: bytes, accept_encoding: str) -> tuple[bytes, str]:
     """Return the body in the encoding that suits it and the client, and the header lines that say so."""
-    if len(body) < limits.PROMQL_API_GZIP_BYTES_MIN or not _GZIP.search(accept_encoding):
+    if len(body) < PROMQL_API_GZIP_BYTES_MIN or not _GZIP.search(accept_encoding):
         return body, ""
     return zlib.compress(body, 1, wbits=31), "content-encoding: gzip\r\nvary: accept-encoding\r\n"
 

@@ -7,6 +7,7 @@ the JSON texts of its native histograms. Python's loops run once for each series
 from __future__ import annotations
 
 from itertools import pairwise
+from typing import Final
 
 import numpy as np
 import orjson
@@ -16,6 +17,9 @@ from cratepy import limits
 from cratepy.protocols.promql.numbers import make_points_format, print_values
 from cratepy.telemetry.api.formats.replies import print_seconds
 from cratepy.types.fixed_width import view_numbers
+
+#: The points that are printed at once on a thread.
+PROMQL_API_SLICE_POINTS: Final = 50_000
 
 
 def count_points(batch: pa.RecordBatch) -> np.ndarray:
@@ -28,7 +32,7 @@ def count_points(batch: pa.RecordBatch) -> np.ndarray:
 
 def slice_series(batch: pa.RecordBatch) -> list[pa.RecordBatch]:
     """Cut a batch into parts that take a few milliseconds to print."""
-    numbers = np.cumsum(count_points(batch)) // limits.PROMQL_API_SLICE_POINTS
+    numbers = np.cumsum(count_points(batch)) // PROMQL_API_SLICE_POINTS
     bounds = [*np.flatnonzero(np.diff(numbers, prepend=-1)).tolist(), batch.num_rows]
     return [batch.slice(start, end - start) for start, end in pairwise(bounds)]
 

@@ -18,6 +18,9 @@ from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.telemetry.decoders.row_sizes import sum_stored_bytes
 
+#: The rows and the messages of one Arrow stream.
+INGEST_STREAM_ROWS_MAX: Final = 10_000_000
+INGEST_STREAM_MESSAGES_MAX: Final = 10_000
 #: The slots of fields in the FlatBuffers tables Message, DictionaryBatch and RecordBatch.
 _HEADER: Final = 2
 _DICTIONARY_DATA, _IS_DELTA = 1, 2
@@ -41,8 +44,8 @@ def read_stream(body: bytes, *, bytes_max: int, allowance: Allowance | None = No
         names = schema.names
         for batch in batches:
             batch.validate(full=True)
-        if (count := sum(batch.num_rows for batch in batches)) > limits.INGEST_STREAM_ROWS_MAX:
-            raise _too_large(f"{limits.INGEST_STREAM_ROWS_MAX:,} rows")
+        if (count := sum(batch.num_rows for batch in batches)) > INGEST_STREAM_ROWS_MAX:
+            raise _too_large(f"{INGEST_STREAM_ROWS_MAX:,} rows")
         if not batches:
             batches = [pa.record_batch([pa.nulls(0, field.type) for field in schema], schema=schema)]
         allowance.take(_POSITION_BYTES * count + (size_bytes if len(batches) > 1 else 0))
@@ -167,8 +170,8 @@ def _check_sizes(body: bytes, bytes_max: int, allowance: Allowance) -> int:
     """
     values = size = dictionary_size = 0.0
     for number, message in enumerate(pa.ipc.MessageReader.open_stream(body)):
-        if number >= limits.INGEST_STREAM_MESSAGES_MAX:
-            raise _too_large(f"{limits.INGEST_STREAM_MESSAGES_MAX:,} batches")
+        if number >= INGEST_STREAM_MESSAGES_MAX:
+            raise _too_large(f"{INGEST_STREAM_MESSAGES_MAX:,} batches")
         if message.type == "schema":
             _take_schema_bytes(message.metadata.to_pybytes(), allowance)
         if message.type not in ("record batch", "dictionary"):

@@ -46,6 +46,15 @@ from cratepy.telemetry.decoders.series_cache import NO_CACHE, KnownSeries
 from cratepy.types.fixed_width import from_numpy
 from cratepy.types.memory_checks import share_of_memory
 
+#: The columns of all tables of one request.
+INGEST_COLUMNS_MAX: Final = 20_000
+#: The node's memory is divided by this for the lines times the tags that become columns of a declared table.
+INGEST_TAG_CELLS_MEMORY_FRACTION: Final = 64
+#: The batches into which the lines of one measurement are split if they disagree about the types of fields.
+INGEST_TYPE_VARIANTS_MAX: Final = 16
+#: The parts into which a batch for a declared table is split if its lines use one name for a tag, a field or the time.
+INGEST_NAME_VARIANTS_MAX: Final = 256
+
 _TIME, _TAGS, _SERIES, _NANOS = OWN_COLUMNS = ("time", "tags", "series_id", "time_nanos")
 TEMPLATE: Final = TableTemplate(
     columns=f'"{_TIME}" TIMESTAMPTZ(6), {_TAGS} OBJECT(DYNAMIC), {_SERIES} BIGINT, {_NANOS} SMALLINT',
@@ -108,7 +117,7 @@ def decode_lines(
     # A line with a malformed key gets some other series here, which does no harm because it is refused.
     line_series = (is_identified.cumsum() - 1)[line_keys]
     measurements = pa.array(series.metrics, pa.string()).dictionary_encode()
-    groups = measurements.indices.to_numpy()[line_series].astype(np.int64) * limits.INGEST_TYPE_VARIANTS_MAX
+    groups = measurements.indices.to_numpy()[line_series].astype(np.int64) * INGEST_TYPE_VARIANTS_MAX
     conflicting = _separate_types(points, groups, series.ids[line_series], is_good)
     refuse(conflicting, "field type conflict with other fields of the request")
     batches, escape = [], ESCAPE_IN_QUESTDB if is_questdb else ESCAPE_IN_NAME
@@ -206,7 +215,7 @@ def _separate_types(points: Points, groups: np.ndarray, series_ids: np.ndarray, 
     for line in np.flatnonzero(is_good & np.isin(groups, groups[lines[is_mixed]])).tolist():
         first, line_types = int(groups[line]), wanted.get(line, set())
         point = first, int(series_ids[line]), int(points.times[line])
-        candidates = range(latest.get(point, first), first + limits.INGEST_TYPE_VARIANTS_MAX)
+        candidates = range(latest.get(point, first), first + INGEST_TYPE_VARIANTS_MAX)
         fitting = (at for at in candidates if all(types.get((at, key), kind) == kind for key, kind in line_types))
         group = next(fitting, None)
         if group is None or len(dict(line_types)) < len(line_types):
@@ -256,8 +265,8 @@ def _group_by(keys: np.ndarray, items: np.ndarray) -> list[np.ndarray]:
 def _number_distinct(keys: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return the distinct keys by first occurrence, and each key's index there. Raises BodyTooLarge for too many."""
     encoded = pa.array(keys).dictionary_encode()
-    if len(encoded.dictionary) > limits.INGEST_COLUMNS_MAX:
-        raise BodyTooLarge(f"The lines have more than {limits.INGEST_COLUMNS_MAX:,} different fields in all")
+    if len(encoded.dictionary) > INGEST_COLUMNS_MAX:
+        raise BodyTooLarge(f"The lines have more than {INGEST_COLUMNS_MAX:,} different fields in all")
     return encoded.dictionary.to_numpy(), encoded.indices.to_numpy().astype(np.intp)
 
 
@@ -330,7 +339,7 @@ def _separate_usages(rows: pa.RecordBatch, usages: Iterable[Hashable]) -> list[n
     points = zip(*(key.to_pylist() for key in keys), strict=True)
     for row, (usage, point) in enumerate(zip(usages, points, strict=True)):
         if newest.get(usage, -1) < latest.get(point, 0):
-            if len(groups) == limits.INGEST_NAME_VARIANTS_MAX:
+            if len(groups) == INGEST_NAME_VARIANTS_MAX:
                 raise BodyTooLarge("The lines mix too many tags and fields of the same name. Send smaller batches.")
             newest[usage] = len(groups)
             groups.append([])
@@ -362,8 +371,8 @@ def _place_time_and_tags(rows: pa.RecordBatch, table: TableDefinition) -> pa.Rec
     series = _decode_tags(tags)
     names = {key: column_name(key) for key in dict.fromkeys(key for tag_set in series for key in tag_set)}
     wanted = {key: name for key, name in names.items() if name in declared or not has_tags}
-    cells_max = share_of_memory(limits.INGEST_TAG_CELLS_MEMORY_FRACTION, limits.INGEST_CELLS_MAX)
-    if len(wanted) > limits.INGEST_COLUMNS_MAX or len(wanted) * rows.num_rows > cells_max:
+    cells_max = share_of_memory(INGEST_TAG_CELLS_MEMORY_FRACTION, limits.INGEST_CELLS_MAX)
+    if len(wanted) > INGEST_COLUMNS_MAX or len(wanted) * rows.num_rows > cells_max:
         raise BodyTooLarge("The lines have too many different tags. Send smaller batches.")
     if taken := set(wanted.values()).intersection(rows.schema.names):
         return BadRequest(f'Table {table.name} has no column {_TAGS}, and "{min(taken)}" is not only a tag')

@@ -34,6 +34,9 @@ from cratepy.telemetry.decoders.line_protocol.parser import GUESS_BOUNDS, GUESSE
 from cratepy.telemetry.decoders.line_protocol.series_keys import choose_key_reader
 from cratepy.telemetry.decoders.series_cache import KnownSeries
 
+#: The lines, and the tags and fields, of a body that is decoded on the event loop.
+INGEST_FEW_LINES_MAX: Final = 100
+INGEST_FEW_VALUES_MAX: Final = 1_000
 #: The Arrow type of the values of a field, by their Python type.
 _ARROW_TYPES: Final[dict[type, pa.DataType]] = {
     float: pa.float64(),
@@ -107,7 +110,7 @@ def decode_few_lines(
 ) -> tuple[list[TupleBatch], Outcome] | None:
     """Return a batch for each measurement and an empty outcome, or None if the body is not small and ordinary."""
     texts = body.split(b"\n")
-    if len(texts) > limits.INGEST_FEW_LINES_MAX or body.count(b"=") > limits.INGEST_FEW_VALUES_MAX or not is_utf8(body):
+    if len(texts) > INGEST_FEW_LINES_MAX or body.count(b"=") > INGEST_FEW_VALUES_MAX or not is_utf8(body):
         return None
     keys, lines = [], list[_Line]()
     for number, text in enumerate(texts, 1):

@@ -28,6 +28,9 @@ from cratepy.errors import BodyTooLarge
 from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 
+#: The separators of one kind in a request, each of which takes about 100 bytes.
+INGEST_SEPARATORS_MAX: Final = 4_000_000
+
 _NEWLINE, _SPACE, _COMMA, _EQUALS, _QUOTE, _BACKSLASH, _HASH = b'\n ,="\\#'
 _IS_BLANK: Final = np.isin(np.arange(256), list(b" \t\r"))
 _AFTER_STRING: Final = list(b", \t\r\n")
@@ -151,7 +154,7 @@ class _Text:
         self.spaces = self._drop_escaped(controls[found == _SPACE])
         if len(self.newlines) > limits.INGEST_LINES_MAX + 2:
             raise BodyTooLarge(f"The body has more than {limits.INGEST_LINES_MAX:,} lines. Send smaller batches.")
-        if len(body) > limits.INGEST_SEPARATORS_MAX:  # The separators of tags count too, though they are found later.
+        if len(body) > INGEST_SEPARATORS_MAX:  # The separators of tags count too, though they are found later.
             _check_count(data == _COMMA)
             _check_count(data == _EQUALS)
 
@@ -236,7 +239,7 @@ def _positions(is_found: np.ndarray) -> np.ndarray:
 
 def _check_count(is_found: np.ndarray) -> None:
     """Raise BodyTooLarge if a mask of separators has too many."""
-    if len(is_found) > limits.INGEST_SEPARATORS_MAX and np.count_nonzero(is_found) > limits.INGEST_SEPARATORS_MAX:
+    if len(is_found) > INGEST_SEPARATORS_MAX and np.count_nonzero(is_found) > INGEST_SEPARATORS_MAX:
         raise BodyTooLarge("The body has too many fields, tags or words. Send smaller batches.")
 
 

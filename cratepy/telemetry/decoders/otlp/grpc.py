@@ -15,10 +15,13 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.errors import BadRequest, UnsupportedFeature
+from cratepy.limits import KIB
 from cratepy.protocols.http.requests import Request
 from cratepy.telemetry.decoders.protobuf.encoding import encode_bytes_field, encode_integer_field
+
+#: The error message of a gRPC call. Clients refuse more than 8 KiB of headers, and escaping triples a byte.
+GRPC_STATUS_BYTES_MAX: Final = KIB
 
 CONTENT_TYPE: Final = "application/grpc"
 PREFIX_BYTES: Final = 5
@@ -108,7 +111,7 @@ def encode_message(message: bytes) -> bytes:
 def encode_status_headers(code: Code, message: str = "", *, retry_after_s: int | None = None) -> str:
     """Return the header lines that tell the outcome of a call. ``retry_after_s`` is sent as a ``RetryInfo``."""
     lines = f"grpc-status: {code.value}\r\n"
-    text = message.encode(errors="replace")[: limits.GRPC_STATUS_BYTES_MAX].decode(errors="ignore").strip()
+    text = message.encode(errors="replace")[:GRPC_STATUS_BYTES_MAX].decode(errors="ignore").strip()
     if text:
         lines += f"grpc-message: {quote(text, safe=_UNESCAPED)}\r\n"
     if retry_after_s is not None:

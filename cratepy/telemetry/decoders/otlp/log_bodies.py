@@ -11,13 +11,15 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.protocols.log_reader.context import ReadContext
 from cratepy.protocols.log_reader.records import ReadRecords, read_records
 from cratepy.support.decoders import make_json_decoder
 from cratepy.telemetry.decoders.fixed_tables import JSON_FACTOR, Row, encode_json
 from cratepy.telemetry.decoders.otlp.tables import LOGS
 from cratepy.types import lazy_compute as pc
+
+#: The records of OTLP whose bodies are read together.
+LOG_BODY_CHUNK_RECORDS: Final = 256
 
 _SEVERITY_COLUMNS: Final = ("severity_text", "severity_number")
 _split_object: Final = make_json_decoder(dict[str, msgspec.Raw]).decode
@@ -36,7 +38,7 @@ class UnreadRows:
         if row["body"] and self._context.reads_bodies:
             self._rows.append(row)
             self._times_ns.append(time_ns or None)
-            if len(self._rows) == limits.LOG_BODY_CHUNK_RECORDS:
+            if len(self._rows) == LOG_BODY_CHUNK_RECORDS:
                 self.complete()
 
     def complete(self) -> None:
@@ -70,8 +72,8 @@ def add_severities(rows: pa.RecordBatch, times_ns: np.ndarray, context: ReadCont
     for column in given:
         is_unread &= column.is_null().to_numpy(zero_copy_only=False)
     indexes, found = np.flatnonzero(is_unread), (list[Any](), list[Any]())
-    for start in range(0, len(indexes), limits.LOG_BODY_CHUNK_RECORDS):
-        chunk = indexes[start : start + limits.LOG_BODY_CHUNK_RECORDS]
+    for start in range(0, len(indexes), LOG_BODY_CHUNK_RECORDS):
+        chunk = indexes[start : start + LOG_BODY_CHUNK_RECORDS]
         sent_ns = [time_ns or None for time_ns in times_ns[chunk].tolist()]
         read = _read_bodies(rows["body"].take(chunk).to_pylist(), sent_ns, context)
         if read.body_fields or read.times_ns != sent_ns:

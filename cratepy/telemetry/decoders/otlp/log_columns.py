@@ -29,6 +29,8 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, view_numbers
 from cratepy.types.string_arrays import string_offsets, take_strings, view_strings
 
+#: The smallest OTLP request whose log records are decoded as arrays.
+INGEST_COLUMNAR_LOGS_BYTES_MIN: Final = 64 * limits.KIB
 #: The tags of a request's resources, and those of the fields of both a group for a resource and one for a scope.
 _RESOURCES, _HEAD, _CHILDREN, _SCHEMA_URL = 0x0A, 0x0A, 0x12, 0x1A
 #: The tags of the fields of a log record.
@@ -100,7 +102,7 @@ def decode_log_columns(
 
     Raises TooManyRequests if other requests have the memory for it.
     """
-    if len(body) < limits.INGEST_COLUMNAR_LOGS_BYTES_MIN:
+    if len(body) < INGEST_COLUMNAR_LOGS_BYTES_MIN:
         return None
     used_bytes = allowance.used_bytes
     try:

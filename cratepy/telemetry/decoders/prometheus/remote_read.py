@@ -30,6 +30,11 @@ from cratepy.telemetry.decoders.protobuf.encoding import encode_bytes_field
 from cratepy.telemetry.decoders.protobuf.message_reader import MessageReader, check_kind
 from cratepy.types.memory_checks import promise_memory, reserve
 
+#: The matchers of a request, each of which may take a statement.
+REMOTE_READ_MATCHERS_MAX: Final = 256
+#: The series of a response and the bytes of their labels. The response is one message, which is built in memory.
+REMOTE_READ_SERIES_MAX: Final = 200_000
+REMOTE_READ_LABEL_BYTES_MAX: Final = 64 * limits.MIB
 #: The operator for each type of matcher.
 _OPERATORS: Final = ("=", "!=", "=~", "!~")
 #: The response type that is one message with all samples. The only other type streams compressed chunks.
@@ -67,8 +72,8 @@ def decode_read_request(body: bytes, allowance: Allowance | None = None) -> list
         raise BadRequest(f"The body is not a remote read. A remote write goes to /api/v1/write. {error}") from None
     if _SAMPLES_RESPONSE not in (request.accepted_response_types or [_SAMPLES_RESPONSE]):
         raise BadRequest("The only supported response type is SAMPLES")
-    if sum(len(query.matchers) or 1 for query in request.queries) > limits.REMOTE_READ_MATCHERS_MAX:
-        raise BadRequest(f"A request may have {limits.REMOTE_READ_MATCHERS_MAX} matchers")
+    if sum(len(query.matchers) or 1 for query in request.queries) > REMOTE_READ_MATCHERS_MAX:
+        raise BadRequest(f"A request may have {REMOTE_READ_MATCHERS_MAX} matchers")
     return [
         Query(
             start_ms=min(max(query.start_timestamp_ms, TIME_MS_MIN), TIME_MS_MAX + 1),
@@ -170,8 +175,8 @@ class ResponseBuilder:
         if number is None:
             self._series_count += 1
             self._label_bytes += len(metric) + len(text)
-            _check_limit(self._series_count, limits.REMOTE_READ_SERIES_MAX, "series")
-            _check_limit(self._label_bytes, limits.REMOTE_READ_LABEL_BYTES_MAX, "bytes of labels")
+            _check_limit(self._series_count, REMOTE_READ_SERIES_MAX, "series")
+            _check_limit(self._label_bytes, REMOTE_READ_LABEL_BYTES_MAX, "bytes of labels")
             self._allowance.take(
                 _SERIES_BYTES + _LABEL_BYTES * text.count('":') + _TEXT_FACTOR * (len(metric) + len(text))
             )

@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
-from cratepy import limits
+from cratepy.limits import KIB, MIB
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.series import IdentifiedKeys, SeriesBatch, concatenate_series, take_items
 from cratepy.support.records import dataclass
@@ -36,6 +36,11 @@ from cratepy.telemetry.decoders.protobuf.arrays import Fields, WireBytes, decode
 from cratepy.telemetry.decoders.protobuf.message_reader import Unparsed
 from cratepy.telemetry.decoders.series_cache import KnownSeries
 
+#: The encoded labels of a series whose identity is cached.
+INGEST_SERIES_KEY_BYTES_MAX: Final = 8 * KIB
+#: The smallest remote write whose series are decoded as arrays, and the bytes of it that are decoded at once.
+INGEST_SERIES_ARRAYS_BYTES_MIN: Final = 8 * KIB
+INGEST_SERIES_CHUNK_BYTES: Final = 2 * MIB
 #: The tags of the fields of a request, of a series, of a sample and of the metadata of version 2.0.
 _SERIES_1, _METADATA_1, _SYMBOL, _SERIES_2 = 0x0A, 0x1A, 0x22, 0x2A
 _SAMPLE, _METADATA_2, _CREATED = 0x12, 0x2A, 0x30
@@ -98,7 +103,7 @@ class SeriesReader:
         self._allowance = allowance
         self._cache = cache
         self._chunk_bytes = min(
-            limits.INGEST_SERIES_CHUNK_BYTES, allowance.bytes_max // _CHUNK_MEMORY_FRACTION // _CHUNK_FACTOR
+            INGEST_SERIES_CHUNK_BYTES, allowance.bytes_max // _CHUNK_MEMORY_FRACTION // _CHUNK_FACTOR
         )
         if version == 1:
             is_part = (fields.tags == _SERIES_1) | (fields.tags == _METADATA_1)
@@ -242,7 +247,7 @@ class SeriesReader:
         np.minimum.at(key_starts, fields.owners[later], fields.starts[later])
         np.maximum.at(key_ends, fields.owners[later], fields.ends[later])
         sizes = key_ends - key_starts
-        is_usual &= (sizes > 0) & (sizes <= limits.INGEST_SERIES_KEY_BYTES_MAX)
+        is_usual &= (sizes > 0) & (sizes <= INGEST_SERIES_KEY_BYTES_MAX)
         keys = self._wire.list_bytes(key_starts[is_usual], key_ends[is_usual])
         return _Keys(self._cache.identify(keys, identify_labels), int(sizes[is_usual].sum()))
 
@@ -255,10 +260,10 @@ class SeriesReader:
         labels = fields.select(np.flatnonzero(is_labels & is_usual[fields.owners]))
         references, counts = self._wire.read_packed(self._wire.find_contents(labels.starts), labels.ends)
         # A reference to no symbol counts as one that is too long.
-        sizes: np.ndarray = np.append(self._symbol_ends - self._symbol_starts, limits.INGEST_SERIES_KEY_BYTES_MAX + 1)
+        sizes: np.ndarray = np.append(self._symbol_ends - self._symbol_starts, INGEST_SERIES_KEY_BYTES_MAX + 1)
         totals = np.concatenate(([0], np.cumsum(sizes[np.minimum(references, len(sizes) - 1)])))
         key_bytes = np.diff(totals[np.cumsum(counts)], prepend=0)
-        is_kept = (key_bytes > 0) & (key_bytes <= limits.INGEST_SERIES_KEY_BYTES_MAX) & (counts % 2 == 0)
+        is_kept = (key_bytes > 0) & (key_bytes <= INGEST_SERIES_KEY_BYTES_MAX) & (counts % 2 == 0)
         is_usual[labels.owners[~is_kept]] = False
         size_bytes = int(key_bytes[is_kept].sum())
         count_expanded(size_bytes)
@@ -313,7 +318,7 @@ _REQUESTS: Final = {1: WriteRequest, 2: WriteRequestV2}
 
 def open_series_reader(body: bytes, *, version: int, allowance: Allowance, cache: KnownSeries) -> SeriesReader | None:
     """Return a reader for a request, or None if it is too small to gain from one or is unusual as a whole."""
-    if len(body) < limits.INGEST_SERIES_ARRAYS_BYTES_MIN:
+    if len(body) < INGEST_SERIES_ARRAYS_BYTES_MIN:
         return None
     allowance.take(2 * len(body))
     wire = WireBytes(body)

@@ -34,6 +34,8 @@ from cratepy.telemetry.decoders.protobuf.wire import (
     walk_fields,
 )
 
+#: The records of a request that are refused alone for their memory. Finding that out can take a second for each.
+INGEST_OVERSIZED_RECORDS_MAX: Final = 3
 #: The most memory that one byte of a chunk takes while it is parsed and converted.
 _CHUNK_FACTOR: Final = 192
 #: What remains of a byte of the body until the batches are built: its strings in Python and in Arrow.
@@ -105,10 +107,7 @@ class MessageReader:
             raise MalformedRecord(_describe_damage(part, error)) from None
         except BodyTooLarge:
             self._oversized_count += 1
-            if (
-                self._oversized_count > limits.INGEST_OVERSIZED_RECORDS_MAX
-                or used_bytes > 0.75 * self._allowance.bytes_max
-            ):
+            if self._oversized_count > INGEST_OVERSIZED_RECORDS_MAX or used_bytes > 0.75 * self._allowance.bytes_max:
                 raise
             self._allowance.used_bytes, self._scratch_bytes = used_bytes, scratch_bytes
             raise OversizedRecord(too_large_for_memory(self._allowance.bytes_max, "The record").message) from None

@@ -13,10 +13,12 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError
 from google.protobuf.unknown_fields import UnknownFieldSet
 
-from cratepy import limits
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.invalid_text import repair_utf8
 from cratepy.telemetry.decoders.protobuf.encoding import encode_bytes_field
+
+#: The protobuf library does not parse messages that are nested more deeply either.
+PROTOBUF_DEPTH_MAX: Final = 100
 
 LENGTH_DELIMITED: Final = 2
 _FIXED_BYTES: Final = {1: 8, 5: 4}
@@ -85,8 +87,8 @@ def predict_bytes(data: memoryview, descriptor: Any, allowance: Allowance) -> in
 
 def repair_strings(data: memoryview, descriptor: Any, allowance: Allowance, depth: int = 0) -> bytes:
     """Return a message whose strings are UTF-8. Raises DecodeError."""
-    if depth > limits.PROTOBUF_DEPTH_MAX:
-        raise DecodeError(f"its values are nested more than {limits.PROTOBUF_DEPTH_MAX} messages deep")
+    if depth > PROTOBUF_DEPTH_MAX:
+        raise DecodeError(f"its values are nested more than {PROTOBUF_DEPTH_MAX} messages deep")
     repaired, fields = bytearray(), descriptor.fields_by_number
     for tag, start, content, end in walk_fields(data):
         field = fields.get(tag >> 3) if tag & 7 == LENGTH_DELIMITED else None

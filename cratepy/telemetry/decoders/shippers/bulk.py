@@ -14,8 +14,8 @@ from typing import Final
 
 import msgspec
 
-from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, UnsupportedFeature
+from cratepy.limits import KIB
 from cratepy.protocols.decoding.batches import Batch, Outcome, shorten
 from cratepy.protocols.log_reader.context import FieldNames
 from cratepy.support.decoders import make_json_decoder
@@ -25,6 +25,9 @@ from cratepy.telemetry.decoders.shippers.json_texts import prepare_text, split_l
 from cratepy.telemetry.decoders.shippers.parameters import Target
 from cratepy.telemetry.decoders.shippers.records import LogRecords
 from cratepy.telemetry.decoders.shippers.reply_filters import ReplyFilter
+
+#: The longest line of an action.
+BULK_ACTION_BYTES_MAX: Final = 64 * KIB
 
 _ACTIONS: Final = ("index", "create", "update", "delete")
 #: The memory for an action and its item, apart from their texts.
@@ -141,7 +144,7 @@ def _pair_lines(lines: list[bytes], index: str | None, records: LogRecords) -> t
 
 
 def _read_action(line: bytes, index: str | None) -> _Action | None:
-    if len(line) > limits.BULK_ACTION_BYTES_MAX:
+    if len(line) > BULK_ACTION_BYTES_MAX:
         return None
     try:
         members = msgspec.structs.asdict(_decode_action(line)).items()

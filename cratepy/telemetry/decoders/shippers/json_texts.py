@@ -19,6 +19,10 @@ from cratepy.protocols.log_reader.fields import is_deeper
 from cratepy.telemetry.decoders.fixed_tables import InvalidRecord, OversizedRecord
 from cratepy.telemetry.decoders.shippers.records import LogRecords
 
+#: The nesting of a log record that a shipper sends as JSON.
+LOG_RECORD_DEPTH_MAX: Final = 64
+#: The bytes of a shipper's records that are parsed and converted together, if the node has the memory.
+LOG_PARSE_CHUNK_BYTES: Final = 256 * limits.KIB
 #: Stands for a text that is not JSON.
 NOT_JSON: Final = object()
 #: The memory for a piece of the body, apart from its bytes.
@@ -60,7 +64,7 @@ def parse_chunks(texts: Sequence[bytes], records: LogRecords) -> Iterator[tuple[
     nested is in no chunk, and is counted as refused.
     """
     ends = array("q", accumulate(len(text) + 1 for text in texts))
-    start, allowance, chunk_bytes = 0, records.allowance, limits.LOG_PARSE_CHUNK_BYTES
+    start, allowance, chunk_bytes = 0, records.allowance, LOG_PARSE_CHUNK_BYTES
     while start < len(texts):
         before = ends[start - 1] if start else 0
         end = max(bisect_right(ends, before + chunk_bytes), start + 1)
@@ -82,7 +86,7 @@ def _parse_chunk(
     chunk: Sequence[bytes], first: int, separators: bytes, records: LogRecords
 ) -> Iterator[tuple[int, list[Any]]]:
     values: list[Any] = []
-    if max(map(len, separators.replace(b",", b"").split(b"\0"))) <= limits.LOG_RECORD_DEPTH_MAX:
+    if max(map(len, separators.replace(b",", b"").split(b"\0"))) <= LOG_RECORD_DEPTH_MAX:
         with suppress(msgspec.DecodeError):
             values = list(map(_decode, chunk))
     if values:
@@ -91,7 +95,7 @@ def _parse_chunk(
     for text in chunk:
         try:
             value = _decode(text)
-            is_deep = len(text) > 2 * limits.LOG_RECORD_DEPTH_MAX and _is_too_deep(text, value)
+            is_deep = len(text) > 2 * LOG_RECORD_DEPTH_MAX and _is_too_deep(text, value)
         except msgspec.DecodeError:
             value, is_deep = NOT_JSON, False
         except RecursionError:
@@ -102,12 +106,12 @@ def _parse_chunk(
         if values:
             yield first, values
         first, values = first + len(values) + 1, []
-        records.refuse(InvalidRecord(f"The record is nested more than {limits.LOG_RECORD_DEPTH_MAX} levels deep"))
+        records.refuse(InvalidRecord(f"The record is nested more than {LOG_RECORD_DEPTH_MAX} levels deep"))
     if values:
         yield first, values
 
 
 def _is_too_deep(text: bytes, value: Any) -> bool:
-    if text.count(b"{") + text.count(b"[") <= limits.LOG_RECORD_DEPTH_MAX:
+    if text.count(b"{") + text.count(b"[") <= LOG_RECORD_DEPTH_MAX:
         return False
-    return is_deeper(value, limits.LOG_RECORD_DEPTH_MAX)
+    return is_deeper(value, LOG_RECORD_DEPTH_MAX)

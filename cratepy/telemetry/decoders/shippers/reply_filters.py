@@ -10,9 +10,10 @@ from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from typing import Any, Final
 
-from cratepy import limits
 from cratepy.errors import BadRequest
 
+#: The parameter by which a client of Elasticsearch chooses parts of a reply.
+FILTER_PATH_CHARS_MAX: Final = 512
 #: What remains to be matched of each path. An empty tuple is a path that has matched.
 _Paths = frozenset[tuple[str, ...]]
 _NOTHING: Final = object()
@@ -22,8 +23,8 @@ class ReplyFilter:
     """The ``filter_path`` of one request. Raises BadRequest if that is too long."""
 
     def __init__(self, text: str) -> None:
-        if len(text) > limits.FILTER_PATH_CHARS_MAX:
-            raise BadRequest(f"filter_path may have {limits.FILTER_PATH_CHARS_MAX} characters")
+        if len(text) > FILTER_PATH_CHARS_MAX:
+            raise BadRequest(f"filter_path may have {FILTER_PATH_CHARS_MAX} characters")
         paths = list(filter(None, map(str.strip, text.replace("[", "[[]").replace("?", "[?]").split(","))))
         self.is_empty = not paths
         self._kept = _expand(tuple(path.split(".")) for path in paths if path[0] != "-") or frozenset({()})

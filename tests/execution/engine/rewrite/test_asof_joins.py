@@ -10,7 +10,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.execution.engine.engine import Engine
 from cratepy.model.plan.expressions import NEAREST_ROW, TRUE
 from cratepy.model.plan.relations import ASOF, Join
@@ -18,6 +17,7 @@ from cratepy.model.settings.access_paths import CLOSED_PATHS
 from cratepy.types.data_types import BIGINT, DOUBLE, INTEGER, TEXT, DataType
 from cratepy.types.ordering import order_key
 from tests.execution.engine.tables import CONTEXT, TABLES, Rows, Table, call, rows
+from tests.named_limits import limits
 
 COMPARISONS = {">=": operator.ge, ">": operator.gt, "<=": operator.le, "<": operator.lt}
 #: The extremes of bigint and the floats are searched by their ranks.

@@ -8,7 +8,6 @@ from unittest.mock import patch
 
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.external.files.chunks import read_chunks
 from cratepy.execution.external.files.formats.csv_header import match_table_columns
@@ -21,6 +20,7 @@ from cratepy.execution.writes.rows.layout import make_layout
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TEXT
 from tests.execution.writes.fakes import column, table
+from tests.named_limits import limits
 
 LAYOUT: Final = make_layout(
     table((column(1, "id", BIGINT), column(2, "name", TEXT), column(3, "n", INTEGER), column(4, "ok", BOOLEAN)))

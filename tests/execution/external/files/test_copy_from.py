@@ -14,7 +14,6 @@ import pyarrow.parquet as pq
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import BadRequest, CrateError, DuplicateKey, JobKilled, SQLParseError, UnsupportedFeature
 from cratepy.execution.external.files.formats.csv_records import find_chunk_end, last_line_end
 from cratepy.model.catalog.schema import CheckConstraint
@@ -33,6 +32,7 @@ from tests.execution.writes.fakes import (
     open_cluster,
     table,
 )
+from tests.named_limits import limits
 
 # The table and the files of the captured statements, sequence "copy".
 COLUMNS = (ID, column(2, "name", TEXT), column(3, "n", INTEGER))

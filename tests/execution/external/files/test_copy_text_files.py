@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.types.data_types import INTEGER, TEXT
 from tests.execution.external.files.copying import copy, write
 from tests.execution.writes.fakes import ID, column, error_of, open_cluster, table
+from tests.named_limits import limits
 from tests.nesting import PARSER_DEPTH_EXCEEDED
 
 COLUMNS = (ID, column(2, "name", TEXT), column(3, "n", INTEGER))

@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from cratepy import limits
 from cratepy.execution.external.files import chunks
 from cratepy.execution.external.files.formats import csv_header
 from tests import effort
 from tests.execution.external.files.reading import rows_of
+from tests.named_limits import limits
 
 WORDS = ("a", "Zoë", 'say "hi"', "x,y", "back\\slash", "end\\", "two\n# lines", "}\n{", "[", "#1")
 

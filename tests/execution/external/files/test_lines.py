@@ -16,7 +16,6 @@ import pyarrow as pa
 import pytest
 import trio
 
-from cratepy import limits
 from cratepy.errors import BadCopyFileFormat
 from cratepy.execution.external.files import chunks
 from cratepy.execution.external.files.inference import infer_file_table
@@ -28,6 +27,7 @@ from cratepy.model.plan.external import FileCall, FileTable
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from tests.execution.external.files.copying import write
 from tests.execution.external.files.sample_logs import DOUBTFUL_TABLES, LOGS, TABLES
+from tests.named_limits import limits
 from tests.protocols.log_reader.logger_lines import LINES, make_line
 
 _PIECES = ("E 1 ", "E 22 ", " ", "\tat ", ",", '"', "\\", "é", "😀", "\0", "\x0b", "\u2028", "x" * 300, "")

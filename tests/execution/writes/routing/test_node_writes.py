@@ -11,7 +11,6 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import DiskFull, InternalError, TooManyRequests
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import ConflictAction
@@ -21,6 +20,7 @@ from cratepy.shards.primary.write_requests import WRITE, WRITE_BATCHES
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import TEXT
 from tests.execution.writes.fakes import Cluster, context, error_of, open_cluster, table, values_plan
+from tests.named_limits import limits
 
 #: Rows that are written on the event loop, on a thread, and with their ids in an array.
 _COUNTS = [3 * (limits.FEW_ROWS_SENT_SINGLY_MAX + 2), 60, 900]

@@ -12,7 +12,6 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.errors import (
     CrateError,
     DiskFull,
@@ -43,6 +42,7 @@ from tests.execution.writes.fakes import (
     table,
     values_plan,
 )
+from tests.named_limits import limits
 
 
 def rows_by_key(*keys: int) -> QueryPlan:

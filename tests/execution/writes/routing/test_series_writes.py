@@ -12,7 +12,6 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy import limits
 from cratepy.execution.writes.routing.router import WriteReport
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.layout import make_layout
@@ -24,6 +23,7 @@ from cratepy.shards.primary.write_requests import WRITE, WRITE_BATCHES
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.types.data_types import BIGINT, TEXT, TIMESTAMPTZ_MICROS
 from tests.execution.writes.fakes import Cluster, column, open_cluster, table
+from tests.named_limits import limits
 
 COLUMNS = column(1, "series_id", BIGINT), column(2, "metric", TEXT), column(3, "time", TIMESTAMPTZ_MICROS)
 DEFINITION = msgspec.structs.replace(

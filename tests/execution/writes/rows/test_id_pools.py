@@ -8,12 +8,12 @@ from itertools import groupby
 
 import pytest
 
-from cratepy import limits
 from cratepy.execution.writes.rows.id_pools import IdPools, RowTurns
 from cratepy.model.cluster.routing import IdGenerator, routing_hash, shard_router
 from cratepy.storage.io.hashing import hash_id
 from tests.execution.writes.fakes import table
 from tests.fake_clock import FakeClock
+from tests.named_limits import limits
 
 
 @pytest.mark.parametrize("shards", [1, 4, 7])

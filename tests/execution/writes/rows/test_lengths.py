@@ -5,11 +5,11 @@ from __future__ import annotations
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import BadRequest, CrateError
 from cratepy.execution.value_lengths import check_key_bytes
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.types.data_types import TEXT
+from tests.named_limits import limits
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,6 @@ from unittest import mock
 import msgspec
 import pytest
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.writes.rows.inferred_types import InferredTypeTracker
 from cratepy.execution.writes.rows.known_objects import KnownObjects
@@ -43,6 +42,7 @@ from cratepy.types.data_types import (
 )
 from tests import effort
 from tests.execution.writes.fakes import column, table
+from tests.named_limits import limits
 
 
 def _known(data_type: DataType) -> KnownObjects:

@@ -12,12 +12,12 @@ import numpy
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.geo.area import area
 from cratepy.functions.scalar.geo.shape_kernels import points_within
 from cratepy.functions.scalar.geo.shape_relations import Planar
 from cratepy.types.shapes import parse_wkt
+from tests.named_limits import limits
 
 SQUARE = "POLYGON ((0 0, 4 0, 4 4, 0 4, 0 0))"
 RING = "POLYGON ((0 0, 4 0, 4 4, 0 4, 0 0), (1 1, 1 3, 3 3, 3 1, 1 1))"

@@ -11,13 +11,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.functions.registry import declaration_of
 from cratepy.functions.scalar.text.like import compile_like
 from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
 from cratepy.functions.scalar.text.patterns import regexp_matches
 from cratepy.plan_analysis.volatility import is_foldable_function
+from tests.named_limits import limits
 
 SLOW = "(?=a)(a|a)*[cd]"
 TEXT = "a" * 5_000 + "b"

@@ -12,9 +12,9 @@ from typing import Any, Final
 
 import trio
 
-from cratepy import limits
 from cratepy.errors import first_cause
 from cratepy.model.cluster.state import ClusterState
+from tests.named_limits import limits
 from tests.simulation.database import checks
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster

@@ -7,7 +7,7 @@ from typing import ClassVar, Final
 
 import trio
 
-from cratepy import limits
+from tests.named_limits import limits
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.disks import BLOCK_BYTES, DISK_BYTES

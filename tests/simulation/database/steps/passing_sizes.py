@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 from unittest import mock
 
-from cratepy import limits
+from tests.named_limits import limits
 from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.layouts import find_start_ms

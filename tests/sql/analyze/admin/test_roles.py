@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from cratepy import limits
 from cratepy.cluster.metadata.commands import apply
 from cratepy.errors import CrateError, UnsupportedFeature, VersionConflict
 from cratepy.model.catalog.named_tokens import NamedToken
@@ -19,6 +18,7 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyzed_statements import AnalyzedDirect
 from cratepy.sql.session_view import SessionView
 from cratepy.types.data_types import TEXT
+from tests.named_limits import limits
 from tests.sql.analyze.helpers import TABLES, analysis, error_of
 
 

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from cratepy import limits
 from cratepy.model.plan.relations import Join, SetOperation, Values, output_columns
 from cratepy.sql.plan.cost.estimates import SYSTEM_TABLE_ROWS, Estimates
+from tests.named_limits import limits
 from tests.sql.plan.building import Builder, count_all, eq, gt, limit, lit, where
 from tests.sql.plan.planning import system_scan
 

@@ -6,7 +6,6 @@ import random
 
 import pytest
 
-from cratepy import limits
 from cratepy.model.plan.plans import QueryPlan
 from cratepy.model.plan.relations import Aggregation, Join, Relation
 from cratepy.model.plan.walk import operators
@@ -14,6 +13,7 @@ from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.distribute.eager_aggregation import apply_eager_aggregation
 from cratepy.types.data_types import BIGINT, DOUBLE
 from tests import effort
+from tests.named_limits import limits
 from tests.sql.plan.building import Builder, aggregate, both, call, count_all, eq, gt, state
 from tests.sql.plan.planning import planned
 from tests.sql.plan.random_relations import random_relation

@@ -7,7 +7,6 @@ from itertools import pairwise
 
 import pytest
 
-from cratepy import limits
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import QueryPlan
 from cratepy.model.plan.relations import Join, Relation, Scan, children, output_columns
@@ -16,6 +15,7 @@ from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.explain import logical_text
 from cratepy.sql.plan.rules.join_order import order_joins
 from tests import effort
+from tests.named_limits import limits
 from tests.sql.plan.building import Builder, both, call, eq, gt, lit, state, where
 from tests.sql.plan.planning import planned
 from tests.sql.plan.random_relations import RelationGenerator

@@ -12,13 +12,13 @@ from urllib.parse import unquote
 import pyarrow as pa
 import pytest
 
-from cratepy import limits
 from cratepy.errors import BodyTooLarge
 from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.telemetry.decoders.line_protocol.batches import decode_lines
 from cratepy.telemetry.decoders.line_protocol.few_lines import decode_few_lines
 from cratepy.telemetry.decoders.series_cache import SeriesCache
 from tests import effort
+from tests.named_limits import limits
 
 NOW_NS = 42
 BODIES = effort.choose(short=400, long=40_000)

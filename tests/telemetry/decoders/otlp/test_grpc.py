@@ -6,13 +6,13 @@ from urllib.parse import unquote
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.protocols.http.requests import Request
 from cratepy.telemetry.decoders.otlp.grpc import Code, MessageReader, encode_status_headers, read_timeout_s
 from harness.grpc_client import frame_message
 from harness.prometheus import encode_fields
 from tests import effort
+from tests.named_limits import limits
 
 
 def head(**headers):

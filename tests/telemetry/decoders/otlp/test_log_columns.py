@@ -8,13 +8,13 @@ from collections import Counter
 import pytest
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
 from cratepy.telemetry.decoders.otlp import decoder as otlp
 from cratepy.telemetry.decoders.row_sizes import STORED, WRITING, bound_bytes, measure_rows
 from harness.prometheus import encode_fields as fields
 from tests import effort
+from tests.named_limits import limits
 
 TEXTS = ["", "a", "b", "é", "z" * 130, "service.name", 'q"', "\\", "\0\n\x1f", "\x7f", "😀", "\uffff", "null", "{"]
 INTEGERS = [0, 1, 127, 128, 2**31, 2**56 - 1, 2**56, 2**63 - 1, -1, -(2**63)]

@@ -17,7 +17,6 @@ import pyarrow as pa
 import pytest
 import xxhash
 
-from cratepy import limits
 from cratepy.errors import BodyTooLarge, CrateError
 from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
 from cratepy.protocols.decoding.decoded_rows import DecodedSeries, divide_columns, expand_rows
@@ -27,6 +26,7 @@ from cratepy.telemetry.decoders.prometheus.remote_write import decode_write_requ
 from cratepy.telemetry.decoders.series_cache import SeriesCache
 from harness.prometheus import STALE, encode_fields, encode_references, encode_series, encode_varint, encode_version_2
 from tests import effort
+from tests.named_limits import limits
 
 REQUESTS = effort.choose(short=12, long=2_000)
 VALUES = [0.0, -0.0, 1.5, 1e300, STALE, float("nan"), float("inf")]

@@ -8,7 +8,6 @@ from functools import partial
 
 import pytest
 
-from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge
 from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
 from cratepy.protocols.log_reader.context import FieldNames
@@ -19,6 +18,7 @@ from cratepy.telemetry.decoders.shippers.parameters import Target, read_field_na
 from harness import shippers
 from harness.prometheus import encode_fields as fields
 from tests import effort
+from tests.named_limits import limits
 
 ARRIVAL_US = 1_800_000_000_000_000
 NOW_NS = 1_767_225_600_123_456_789

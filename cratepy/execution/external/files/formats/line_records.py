@@ -23,6 +23,8 @@ from cratepy.protocols.log_reader.time_notations import MONTHS
 from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 
+#: The lines that the option ``multiline`` joins to one row. Further lines begin another row.
+LOG_RECORD_LINES_MAX: Final = 10_000
 #: The lines of the stack traces of Java, Python, .NET, Node.js and Go.
 TRACE_LINE: Final = (
     r"^(?:\s|$|Caused by: |Traceback \(|During handling of |The above exception |goroutine \d|created by "
@@ -127,7 +129,7 @@ def find_record_starts(lines: pa.Array, line_format: LineFormat) -> np.ndarray:
         is_start[1:] &= ~(is_header & pc.match_substring_regex(lines, _JAVA_MESSAGE).to_numpy(zero_copy_only=False)[1:])
     indexes = np.arange(len(lines))
     lines_above = indexes - np.maximum.accumulate(np.where(is_start, indexes, 0))
-    return np.flatnonzero(lines_above % limits.LOG_RECORD_LINES_MAX == 0)
+    return np.flatnonzero(lines_above % LOG_RECORD_LINES_MAX == 0)
 
 
 def _mark_heads(lines: pa.Array) -> np.ndarray:
@@ -160,7 +162,7 @@ def find_records_end(data: bytes, line_format: LineFormat, *, is_last: bool) -> 
 def find_last_record(data: bytes) -> str | None:
     """Return the last line of a text that has a time or fields, unless more lines follow it than a record may have."""
     end = len(data) - 1
-    for _ in range(limits.LOG_RECORD_LINES_MAX):
+    for _ in range(LOG_RECORD_LINES_MAX):
         if end <= 0:
             break
         start = data.rfind(b"\n", 0, end) + 1

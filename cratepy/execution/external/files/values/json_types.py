@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from cratepy import limits
 from cratepy.execution.external.files.formats.long_numbers import UNBOUNDED, Digits
 from cratepy.execution.external.files.formats.parquet_rows import is_valid_key_name
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
@@ -32,6 +31,10 @@ from cratepy.types.data_types import (
     object_of,
     with_micros,
 )
+
+#: An object with more levels or keys than these gets no declared sub-columns.
+FILE_DEPTH_MAX: Final = 16
+FILE_OBJECT_KEYS_MAX: Final = 200
 
 _ANY_OBJECT: Final = object_of((), "ignored")
 #: A bigint with values that double precision cannot hold. This type, and NUMERIC without a precision (for numbers whose
@@ -62,16 +65,12 @@ def infer_type(values: Sequence[Any], path: Keys, digits: dict[Keys, Digits] | N
     kinds = set(map(type, values))
     if kinds == {dict}:
         parts = group_by_key(values)
-        if (
-            depth >= limits.FILE_DEPTH_MAX
-            or len(parts) > limits.FILE_OBJECT_KEYS_MAX
-            or not all(map(is_valid_key_name, parts))
-        ):
+        if depth >= FILE_DEPTH_MAX or len(parts) > FILE_OBJECT_KEYS_MAX or not all(map(is_valid_key_name, parts)):
             return _ANY_OBJECT
         return object_of(
             tuple(Field(key, infer_type(part, (*path, key), digits, depth + 1)) for key, part in parts.items())
         )
-    if kinds == {list} and depth < limits.FILE_DEPTH_MAX:
+    if kinds == {list} and depth < FILE_DEPTH_MAX:
         items = [item for value in values for item in value if item is not None]
         return array_of(infer_type(items, path, digits, depth + 1))
     if not kinds or not kinds <= {int, float, Decimal}:
@@ -117,7 +116,7 @@ def merge_types(left: DataType, right: DataType) -> DataType:
         return array_of(merge_types(left.element, right.element))
     if left.kind == right.kind == TypeKind.OBJECT:
         keys = dict.fromkeys(field.name for field in left.fields + right.fields)
-        if _ANY_OBJECT in both or len(keys) > limits.FILE_OBJECT_KEYS_MAX:
+        if _ANY_OBJECT in both or len(keys) > FILE_OBJECT_KEYS_MAX:
             return _ANY_OBJECT
         return object_of(
             tuple(Field(key, merge_types(left.field(key) or UNDEFINED, right.field(key) or UNDEFINED)) for key in keys)

@@ -12,7 +12,6 @@ import threading
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from cratepy import limits
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.server.cli.commands.client import NodeClient, RequestFailed
@@ -20,6 +19,8 @@ from cratepy.server.cli.commands.postgres_import.catalog import Column, Table, q
 from cratepy.server.cli.commands.postgres_import.source import Source
 from cratepy.server.monitoring.logs import escape_unprintable
 
+#: How often the progress of a long batch is reported.
+POSTGRES_IMPORT_PROGRESS_S: Final = 10.0
 #: A sum does not depend on the order of the rows. The letters of a hash become digits, since the two databases share
 #: no way to read a hexadecimal number.
 _CHECKSUM: Final = (
@@ -121,7 +122,7 @@ class TableRows:
             client = NodeClient(self._client.url, self._client.user, self._client.password)
             # If the node fails, the batch itself reports that.
             with contextlib.closing(client), contextlib.suppress(RequestFailed):
-                while not done.wait(limits.POSTGRES_IMPORT_PROGRESS_S):
+                while not done.wait(POSTGRES_IMPORT_PROGRESS_S):
                     ((count,),) = client.sql(f"SELECT count(*) FROM {self._target}")["rows"]
                     report(f"{self._table.name}: {count:,} rows so far")
 
