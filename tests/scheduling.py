@@ -31,6 +31,7 @@ _OPTIONS_AGAINST_RECORDING: Final = (
     "quick_in",
     "share",
     "seconds",
+    "resume",
     "keyword",
     "markexpr",
     "deselect",
@@ -52,6 +53,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--seconds", type=_parse_seconds, help="skip the tests that have not begun by then; --seed orders the files"
     )
+    parser.addoption("--resume", type=Path, metavar="FILE", help="list passed tests here, and leave out those listed")
     parser.addoption("--record-durations", action="store_true", help="update tests/durations.txt for the files run")
 
 
@@ -68,16 +70,41 @@ def pytest_configure(config: pytest.Config) -> None:
             raise pytest.UsageError("--record-durations needs whole files or folders, in the form that the gate runs")
         if not hasattr(config, "workerinput"):
             config.pluginmanager.register(DurationRecorder())
+    if config.getoption("--resume") and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(_PassedTests(config.getoption("--resume")))
     if config.getoption("--quick"):
         config.option.markexpr = "not processes and not slow"
     if config.getoption("--seconds"):
         config.stash[_DEADLINE] = time.monotonic() + config.getoption("--seconds")
 
 
+class _PassedTests:
+    """Lists each test for ``--resume`` as soon as it has passed, so that even a killed run can be resumed."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._not_passed = set[str]()
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if not report.passed and not hasattr(report, "wasxfail"):
+            self._not_passed.add(report.nodeid)
+        if report.when == "teardown" and report.nodeid not in self._not_passed:
+            with self._path.open("a", encoding="utf-8") as file:
+                print(report.nodeid, file=file)
+
+
+def read_passed_tests(path: Path) -> set[str]:
+    return set(path.read_text(encoding="utf-8").splitlines()) if path.exists() else set()
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Do not even import the folders whose tests ``--quick`` leaves out."""
-    starts_processes = collection_path.parent == config.rootpath / "tests" and collection_path.name in PROCESS_FOLDERS
-    return True if starts_processes and config.getoption("--quick") else None
+    """Do not even import the folders whose tests are left out. A folder that the command line names is collected."""
+    if collection_path.parent != config.rootpath / "tests":
+        return None
+    # The clients need what only ``make clients`` installs.
+    if collection_path.name == "clients" or (collection_path.name in PROCESS_FOLDERS and config.getoption("--quick")):
+        return True
+    return None
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marker
@@ -93,6 +120,11 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if share := config.getoption("--share"):
         in_share = select_share(items, share, durations)
         _select(config, items, lambda item: item in in_share)
+    if config.getoption("--resume"):
+        passed = read_passed_tests(config.getoption("--resume"))
+        # A run that was killed after its last test repeats one, because pytest fails without any.
+        remaining = {item for item in items if item.nodeid not in passed} or items[-1:]
+        _select(config, items, lambda item: item in remaining)
     for item in items:
         if _get_folder(item) in PROCESS_FOLDERS:
             item.add_marker("processes")

@@ -47,6 +47,7 @@ from tests.chaos.sessions import Activity, Session
 from tests.chaos.subscriber import Subscriber
 from tests.chaos.views import create_views, find_wrong_views
 from tests.netns.network import HARNESS_ADDRESS, Network, stop_on_signals, unavailable
+from tests.nightly.progress import report_progress
 
 NODES: Final = 5
 PROCESSES: Final = [2, 1]
@@ -100,6 +101,7 @@ def main() -> int:
         run.failures.append("see above")
     if not run.failures:
         shutil.rmtree(directory)
+    report_progress(run.rounds_done, "rounds")
     run.report()
     if run.failures:
         kinds = [] if options.kinds == [*KINDS] else ["--kinds", *options.kinds]

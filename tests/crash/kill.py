@@ -19,6 +19,7 @@ from dataclasses import dataclass
 
 from tests.crash.killing import Chain, strace_refusal
 from tests.crash.serving import ServerKills, serve_and_kill
+from tests.nightly.progress import report_progress
 
 _LIVES_AT_ONCE = 25
 
@@ -88,6 +89,7 @@ def main() -> int:
         failed += len(server.wrong)
         for line in server.wrong[:20]:
             print(f"server: {line}", flush=True)
+    report_progress(points.total() + random_kills + server.kills, "kills")
     by_call = ", ".join(f"{name} {count}" for name, count in points.most_common())
     print(
         f"{points.total()} kills of a shard process at calls ({by_call}), "

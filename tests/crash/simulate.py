@@ -20,6 +20,7 @@ from tests.crash.histories import Explorer, UnknownHistory
 from tests.crash.mutants import HISTORIES_MAX, MUTANTS
 from tests.crash.threads import ThreadedRun
 from tests.crash.workers import TEXT_SHARE, hunt_all, outcomes, prepare
+from tests.nightly.progress import report_progress
 
 _FAILURES_MAX: Final = 20
 _PROGRESS_S: Final = 10
@@ -55,6 +56,7 @@ def main() -> int:
         is_enough = total >= arguments.histories or now - started > arguments.seconds
         if is_enough or failed >= _FAILURES_MAX:
             break
+    report_progress(total, "histories")
     duration = time.monotonic() - started
     caught = 0
     slowest = 0

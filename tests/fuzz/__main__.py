@@ -23,9 +23,10 @@ from tests.fuzz import closed_indexes
 from tests.fuzz.comparing import Failure
 from tests.fuzz.fuzzer import DASHBOARDS, GRAMMARS, OPERANDS, Fuzzer, choose_grammar
 from tests.fuzz.operands.checking import SEEDS_PER_SHAPE
-from tests.fuzz.report import Finding, Report
+from tests.fuzz.report import STATEMENTS, Finding, Report
 from tests.fuzz.servers import postgres_dsn
 from tests.fuzz.tables import SEEDS_PER_TABLES
+from tests.nightly.progress import report_progress
 
 PROGRESS_EVERY = 5_000
 
@@ -42,6 +43,7 @@ def main() -> int:
     parser.add_argument("--seconds", type=float, default=float("inf"), help="end after this time")
     parser.add_argument("--ours", metavar="DSN", help="a node on this machine that runs already; implies one worker")
     parser.add_argument("--report", metavar="FILE", type=Path, help="for python -m tests.fuzz.report to add up")
+    parser.add_argument("--add-to-report", action="store_true", help="keep the counts that the report has already")
     parser.add_argument(
         "--close",
         choices=("indexes", *map(str, AccessPath)),
@@ -53,7 +55,9 @@ def main() -> int:
     if options.grammar == "differing" and options.compatibility != POSTGRES:
         parser.error("the grammar differing needs --compatibility postgres")
     options.workers = 1 if options.ours else max(1, min(options.workers, options.queries // SEEDS_PER_TABLES))
-    if options.report:
+    if options.add_to_report and not options.report:
+        parser.error("--add-to-report needs --report")
+    if options.report and not options.add_to_report:
         options.report.unlink(missing_ok=True)  # A run that dies must not leave the report of an earlier one.
     # Treat SIGTERM like Ctrl-C, so that the servers are stopped on exit.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit("stopped"))
@@ -64,6 +68,9 @@ def main() -> int:
         workers = [_start_worker(number, options, postgres, next_seed) for number in range(options.workers)]
         pipes = [stack.enter_context(worker) for worker in workers]
         total = sum((pipe.recv() for pipe in pipes), Report())
+    report_progress(total.counts.get(STATEMENTS, 0), "statements")
+    if options.add_to_report and options.report.exists():
+        total += Report.read(options.report)
     if options.report:
         total.write(options.report)
     print("\n".join(total.format_lines()))

@@ -44,6 +44,10 @@ class Report(msgspec.Struct):
             self.findings + other.findings,
         )
 
+    @staticmethod
+    def read(path: Path) -> Report:
+        return msgspec.json.decode(path.read_bytes(), type=Report)
+
     def write(self, path: Path) -> None:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(msgspec.json.encode(self).decode() + "\n", encoding="utf-8")
@@ -78,7 +82,7 @@ def main(arguments: list[str]) -> int:
     parser.add_argument("--taken-min", type=int, default=0, help="fail if fewer statements took some read path")
     options = parser.parse_args(arguments)
     present = [path for path in options.files if path.exists()]
-    total = sum((msgspec.json.decode(path.read_bytes(), type=Report) for path in present), Report())
+    total = sum((Report.read(path) for path in present), Report())
     problems = [f"The report {path} is missing." for path in options.files if path not in present]
     problems += total.list_shortfalls(queries_min=options.queries_min, taken_min=options.taken_min)
     print("\n".join((*total.format_lines(), *problems)))

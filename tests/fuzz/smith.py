@@ -25,6 +25,7 @@ from cratepy.functions import registry
 from cratepy.model.settings.session_settings import CRATEDB, POSTGRES
 from tests.fuzz.databases import TABLE_SETTINGS, Database, Refused
 from tests.fuzz.servers import ORDINARY, Servers, postgres_dsn
+from tests.nightly.progress import report_progress
 
 #: The type and some values of each column.
 _COLUMNS: Final = {
@@ -88,6 +89,7 @@ def main() -> int:
                 if ours.connection.closed:
                     print("\n".join(servers.list_log_tails()))
                     break
+    report_progress(outcomes.total(), "statements")
     print("\n".join(f"{count:9,} {outcome}" for outcome, count in outcomes.most_common(30)))
     failed = sum(outcomes[outcome] for outcome in shortest)
     print(

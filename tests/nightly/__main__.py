@@ -22,7 +22,7 @@ from tests.nightly.results import Status, format_command, load_attempts
 from tests.nightly.runner import choose_parts, run_parts
 
 EXIT_FAILED, EXIT_UNFINISHED = 1, 3
-#: A run in which every part has one of these results is over.
+#: A run in which every part has one of these results is over, unless the clock has cut a part short.
 _SETTLED: Final = {Status.PASSED, Status.INCOMPLETE, Status.NOT_RUN}
 
 PartLister = Callable[[Run], list[Part]]
@@ -116,10 +116,15 @@ def _choose_seed(runs: Path, options: argparse.Namespace, list_parts: PartLister
         return random.randrange(1_000_000)
     seed = int((runs / "latest").read_text())
     if not options.new:
-        is_over = _find_statuses(runs / str(seed), list_parts(_describe_run(seed, options))) <= _SETTLED
+        is_over = all(_is_settled(runs / str(seed), part) for part in list_parts(_describe_run(seed, options)))
         if not is_over or options.parts or options.again or options.report or options.list:
             return seed
     return seed + 1
+
+
+def _is_settled(directory: Path, part: Part) -> bool:
+    attempts = load_attempts(directory, part)
+    return bool(attempts) and attempts[-1].status in _SETTLED and not attempts[-1].is_cut_short
 
 
 def _find_statuses(directory: Path, parts: Sequence[Part]) -> set[Status | None]:

@@ -5,6 +5,9 @@ The usual run has to end within ``RUN_MINUTES_MAX``, so its parts are cut in two
 
 - A part that draws seeds stops by the clock, and reports how many it has run. A slow machine runs fewer.
 - A part with too much fixed work runs one slice of it. The run's seed chooses the slice, so successive runs cover all.
+
+A part that the clock stops before its last test, or before its minimum of seeds, is incomplete. The next run of the
+same seed resumes it.
 """
 
 from __future__ import annotations
@@ -49,8 +52,10 @@ _FUZZ: Final = (
 _HISTORIES: Final = ((1_200, "", 17), (500, "--steps 40", 18), (300, "--nodes 3 --steps 20", 12))
 #: Together, the fuzzer's parts of a deep run must take each access path of reads so often. Otherwise once is enough.
 _PATH_TAKEN_MIN: Final = 100
-#: In their shares of the time, even a slow machine runs this fraction of the deep run's queries.
-_QUERIES_FRACTION_MIN: Final = 0.05
+#: A random search of the usual run must complete this fraction of the deep run's seeds.
+_SEEDS_FRACTION_MIN: Final = 0.05
+#: No attempt uses more consecutive seeds than this.
+_SEEDS_PER_ATTEMPT_MAX: Final = 100_000
 
 #: Returns what the machine lacks for a part, or None.
 Need = Callable[[], str | None]
@@ -75,6 +80,18 @@ class Part:
     test_options: tuple[str, ...] | None = None
     #: The report shows so many lines from the end of a program's output, where its figures are.
     last_lines: int = 3
+    #: How many statements, rounds or histories a random search must complete, in all its attempts together.
+    completed_min: int = 0
+    #: Further options for an attempt that resumes a random search.
+    resume_options: tuple[str, ...] = ()
+    #: The parts whose results this one adds up, and which must have passed before it runs.
+    after: tuple[Part, ...] = ()
+
+    def continue_search(self, attempts: int) -> Part:
+        """Return the part with seeds that none of its earlier attempts has used."""
+        arguments = [*self.arguments, *self.resume_options]
+        arguments[arguments.index("--seed") + 1] = str(self.seed + attempts * _SEEDS_PER_ATTEMPT_MAX)
+        return replace(self, arguments=tuple(arguments))
 
     def find_lack(self) -> str | None:
         """Return the reason why the part cannot run on this machine, or None."""
@@ -123,12 +140,16 @@ class Run:
         command: str,
         minutes: Minutes,
         *,
+        at_least: float,
         deep_options: str = "",
         clock: str | None = "--seconds",
         cores: int = CORES,
         needs: tuple[Need, ...] = (),
     ) -> Part:
-        """Return a part that runs a module which takes ``--seed``. ``clock`` is the option that stops it in time."""
+        """Return a part that runs a module which takes ``--seed``. ``clock`` is the option that stops it in time.
+
+        The part is incomplete until the module has reported ``at_least`` so much progress.
+        """
         if self.is_deep:
             command += f" {deep_options}"
         elif clock is not None:
@@ -136,7 +157,15 @@ class Run:
         seed = self.derive_seed(name)
         arguments = ("-m", *shlex.split(command), "--seed", str(seed))
         expected = minutes.deep if self.is_deep else minutes.share
-        return Part(name=name, arguments=arguments, minutes=expected * self.scale, cores=cores, needs=needs, seed=seed)
+        return Part(
+            name=name,
+            arguments=arguments,
+            minutes=expected * self.scale,
+            cores=cores,
+            needs=needs,
+            seed=seed,
+            completed_min=self.count(at_least),
+        )
 
     def pytest(
         self,
@@ -245,7 +274,12 @@ def _histories(run: Run) -> Iterator[Part]:
     for number, (count, options, deep_minutes) in enumerate(_HISTORIES, 1):
         command = f"{module} run --histories {run.count(count)} {options} --processes {CORES}"
         command += f" --directory {run.directory}/histories-at-{run.scale:g}-{number}"
-        yield run.program(f"histories-{number}", command, Minutes(share=2.5, ending=0.2, deep=deep_minutes))
+        yield run.program(
+            f"histories-{number}",
+            command,
+            Minutes(share=2.5, ending=0.2, deep=deep_minutes),
+            at_least=count * _SEEDS_FRACTION_MIN,
+        )
     yield Part(name="histories-mutants", arguments=("-m", module, "mutants"), minutes=4, cores=1)
 
 
@@ -253,19 +287,25 @@ def _fuzz(run: Run) -> Iterator[Part]:
     """Yield the random queries and expressions, and then the part that adds up what the queries have reached."""
     needs = (_needs_postgres,)
     reports = []
+    searches = []
     for number, (compatibility, nodes, grammar, queries) in enumerate(_FUZZ, 1):
         reports.append(f"{run.directory}/fuzz-{number}.counts-at-{run.scale:g}.json")
         command = f"tests.fuzz --queries {run.count(queries)} --compatibility {compatibility} --nodes {nodes}"
         command += f" --grammar {grammar} --report {reports[-1]}"
         minutes = Minutes(share=1.5, ending=0.2, deep=9 if grammar == "all" else 5)
-        yield run.program(f"fuzz-{number}", command, minutes, needs=needs)
+        part = run.program(f"fuzz-{number}", command, minutes, at_least=queries * _SEEDS_FRACTION_MIN, needs=needs)
+        searches.append(replace(part, resume_options=("--add-to-report",)))
+    yield from searches
     for compatibility in ("cratedb", "postgres"):
         command = f"tests.fuzz --grammar scalars --queries {run.count(10_000)} --compatibility {compatibility}"
-        yield run.program(f"fuzz-scalars-{compatibility}", command, Minutes(share=0.6, ending=0.1, deep=3), needs=needs)
+        yield run.program(
+            f"fuzz-scalars-{compatibility}", command, Minutes(share=0.6, ending=0.1, deep=3), at_least=500, needs=needs
+        )
     yield run.program(
         "fuzz-smith",
         "tests.fuzz.smith",
         Minutes(share=3, ending=0.3, deep=10),
+        at_least=500,
         deep_options=f"--seconds {run.count(600)}",
         cores=1,
         needs=(_needs_postgres, _needs_sqlsmith),
@@ -275,26 +315,30 @@ def _fuzz(run: Run) -> Iterator[Part]:
     if not run.is_deep and run.scale < 1:  # The parts of a trial may spend all their time starting their nodes.
         queries_min = taken_min = 0
     elif not run.is_deep:
-        queries_min = int(queries_min * _QUERIES_FRACTION_MIN)
+        queries_min = int(queries_min * _SEEDS_FRACTION_MIN)
         taken_min = 1
     arguments = ("-m", "tests.fuzz.report", "--queries-min", str(queries_min), "--taken-min", str(taken_min), *reports)
-    yield Part(name="fuzz-total", arguments=arguments, minutes=0, needs=needs, last_lines=40)
+    yield Part(name="fuzz-total", arguments=arguments, minutes=0, needs=needs, last_lines=40, after=tuple(searches))
 
 
 def _chaos(run: Run) -> Iterator[Part]:
     minutes = Minutes(share=5, ending=1.5, deep=10)
     for number, options in enumerate(("", "--closed-paths all"), 1):
         command = f"tests.chaos --rounds {run.count(20)} {options}"
-        yield run.program(f"chaos-{number}", command, minutes, needs=(unavailable,))
+        yield run.program(f"chaos-{number}", command, minutes, at_least=3, needs=(unavailable,))
 
 
 def _stress(run: Run) -> Iterator[Part]:
-    minutes = Minutes(share=1.5, ending=0.6, deep=5)
+    minutes = Minutes(share=1.5, ending=0.6, deep=4.5)
     for nodes in (1, 3):
         command = f"tests.stress --only races --nodes {nodes}"
-        yield run.program(f"stress-{nodes}", command, minutes, deep_options=f"--seconds {run.count(240)}")
+        yield run.program(f"stress-{nodes}", command, minutes, at_least=2, deep_options=f"--seconds {run.count(210)}")
     command = f"tests.stress --only connections --sample {run.count(15)}"
-    yield run.program("stress-connections", command, Minutes(share=1.5, ending=0.3, deep=2), clock="--crowd-seconds")
+    yield run.program(
+        "stress-connections", command, Minutes(share=1.5, ending=0.3, deep=2), at_least=5, clock="--crowd-seconds"
+    )
+    command = "tests.stress --only overload --overload-seconds 15"
+    yield run.program("stress-overload", command, Minutes(share=1, ending=0, deep=1), at_least=0, clock=None)
 
 
 def _simulations(run: Run) -> Iterator[Part]:
@@ -306,30 +350,39 @@ def _simulations(run: Run) -> Iterator[Part]:
         # Shorter turns end closer to the deadline.
         scale = (turn if run.is_deep else turn / 4) * run.scale
         command = f"tests.simulation {explorers} --scale {scale:g}"
-        yield run.program(f"sim-{name}", command, minutes, deep_options=f"--seconds {run.count(deep_seconds)}")
+        yield run.program(
+            f"sim-{name}", command, minutes, at_least=2, deep_options=f"--seconds {run.count(deep_seconds)}"
+        )
     checks = ("mutants", "nodes-mutants", "determinism")
     yield _slice_names(run, "sim-mutants", "tests.simulation", checks, Minutes(share=3.5, ending=0, deep=5))
 
 
 def _storage(run: Run) -> Iterator[Part]:
     minutes = Minutes(share=3, ending=1.2, deep=6)  # The mutants come after the deadline.
-    yield run.program("crash-sim", "tests.crash.simulate", minutes, deep_options=f"--seconds {run.count(300)}")
+    yield run.program(
+        "crash-sim", "tests.crash.simulate", minutes, at_least=5_000, deep_options=f"--seconds {run.count(300)}"
+    )
     command = f"tests.crash.kill --points {run.count(300)} --rounds {run.count(150)} --server-rounds {run.count(12)}"
-    yield run.program("crash-kill", command, Minutes(share=2.5, ending=0.3, deep=6), needs=(strace_refusal,))
+    yield run.program(
+        "crash-kill", command, Minutes(share=2.5, ending=0.3, deep=6), at_least=60, needs=(strace_refusal,)
+    )
     command = f"tests.crash.flips --every {math.ceil(1 / run.scale)}"
     chosen = run.choose_slice(4)
     if chosen is not None:
         command += f" --share {chosen.number}/{chosen.total}"
-    yield replace(run.program("bit-flips", command, Minutes(share=2, ending=0, deep=6), clock=None), slice=chosen)
+    yield replace(
+        run.program("bit-flips", command, Minutes(share=2, ending=0, deep=6), at_least=0, clock=None), slice=chosen
+    )
 
 
 def _single_suites(run: Run) -> Iterator[Part]:
-    """Yield the suites that have one part each. Those of pytest run whole, unless the machine is too slow for that."""
+    """Yield the suites that have one part each. Those of pytest run whole."""
     yield run.pytest("costs", _COSTS, Minutes(share=8, ending=0.3, deep=6), cores=1)
     command = f"tests.privileges --users {run.count(200)}"
-    yield run.program("privileges", command, Minutes(share=3.5, ending=0.2, deep=16), cores=1)
+    privileges = run.program("privileges", command, Minutes(share=3.5, ending=0.2, deep=16), at_least=10, cores=1)
+    yield replace(privileges, resume_options=("--users-only",))
     command, needs = f"tests.programs --programs {run.count(300)}", (_needs_postgres, _needs_pgbouncer)
-    yield run.program("programs", command, Minutes(share=2, ending=0.3, deep=6), cores=1, needs=needs)
+    yield run.program("programs", command, Minutes(share=2, ending=0.3, deep=6), at_least=15, cores=1, needs=needs)
     yield run.pytest("clients", _CLIENTS, Minutes(share=11, ending=0.5, deep=8), cores=1)
     packages = "tests/packages/installs.py tests/packages/upgrades.py"
     yield run.pytest("packages", packages, Minutes(share=12, ending=0.7, deep=8), cores=1, needs=(_needs_history,))

@@ -18,10 +18,9 @@ from xml.etree import ElementTree
 import msgspec
 
 from tests.nightly.parts import Part
+from tests.nightly.progress import read_progress
 from tests.scheduling import OUT_OF_TIME
 
-#: A test that is skipped with these words has nothing to check. Any other skipped test lacks something.
-NOT_APPLICABLE: Final = "not applicable"
 #: How the programs print the command that repeats one failure.
 _REPEAT: Final = re.compile(r"again: (.+)|\((python -m tests\.simulation [^)]+)\)")
 
@@ -29,7 +28,7 @@ _REPEAT: Final = re.compile(r"again: (.+)|\((python -m tests\.simulation [^)]+)\
 class Status(enum.Enum):
     PASSED = "passed"
     FAILED = "FAILED"
-    #: Nothing has failed, but some tests lack a tool.
+    #: Nothing has failed, but the clock has stopped the part too early, or some of its tests lack a tool.
     INCOMPLETE = "incomplete"
     NOT_RUN = "not run"
     INTERRUPTED = "interrupted"
@@ -48,6 +47,10 @@ class Result:
     notes: tuple[str, ...] = ()
     #: The commands that repeat the failures.
     repeats: tuple[str, ...] = ()
+    #: The tests or seeds that have passed in this attempt, and in those that it resumes.
+    completed: int = 0
+    #: Whether the clock has stopped it, so that another attempt will get further.
+    is_cut_short: bool = False
 
 
 def load_attempts(directory: Path, part: Part) -> list[Result]:
@@ -70,25 +73,35 @@ def judge(part: Part, begun: Result, *, exit_status: int, log: Path) -> Result:
     """Return the result of a part that has ended by itself. Pytest's results are in the log's ``.xml`` file."""
     text = log.read_text(errors="replace")
     lines = [line for line in text.splitlines() if line.strip()]
-    status, notes = Status.PASSED, lines[-part.last_lines :]
-    repeats = [first or second for first, second in _REPEAT.findall(text)]
-    if part.test_options is not None:
-        status, found, failed = _read_tests(log.with_suffix(".xml"))
-        notes = found or notes
-        repeats = [format_command(["-m", "pytest", test, *part.test_options]) for test in failed]
-    if exit_status != 0 or status is Status.FAILED:
-        repeats = [*dict.fromkeys(repeats), format_command(part.arguments)]
-        return replace(begun, status=Status.FAILED, notes=tuple(notes), repeats=tuple(repeats))
-    return replace(begun, status=status, notes=tuple(notes))
+    if part.test_options is None:
+        result = _judge_program(part, begun, text)
+        result = replace(result, notes=(*lines[-part.last_lines :], *result.notes))
+    else:
+        result = _judge_tests(part, begun, log.with_suffix(".xml"))
+    if exit_status != 0 or result.status is Status.FAILED:
+        repeats = (*dict.fromkeys(result.repeats), format_command(part.arguments))
+        notes = result.notes or tuple(lines[-part.last_lines :])
+        return replace(result, status=Status.FAILED, notes=notes, repeats=repeats)
+    return result
 
 
-def _read_tests(path: Path) -> tuple[Status, list[str], list[str]]:
-    """Return the status, the notes and the ids of the failed tests from pytest's JUnit file."""
+def _judge_program(part: Part, begun: Result, output: str) -> Result:
+    repeats = tuple(first or second for first, second in _REPEAT.findall(output))
+    result = replace(begun, completed=begun.completed + read_progress(output), repeats=repeats)
+    if result.completed >= part.completed_min:
+        return replace(result, status=Status.PASSED)
+    note = f"It has completed {result.completed:,} of at least {part.completed_min:,}; the next run resumes it."
+    return replace(result, status=Status.INCOMPLETE, notes=(note,), is_cut_short=True)
+
+
+def _judge_tests(part: Part, begun: Result, path: Path) -> Result:
+    """Return the result according to pytest's JUnit file."""
     try:
         cases = list(ElementTree.parse(path).iter("testcase"))
     except (OSError, ElementTree.ParseError):
-        return Status.FAILED, [], []
-    passed = out_of_time = 0
+        return replace(begun, status=Status.FAILED)
+    passed = begun.completed
+    out_of_time = 0
     failed: list[str] = []
     lacks = Counter[str]()
     for case in cases:
@@ -99,15 +112,26 @@ def _read_tests(path: Path) -> tuple[Status, list[str], list[str]]:
             passed += 1
         elif skipped.get("message") == OUT_OF_TIME:
             out_of_time += 1
-        elif skipped.get("type") != "pytest.xfail" and not skipped.get("message", "").startswith(NOT_APPLICABLE):
+        elif skipped.get("type") != "pytest.xfail":
             lacks[skipped.get("message", "")] += 1
     notes = [f"{passed:,} tests passed, {len(failed):,} failed"]
     if out_of_time:
-        notes.append(f"{out_of_time:,} tests did not begin within the time of this part; --deep runs them")
+        notes.append(
+            f"{out_of_time:,} tests did not begin within the time of this part; the next run resumes with them"
+        )
     notes += [f"{count:,} not run: {reason}" for reason, count in lacks.items()]
     if failed:
-        return Status.FAILED, notes, failed
-    return Status.NOT_RUN if not passed else Status.INCOMPLETE if lacks else Status.PASSED, notes, []
+        status = Status.FAILED
+    elif out_of_time or (passed and lacks):
+        status = Status.INCOMPLETE
+    elif passed:
+        status = Status.PASSED
+    else:
+        status = Status.NOT_RUN
+    repeats = tuple(format_command(["-m", "pytest", test, *part.test_options]) for test in failed)
+    return replace(
+        begun, status=status, notes=tuple(notes), repeats=repeats, completed=passed, is_cut_short=out_of_time > 0
+    )
 
 
 def _get_test_id(case: ElementTree.Element) -> str:

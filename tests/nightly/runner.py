@@ -14,6 +14,7 @@ from typing import Final
 from tests.nightly import keeper
 from tests.nightly.parts import CORES, ROOT, Part
 from tests.nightly.results import Result, Status, format_command, judge, load_attempts, store_attempts
+from tests.scheduling import read_passed_tests
 
 #: The time in which an interrupted part must have stopped its nodes and removed its network.
 GRACE_S: Final = 60.0
@@ -36,7 +37,8 @@ def choose_parts(directory: Path, parts: Sequence[Part]) -> list[Part]:
     """Return the parts that have not passed. The failed ones come last, so that they never hold up the others."""
     statuses = {part: attempts[-1].status for part in parts if (attempts := load_attempts(directory, part))}
     remaining = [part for part in parts if statuses.get(part) is not Status.PASSED]
-    return sorted(remaining, key=lambda part: statuses.get(part, Status.INTERRUPTED) is not Status.INTERRUPTED)
+    remaining.sort(key=lambda part: statuses.get(part, Status.INTERRUPTED) is not Status.INTERRUPTED)
+    return sorted(remaining, key=lambda part: bool(part.after))
 
 
 def run_parts(
@@ -72,16 +74,25 @@ def run_parts(
 def _begin(directory: Path, part: Part) -> _Attempt | None:
     """Start a part under its keeper, or record that it cannot run here."""
     earlier, commit = load_attempts(directory, part), _describe_commit()
-    if lack := part.find_lack():
+    if lack := part.find_lack() or _find_unfinished_input(directory, part):
         store_attempts(directory, part, [*earlier, Result(status=Status.NOT_RUN, commit=commit, notes=(lack,))])
         _tell(f"{part.name}: not run: {lack}")
         return None
     log = directory / f"{part.name}.{len(earlier) + 1}.log"
-    result = Result(status=Status.INTERRUPTED, commit=commit, log=log.name)
+    passed_tests = directory / f"{part.name}.passed"
+    completed = 0
+    if not _can_resume(earlier, commit):
+        passed_tests.unlink(missing_ok=True)
+    elif passed_tests.exists():
+        completed = len(read_passed_tests(passed_tests))
+    elif part.completed_min and earlier[-1].completed:
+        completed = earlier[-1].completed
+        part = part.continue_search(len(earlier))
+    result = Result(status=Status.INTERRUPTED, commit=commit, log=log.name, completed=completed)
     store_attempts(directory, part, [*earlier, result])
     command = [sys.executable, *part.arguments]
     if part.test_options is not None:
-        command.append(f"--junitxml={log.with_suffix('.xml')}")
+        command += [f"--junitxml={log.with_suffix('.xml')}", f"--resume={passed_tests}"]
     _tell(f"{part.name}: started, about {part.minutes:.0f} min, {log}")
     with log.open("wb") as output:
         # In a session of its own, the keeper survives whatever ends the runner's terminal or process group.
@@ -95,6 +106,21 @@ def _begin(directory: Path, part: Part) -> _Attempt | None:
             start_new_session=True,
         )
     return _Attempt(part, process, time.monotonic(), result)
+
+
+def _can_resume(earlier: Sequence[Result], commit: str) -> bool:
+    """Return True if the last attempt stopped halfway. What it has shown holds only for its own commit."""
+    if not earlier or earlier[-1].commit != commit:
+        return False
+    return earlier[-1].status in (Status.INCOMPLETE, Status.INTERRUPTED)
+
+
+def _find_unfinished_input(directory: Path, part: Part) -> str | None:
+    for other in part.after:
+        attempts = load_attempts(directory, other)
+        if not attempts or attempts[-1].status is not Status.PASSED:
+            return f"{other.name} has not passed yet"
+    return None
 
 
 def _finish(directory: Path, attempt: _Attempt) -> None:

@@ -38,7 +38,6 @@ import pytest
 def test_good(): pass
 def test_lacking(): pytest.skip("needs a tool")
 def test_late(): pytest.skip({OUT_OF_TIME!r})
-def test_pointless(): pytest.skip("not applicable: no numbers")
 @pytest.mark.parametrize("text", ["a b.c"])
 def test_bad(text): assert not text
 """
@@ -46,6 +45,14 @@ def test_bad(text): assert not text
 
 def script(name: str, code: str = "", **fields: object) -> Part:
     return replace(Part(name=name, arguments=("-S", "-c", code), minutes=0, seed=17), **fields)
+
+
+def make_pytest_part(directory, monkeypatch, tests, *options) -> Part:
+    (directory / "test_some.py").write_text(tests)
+    monkeypatch.setattr(runner, "ROOT", directory)
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
+    arguments = ("-m", "pytest", "--disable-plugin-autoload", "-p", "tests.scheduling", *options)
+    return Part(name="tests", arguments=arguments, minutes=0, test_options=("--seed", "3"))
 
 
 def run(directory: Path, parts: list[Part], *arguments: str) -> int:
@@ -76,8 +83,18 @@ def test_each_part_stops_by_the_clock_within_its_share_or_has_fixed_work() -> No
         if seconds is None:
             fixed.add(part.name)
         else:
+            assert part.test_options or part.completed_min > 0, part.name
             assert part.minutes * 30 <= int(seconds) <= part.minutes * 60, part.name
-    assert fixed == {"bit-flips", "demo-check", "fuzz-total", "histories-mutants", "netns", "sim-mutants", "soak"}
+    assert fixed == {
+        "bit-flips",
+        "demo-check",
+        "fuzz-total",
+        "histories-mutants",
+        "netns",
+        "sim-mutants",
+        "soak",
+        "stress-overload",
+    }
 
 
 def test_every_suite_of_the_makefile_has_a_part_in_both_forms() -> None:
@@ -181,22 +198,46 @@ def test_a_part_that_lacks_a_tool_has_not_passed(tmp_path, capsys) -> None:
 @pytest.mark.parametrize(
     ("selection", "status", "text"),
     [
-        ("good or pointless", Status.PASSED, "1 tests passed"),
+        ("good", Status.PASSED, "1 tests passed"),
         ("good or lacking", Status.INCOMPLETE, "1 not run: needs a tool"),
-        ("good or late", Status.PASSED, "1 tests did not begin within the time"),
-        ("late", Status.NOT_RUN, "1 tests did not begin within the time"),
+        ("good or late", Status.INCOMPLETE, "1 tests did not begin within the time"),
+        ("late", Status.INCOMPLETE, "1 tests did not begin within the time"),
         ("lacking", Status.NOT_RUN, "1 not run: needs a tool"),
         ("bad", Status.FAILED, "-m pytest 'test_some.py::test_bad[a b.c]' --seed 3"),
     ],
 )
 def test_skipped_and_failed_tests_are_reported(tmp_path, monkeypatch, capsys, selection, status, text) -> None:
-    (tmp_path / "test_some.py").write_text(TESTS)
-    monkeypatch.setattr(runner, "ROOT", tmp_path)
-    arguments = ("-m", "pytest", "--disable-plugin-autoload", "-k", selection)
-    part = Part(name="tests", arguments=arguments, minutes=0, test_options=("--seed", "3"))
+    part = make_pytest_part(tmp_path, monkeypatch, TESTS, "-k", selection)
     assert (run(tmp_path, [part]) == 0) == (status is Status.PASSED)
     assert history(tmp_path, part) == [status]
     assert text in capsys.readouterr().out
+
+
+def test_tests_that_the_clock_has_skipped_run_next_and_the_others_are_not_repeated(tmp_path, monkeypatch, capsys):
+    tests = "".join(f"def test_{name}(): open('ran', 'a').write('{name}')\n" for name in "abc")
+    part = make_pytest_part(tmp_path, monkeypatch, tests, "--seconds", "0.000001")
+    assert [run(tmp_path, [part]) for _ in range(3)] == [EXIT_UNFINISHED, EXIT_UNFINISHED, 0]
+    assert history(tmp_path, part) == [Status.INCOMPLETE, Status.INCOMPLETE, Status.PASSED]
+    assert "3 tests passed" in capsys.readouterr().out
+    assert run(tmp_path, [part], "--again") == EXIT_UNFINISHED
+    assert (tmp_path / "ran").read_text() == "abca"
+
+
+def test_a_search_below_its_minimum_goes_on_with_other_seeds_of_the_same_commit(tmp_path, monkeypatch) -> None:
+    code = (
+        f"import sys; print(*sys.argv[2:], file=open({str(tmp_path / 'seeds')!r}, 'a')); print('completed: 2 rounds')"
+    )
+    search = script("search", arguments=("-S", "-c", code, "--seed", "17"), completed_min=4, resume_options=("more",))
+    total = script("total", after=(search,))
+    for commit, status in (("old", EXIT_UNFINISHED), ("new", EXIT_UNFINISHED), ("new", 0)):
+        monkeypatch.setattr(runner, "_describe_commit", lambda commit=commit: commit)
+        assert run(tmp_path, [total, search]) == status
+    assert (tmp_path / "seeds").read_text().splitlines() == ["17", "17", "200017 more"]
+    assert history(tmp_path, total) == [Status.NOT_RUN, Status.NOT_RUN, Status.PASSED]
+
+
+def test_a_search_that_reports_no_progress_has_not_passed(tmp_path) -> None:
+    assert run(tmp_path, [script("silent", completed_min=1)]) == EXIT_UNFINISHED
 
 
 def test_a_part_leaves_no_detached_process(tmp_path) -> None:

@@ -10,6 +10,7 @@ import time
 import trio
 
 from cratepy.model.catalog.names import SUPERUSER
+from tests.nightly.progress import report_progress
 from tests.privileges.checking import check_catalog_functions, check_statements, check_system_tables, find_leaks
 from tests.privileges.node import start_node
 from tests.privileges.statements import STATEMENTS
@@ -62,6 +63,7 @@ async def _run(seeds: range, *, checks_traces: bool, deadline: float) -> int:
         random_users += 1
         if time.monotonic() > deadline:
             break
+    report_progress(random_users, "random users")
     print(f"{len(FIXED_USERS)} fixed and {random_users} random users, {len(STATEMENTS)} statements, {faults} faults")
     return 1 if faults else 0
 

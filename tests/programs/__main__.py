@@ -10,6 +10,7 @@ from pathlib import Path
 
 from harness.postgres import postgres_server
 from harness.processes import Cluster, checked_out
+from tests.nightly.progress import report_progress
 from tests.programs.comparison import NODE_SETTINGS, comparing
 from tests.programs.generator import USUAL_LENGTH, write_program
 
@@ -48,6 +49,7 @@ def main():
                     print(f"{passed + failed} programs, of which {failed} differ", flush=True)
                 if time.monotonic() > deadline:
                     break
+    report_progress(passed + failed, "programs")
     for kind, count in kinds.most_common():
         print(f"{count} runs differ first at: {kind}")
     print(f"{passed} passed, {failed} failed")

@@ -22,6 +22,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from tests.nightly.progress import report_progress
 from tests.simulation.history import nodes_of
 from tests.simulation.kernel import KernelExplorer
 from tests.simulation.mutants import MUTANTS, Mutant
@@ -93,6 +94,7 @@ def _run_simulations(arguments: Sequence[str]) -> int:
             tallies.append(_print_summary(explore(count, first=options.seed + turn * count, is_verbose=True)))
         if not explorers or time.perf_counter() - started >= options.seconds:
             break
+    report_progress(turn + 1, "turns")
     tallies += [_print_summary(_CHECKS[name]()) for name in names if name in _CHECKS]
     passed, failed = sum(t.passed for t in tallies), sum(t.failed for t in tallies)
     figures = "; ".join(t.figures for t in tallies) if turn == 0 else f"{turn + 1} turns of {', '.join(names)}"

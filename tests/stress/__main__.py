@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator
 from functools import partial
 from pathlib import Path
 
+from tests.nightly.progress import report_progress
 from tests.stress.connections import run_crowds
 from tests.stress.crowds import Crowd, list_crowds
 from tests.stress.overload import run_overload
@@ -68,7 +69,7 @@ def _take_until(crowds: Iterable[Crowd], *, deadline: float) -> Iterator[Crowd]:
         sent += 1
         if time.monotonic() > deadline:
             break
-    print(f"{sent} crowds were sent", flush=True)
+    report_progress(sent, "crowds")
 
 
 if __name__ == "__main__":

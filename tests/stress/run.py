@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from harness.processes import Node
+from tests.nightly.progress import report_progress
 from tests.stress import dashboards
 from tests.stress.client import PATIENCE_S, Client, Finding, Stopped, Stuck
 from tests.stress.ledger import Batch, Ledger
@@ -72,6 +73,7 @@ class Stress:
             self._report(f"{elapsed_s:.0f} s, round {number}: {counts}")
             if findings or elapsed_s >= seconds:
                 break
+        report_progress(number, "rounds")
         return findings
 
     def _run_round(self, schema: str) -> list[str]:

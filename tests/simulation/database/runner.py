@@ -10,6 +10,7 @@ import os
 import time
 from typing import Final
 
+from tests.nightly.progress import report_progress
 from tests.simulation.database.generator import draw_setup
 from tests.simulation.database.history import explore
 from tests.simulation.database.pairs import find_unmet_pairs, predict_pairs
@@ -47,6 +48,8 @@ def run_histories(options: argparse.Namespace) -> bool:
             return False
         if time.monotonic() > deadline:
             break
+    tried = {result.seed for result in Results(options.directory).read().values()}
+    report_progress(len(tried.intersection(range(options.seed, options.seed + options.histories))), "histories")
     return True
 
 
