@@ -14,6 +14,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
@@ -22,8 +23,9 @@ from tests.stress.client import JSON, PATIENCE_S, Client
 
 SENDERS: Final = 400
 LOAD_FACTOR: Final = 5
-STORED_SHARE_MIN: Final = 0.8
-SLOWDOWN_MAX: Final = 3
+#: A node that stores less of its best rate has collapsed. ``benchmarks/overload.py`` has the aim.
+STORED_SHARE_MIN: Final = 1 / 3
+SETTINGS: Final = ("memory.limit=2gb",)
 _ROWS: Final = 2_000
 _TIMEOUT_S: Final = 2.0
 _START_S: Final = 1_769_900_000
@@ -40,20 +42,37 @@ _QUERIES: Final = {
 _numbers = itertools.count()
 
 
+@dataclass(frozen=True)
+class Overload:
+    """What a node did under overload."""
+
+    #: The rows a second that it stored, and that it stores at best.
+    rate: float
+    best_rate: float
+    #: The median milliseconds of each of another user's queries, under overload and without it.
+    query_ms: dict[str, tuple[float, float]]
+    #: Lost rows, unexpected replies, or a collapse.
+    findings: list[str]
+
+
 def run_overload(directory: Path, *, seconds: float, seed: int, report: Callable[[str], None] = print) -> list[str]:
-    """Find the node's best rate, overload it for some seconds, and return the aims that it has missed."""
-    with Cluster(directory, size=1, settings=("memory.limit=2gb",)) as cluster:
-        (node,) = cluster.nodes
-        _prepare(node)
-        usual_ms = _time_queries(node, seconds / 8)
-        best = max(_measure_rate(node, senders, seconds) for senders in (2, 8))
-        _renew_table(node)
-        before, cpu_s = _count_rows(node), _read_cpu_s(node)
-        with _crowd(node, period_s=SENDERS * _ROWS / (LOAD_FACTOR * best), seed=seed) as replies:
-            began = time.monotonic()
-            loaded_ms = _time_queries(node, seconds)
-            in_time, elapsed_s = Counter(replies.copy()), time.monotonic() - began
-        cpu_s, stored = _read_cpu_s(node) - cpu_s, _count_rows(node) - before
+    """Overload a new node, and return the findings."""
+    with Cluster(directory, size=1, settings=SETTINGS) as cluster:
+        return measure_overload(cluster.nodes[0], seconds=seconds, seed=seed, report=report).findings
+
+
+def measure_overload(node: Node, *, seconds: float, seed: int, report: Callable[[str], None] = print) -> Overload:
+    """Find the node's best rate, and then overload it for some seconds."""
+    _prepare(node)
+    usual_ms = _time_queries(node, seconds / 8)
+    best = max(_measure_rate(node, senders, seconds) for senders in (2, 8))
+    _renew_table(node)
+    before, cpu_s = _count_rows(node), _read_cpu_s(node)
+    with _crowd(node, period_s=SENDERS * _ROWS / (LOAD_FACTOR * best), seed=seed) as replies:
+        began = time.monotonic()
+        loaded_ms = _time_queries(node, seconds)
+        in_time, elapsed_s = Counter(replies.copy()), time.monotonic() - began
+    cpu_s, stored = _read_cpu_s(node) - cpu_s, _count_rows(node) - before
     acknowledged, rate = replies.count("stored") * _ROWS, in_time["stored"] * _ROWS / elapsed_s
     report(f"{SENDERS} senders offered {len(replies) * _ROWS / elapsed_s / best:.1f} times the best rate")
     report(f"replies: {dict(Counter(replies))}; {cpu_s / max(acknowledged, 1) * 1e6:.1f} µs for each stored row")
@@ -63,15 +82,15 @@ def run_overload(directory: Path, *, seconds: float, seed: int, report: Callable
         findings.append(f"{acknowledged} rows were acknowledged, but only {stored} were stored")
     if rate < STORED_SHARE_MIN * best:
         findings.append(f"the overloaded node stored less than {STORED_SHARE_MIN:.0%} of its best rate")
+    query_ms = {}
     for name in _QUERIES:
         usual, loaded = statistics.median(usual_ms[name]), statistics.median(loaded_ms[name])
         report(
             f"another user's {name} took {loaded:.1f} ms in the median, {loaded / usual:.1f} times the usual "
             f"{usual:.1f} ms, and at most {max(loaded_ms[name]):.0f} ms"
         )
-        if loaded > SLOWDOWN_MAX * usual:
-            findings.append(f"another user's {name} took more than {SLOWDOWN_MAX} times as long as usual")
-    return findings
+        query_ms[name] = loaded, usual
+    return Overload(rate, best, query_ms, findings)
 
 
 def _prepare(node: Node) -> None:
