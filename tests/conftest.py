@@ -25,7 +25,7 @@ from harness.processes import Node
 from tests import effort
 from tests.named_limits import limits
 
-pytest_plugins = ["tests.scheduling"]
+pytest_plugins = ["tests.scheduling", "tests.skips"]
 
 # Use the same examples in every run, so that a failure means a change. --seed and HYPOTHESIS_PROFILE=default search for
 # new ones. There is no deadline, because tests never assert on time.

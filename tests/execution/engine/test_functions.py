@@ -137,12 +137,12 @@ def has_engine_implementation(name: str, types: tuple[DataType, ...], result: Da
     return template is not None or (declaration.arrow is not None and declaration.arrow(types, result) is not None)
 
 
-@pytest.mark.parametrize(("name", "types", "result"), CALLS)
+@pytest.mark.parametrize(
+    ("name", "types", "result"), [call for call in CALLS if has_engine_implementation(*call.values)]
+)
 def test_a_function_is_the_same_in_the_engine_and_in_python(
     engine: Engine, name: str, types: tuple[DataType, ...], result: DataType
 ) -> None:
-    if not has_engine_implementation(name, types, result):
-        pytest.skip("not applicable: computed by the row function in both")
     arguments = tuple(Column(number, f"x{number}", kind) for number, kind in enumerate(types, 1))
     compare(engine, Call(name, arguments, result), types)
 
@@ -152,13 +152,13 @@ CASTS = [
     for source in (*KINDS, MONEY, INTERVAL)
     for target in (*KINDS, MONEY, numeric(38, 0))
     if source != target and can_cast(source, target, explicit=True)
+    # Both executors leave the other casts to the same Python function.
+    if native_cast("x", source, target) is not None or (target.is_integer and source.is_numeric)
 ]
 
 
 @pytest.mark.parametrize(("source", "target"), CASTS)
 def test_a_cast_is_the_same_in_the_engine_and_in_python(engine: Engine, source: DataType, target: DataType) -> None:
-    if native_cast("x", source, target) is None and not (target.is_integer and source.is_numeric):
-        pytest.skip("not applicable: computed by the row function in both")
     compare(engine, Cast(Column(1, "x1", source), target), (source,))
 
 
@@ -171,12 +171,14 @@ AMOUNTS = {
 
 
 @pytest.mark.parametrize("symbol", ["+", "-", "*", "%"])
-@pytest.mark.parametrize(("left", "right"), [*itertools.product(AMOUNTS, AMOUNTS)], ids=lambda kind: kind.name)
+@pytest.mark.parametrize(
+    ("left", "right"),
+    [pair for pair in itertools.product(AMOUNTS, AMOUNTS) if pair != (INTEGER, INTEGER)],
+    ids=lambda kind: kind.name,
+)
 def test_numerics_of_known_size_are_computed_exactly(
     engine: Engine, symbol: str, left: DataType, right: DataType
 ) -> None:
-    if left == right == INTEGER:
-        pytest.skip("not applicable: no numerics")
     chosen = resolve(f"op_{symbol}", [left, right])
     columns = (OutputColumn(1, "a", left), OutputColumn(2, "b", right))
     rows = [row for row in itertools.product(AMOUNTS[left], AMOUNTS[right]) if symbol != "%" or row[1] in ("7", "1.50")]

@@ -57,12 +57,15 @@ def _check(relation: Relation) -> None:
         assert multiset(cluster.execute(plan)) == wanted, f"{where}, sizes {sizes}"
 
 
-@pytest.mark.parametrize("name", CASES)
+def _has_one_answer(name: str) -> bool:
+    """There are no system tables here, and a limit over ties may give any of them."""
+    reads_system_table = any(isinstance(node, SystemScan) for node in operators(CASES[name](Builder())))
+    return not reads_system_table and name not in UNDETERMINED
+
+
+@pytest.mark.parametrize("name", [name for name in CASES if _has_one_answer(name)])
 def test_case_gives_the_same_rows_however_it_is_distributed(name: str) -> None:
-    relation = CASES[name](Builder())
-    if any(isinstance(node, SystemScan) for node in operators(relation)) or name in UNDETERMINED:
-        pytest.skip("not applicable: no system tables here, and a limit over ties may give any of them")
-    _check(relation)
+    _check(CASES[name](Builder()))
 
 
 @pytest.mark.parametrize("seed", effort.seeds(short=SEEDS, long=4 * SEEDS))
