@@ -55,6 +55,7 @@ from cratepy.sql.analyze.query.view_texts import find_view_sources
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.upgrades import make_target
 from cratepy.statements.audit.recorder import AuditRecorder
 from cratepy.statements.audit.saved_entries import SavedEntries
 from cratepy.statements.audit_writer import AuditWriter
@@ -282,7 +283,7 @@ class StatementServices:
             text,
             parameter_types=types,
             session=msgspec.structs.replace(
-                view, files=self.execution.external.described, protocol_level=lowest_protocol_level(self._cluster)
+                view, files=self.execution.external.described, target=make_target(lowest_protocol_level(self._cluster))
             ),
             state=state,
             handler_id=self._cluster.node_id,

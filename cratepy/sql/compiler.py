@@ -29,13 +29,12 @@ from cratepy.model.cluster.rollup_sources import list_history_tables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.audit_events import changes_audit_log
 from cratepy.model.plan.authorization import authorize_plan
-from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.model.plan.relations import PartitionColumn
 from cratepy.model.plan.statistics import Statistics, no_statistics
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
 from cratepy.model.settings.session_settings import CATALOG_TYPES, DUMP, DUMP_MODE
-from cratepy.protocols.node.capabilities import Capability
+from cratepy.plan_analysis.older_forms import fold_to_milliseconds
 from cratepy.sql.analyze.analyzer import analyze
 from cratepy.sql.analyze.catalog import CatalogView, list_rollups
 from cratepy.sql.analyze.context import Context
@@ -47,7 +46,6 @@ from cratepy.sql.plan.planner import PlannerContext, plan_statement
 from cratepy.sql.plan.rollups.reading import RollupCatalog
 from cratepy.sql.plan.rules.constants import Fold
 from cratepy.sql.session_view import SessionView
-from cratepy.types import intervals
 from cratepy.types.data_types import INTERVAL, DataType
 
 #: The errors for a name that cannot be found. They are refusals if the object exists and is hidden from the user.
@@ -84,9 +82,9 @@ def compile_text(
     A simple statement takes a few milliseconds. If ``is_cacheable``, callers cache the result by (text, parameter
     types, session view).
     """
-    lacks_micros = session.protocol_level < Capability.MICROSECONDS
+    lacks_micros = not session.target.has_microseconds
     if lacks_micros:
-        fold = functools.partial(_fold_to_milliseconds, fold)
+        fold = functools.partial(fold_to_milliseconds, fold)
     catalog = CatalogView(
         state,
         session.search_path,
@@ -165,16 +163,6 @@ def compile_partition_columns(
     """Return the table's PARTITIONED BY columns, with the analyzed expressions of those that are generated."""
     session = SessionView()
     return partition_columns(Context(CatalogView(state, session.search_path), session, fold, new_id, ()), table)
-
-
-def _fold_to_milliseconds(fold: Fold, expressions: Sequence[Expression]) -> list[Expression]:
-    """Fold constants for a cluster with older nodes, which cannot read an interval with microseconds."""
-    return [
-        Literal(intervals.without_micros(folded.value), INTERVAL)
-        if isinstance(folded, Literal) and folded.type == INTERVAL and folded.value is not None
-        else folded
-        for folded in fold(expressions)
-    ]
 
 
 def _memoize_statistics(statistics: Statistics) -> Statistics:

@@ -14,7 +14,7 @@ from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.external import FileCall, FileTable
 from cratepy.model.settings.session_settings import COMPATIBILITY, POSTGRES, TIME_ZONE
-from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
+from cratepy.sql.target import Target
 from cratepy.types.time_zones import UTC, TimeZone, session_zone
 
 
@@ -30,16 +30,16 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     is_ingest: bool = False
     #: For the internal session that refreshes a materialized view, the uuid of the table that it fills.
     maintained_uuid: str = ""
-    #: False if ``compatibility = postgres`` is to cut the digits of times as it did before
-    #: ``Capability.LOW_PRECISIONS``. A materialized view of that time needs it, because its rows were computed so.
+    #: False if ``compatibility = postgres`` is to cut the digits of times instead of rounding them. An older
+    #: materialized view needs that, because its rows were computed so.
     has_exact_times: bool = True
     #: The files that have been inspected for this statement.
     files: Mapping[FileCall, FileTable] = {}
     #: The indexes and values of the parameters that are texts of ``search`` or options, once the statement is about
     #: to run. A value that is not text is given as JSON.
     search_texts: tuple[tuple[int, str | None], ...] = ()
-    #: The lowest protocol level of the cluster's nodes. The plan cache checks it apart from its key.
-    protocol_level: int = PROTOCOL_LEVEL
+    #: What all nodes of the cluster can run. The plan cache checks it apart from its key.
+    target: Target = Target()
 
     @property
     def zone(self) -> TimeZone | None:

@@ -19,6 +19,7 @@ from cratepy.model.cluster.commands import BeginRefresh, CreateTable, DropMateri
 from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.upgrades import make_target
 from cratepy.upkeep.views.schedule import Attempt, find_due_time_ms
 from tests.cluster.services import running_cluster
 from tests.cluster.states import definition
@@ -89,7 +90,7 @@ def test_views_wait_for_older_nodes_and_then_keep_them_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     with pytest.raises(UnsupportedFeature, match="until all nodes of the cluster are upgraded"):
-        analysis("CREATE MATERIALIZED VIEW m AS SELECT 1 AS a", EMPTY, session=SessionView(protocol_level=OLDER))
+        analysis("CREATE MATERIALIZED VIEW m AS SELECT 1 AS a", EMPTY, session=SessionView(target=make_target(OLDER)))
     upgraded: set[str] = set()
     monkeypatch.setattr(Transport, "message_version", lambda _, node: OLDER + (node in upgraded))
 

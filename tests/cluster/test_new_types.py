@@ -17,6 +17,7 @@ from cratepy.model.cluster.commands import CreateTable
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
 from cratepy.sql.analyze.query.rollups import analyze_rollup, complete_columns
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.upgrades import make_target
 from cratepy.types.data_types import INTERVAL, TIMESTAMP, TIMESTAMP_MICROS, DataType, Field, array_of, object_of
 from tests.cluster.services import running_cluster
 from tests.cluster.states import definition
@@ -61,7 +62,7 @@ def test_casts_and_intervals_stay_in_milliseconds_beside_older_nodes() -> None:
     state = with_tables("CREATE TABLE m (ts TIMESTAMP)")
     text = "SELECT ts::timestamp(6), ts + INTERVAL '1500 microseconds' FROM m"
     assert "precision=6" in repr(analysis(text, state).statement)
-    beside = repr(analysis(text, state, session=SessionView(protocol_level=OLDER)).statement)
+    beside = repr(analysis(text, state, session=SessionView(target=make_target(OLDER))).statement)
     assert "precision=6" not in beside
     assert "[0, 0, 1]" in beside
 
@@ -72,7 +73,7 @@ def test_low_precisions_wait_for_older_nodes_and_then_keep_them_out() -> None:
     state = with_tables("CREATE TABLE m (ts TIMESTAMP(0))")
     assert find_unknown_feature(state, older) is None
     for level, rounds in ((older, False), (older + 1, True)):
-        analyzed = repr(analysis(text, state, session=SessionView(protocol_level=level)).statement)
+        analyzed = repr(analysis(text, state, session=SessionView(target=make_target(level))).statement)
         assert ("precision=0" in analyzed, "_postgres_precision" in analyzed) == (rounds, rounds)
     state = with_tables("CREATE /* compatibility=postgres */ TABLE m (o OBJECT AS (times TIMESTAMP(0)[]))")
     assert find_unknown_feature(state, older).capability == Capability.LOW_PRECISIONS
@@ -85,7 +86,7 @@ def test_stored_sql_rounds_times_only_if_it_was_created_after_the_upgrade() -> N
     state = with_tables("CREATE TABLE m (ts TIMESTAMP(3), us TIMESTAMP(6), gap INTERVAL)")
 
     def define(text: str, level: int) -> TableDefinition:
-        return analysis(text, state, session=SessionView(protocol_level=level)).statement.plan.command.definition
+        return analysis(text, state, session=SessionView(target=make_target(level))).statement.plan.command.definition
 
     for level, rounds in ((older, False), (older + 1, True)):
         for key in ("TIMESTAMP(3) GENERATED ALWAYS AS (us)", "GENERATED ALWAYS AS (us::timestamp(0))"):

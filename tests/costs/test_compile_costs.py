@@ -12,7 +12,6 @@ from typing import Final
 import pytest
 
 from cratepy.errors import SQLParseError, StatementTooComplex
-from cratepy.execution.distributed.unbinding import inline_bound_operands
 from cratepy.execution.engine.constants import fold
 from cratepy.execution.engine.engine import Engine
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
@@ -20,6 +19,7 @@ from cratepy.model.plan.expressions import BIND, Call, Expression, Literal
 from cratepy.model.plan.plans import QueryPlan
 from cratepy.model.plan.relations import Project
 from cratepy.model.plan.walk import subexpressions
+from cratepy.plan_analysis.older_forms import inline_bound_operands
 from cratepy.sql.dialects.translation import translate_statements
 from cratepy.types.data_types import INTEGER, TEXT
 from tests import effort

@@ -40,7 +40,6 @@ from cratepy.execution.distributed.rollup_reads import RollupReads
 from cratepy.execution.distributed.short_queries import ShortQueries
 from cratepy.execution.distributed.spill import BatchBuffer
 from cratepy.execution.distributed.subqueries import NOT_CAUSED_BY_SHARING, evaluate_subqueries, materialize
-from cratepy.execution.distributed.unbinding import inline_bound_operands
 from cratepy.execution.distributed.unroutable import Unroutable, missing_shards_error, shard_failure_error
 from cratepy.execution.jobs import Job
 from cratepy.execution.local_operators import OperatorResult
@@ -59,6 +58,7 @@ from cratepy.model.plan.plans import (
     direct_leaf,
 )
 from cratepy.model.plan.relations import KeyRead, RowCount
+from cratepy.plan_analysis.older_forms import inline_bound_operands
 from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies

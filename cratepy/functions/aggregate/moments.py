@@ -14,10 +14,9 @@ from typing import Any, Final
 
 import numpy as np
 import pyarrow as pa
-from msgspec.structs import replace
 
 from cratepy.functions.kernel_utils import to_mask, to_numbers
-from cratepy.model.plan.expressions import FALSE, Aggregate, Cast, Expression
+from cratepy.model.plan.expressions import Aggregate, Cast, Expression
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import BIGINT, DOUBLE
 
@@ -48,17 +47,6 @@ def split_numbers(numbers: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         return numbers.astype(np.float64), np.zeros(len(numbers))
     high: np.ndarray = numbers.astype(np.float64)
     return high, ((numbers & ~LOW_BITS).astype(np.float64) - high) + (numbers & LOW_BITS)
-
-
-def without_refinements(node: Expression) -> Expression:
-    """Return an aggregate as nodes of earlier versions can compute it. A refinement of a mean becomes NULL."""
-    if not isinstance(node, Aggregate):
-        return node
-    if node.function in (*MEAN_REFINEMENTS, "_merge_mean_offset"):
-        return Aggregate("avg", node.arguments[-1:], DOUBLE, filter=FALSE)
-    if node.function in MOMENT_MERGERS:
-        return replace(node, arguments=node.arguments[: 4 if node.function == "_merge_covariance" else 3])
-    return node
 
 
 class _Parts:

@@ -187,7 +187,7 @@ def list_selectors(node: Node, around: tuple[Subquery, ...] = ()) -> Iterator[tu
         yield from list_selectors(operand, (*around, node) if isinstance(node, Subquery) else around)
 
 
-def needs_level_13(node: Node) -> bool:
+def has_recent_syntax(node: Node) -> bool:
     """Return whether an expression has syntax that became stable with Prometheus 3.16 or shortly before."""
     match node:
         case Selector() if node.modifier or node.range_formula or node.offset_formula:
@@ -199,7 +199,7 @@ def needs_level_13(node: Node) -> bool:
         case FunctionCall("first_over_time"):
             return True
         case _:
-            return any(map(needs_level_13, operands_of(node)))
+            return any(map(has_recent_syntax, operands_of(node)))
 
 
 def bind_execution(node: Node, values: Sequence[str], compute: Callable[[str, bool], int]) -> Node:

@@ -17,7 +17,6 @@ from cratepy.limits import PARAMETERS_MAX
 from cratepy.model.catalog.catalog_objects import user_types_in
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql, read_revision
 from cratepy.model.settings.session_settings import RESTORE
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources.work_budget import leave_event_loop
 from cratepy.sql.analyze.admin import sessions, snapshots
 from cratepy.sql.analyze.admin.privileges import check_statement_privileges
@@ -77,7 +76,7 @@ def analyze(
     """
     given: Sequence[DataType | None] = parameter_types[:PARAMETERS_MAX]
     is_postgres = is_postgres_sql(parsed.text, default=session.is_postgres)
-    if is_postgres and session.protocol_level >= Capability.MICROSECONDS:
+    if is_postgres and session.target.has_microseconds:
         given = [kind and with_micros(kind) for kind in given]
     try:
         for _ in range(2):
@@ -88,8 +87,7 @@ def analyze(
             context.stores_rows = isinstance(parsed.tree, statement_tree.CreateTableNode | statement_tree.InsertNode)
             for reason in parsed.unenforced:
                 context.report_unenforced(reason)
-            for construct in parsed.new_syntax:
-                context.require(Capability.EVERYDAY_SYNTAX, construct)
+            context.require(parsed)
             try:
                 statement, tag = _analyze_statement(context, parsed.tree, parsed)
             except ValuesWanted:
@@ -144,12 +142,22 @@ def _refuse_hidden_types(catalog: CatalogView, declared: Sequence[DataType | Non
 def _analyze_statement(
     context: Context, node: statement_tree.Statement, parsed: ParsedStatement
 ) -> tuple[AnalyzedStatement, str]:
-    """Check privileges, analyze the statement according to its kind, and return it with its command tag."""
+    """Return the analyzed statement and its command tag, if the user and the cluster may run it."""
     if isinstance(node, statement_tree.UpdateNode | statement_tree.DeleteNode) and (
         meant := context.name_after_only(node.name, node.alias)
     ):
         node = msgspec.structs.replace(node, name=meant, alias=None)
     check_statement_privileges(context, node)
+    context.require(node)
+    statement, tag = _analyze_by_kind(context, node, parsed)
+    if isinstance(statement, AnalyzedDirect):
+        context.require(statement.plan)
+    return statement, tag
+
+
+def _analyze_by_kind(
+    context: Context, node: statement_tree.Statement, parsed: ParsedStatement
+) -> tuple[AnalyzedStatement, str]:
     match node:
         case tree.Query():
             node, calls = extract_session_calls(context, node)

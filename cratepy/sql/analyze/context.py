@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
-from cratepy.errors import SQLParseError, UnsupportedFeature, upgrade_needed
+from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
@@ -21,10 +21,10 @@ from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.relations import ColumnOrigin, Relation
 from cratepy.model.settings.access_paths import PlanningScope
 from cratepy.model.settings.session_settings import DUMP_MODE, RESTORE, UNENFORCED
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.parse.tree import Select
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.target import Name, Use
 from cratepy.types.data_types import MIXED_NUMBERS, UNDEFINED, DataType
 from cratepy.types.display_scales import Scales
 
@@ -39,8 +39,6 @@ QUERY_EXPANSIONS_MAX: Final = 500
 Fold = Callable[[Sequence[Expression]], list[Expression]]
 #: How deeply views may be nested in views.
 VIEW_DEPTH_MAX: Final = 32
-#: What a node needs to obey each revision of the rules in stored SQL.
-_REVISION_CAPABILITIES: Final = {1: Capability.REVISED_RULES, 2: Capability.SECOND_REVISION}
 
 
 class Stored(IntEnum):
@@ -68,6 +66,7 @@ class Context:
     ) -> None:
         self.catalog = catalog
         self.session = session
+        self.target = session.target
         self.paths = PlanningScope(session.settings)
         #: The time zone in which expressions are analyzed, or None for UTC.
         self.zone = session.zone
@@ -219,9 +218,8 @@ class Context:
         """Choose the rules of a new definition: the revised ones, unless it is from a dump or a node lacks them."""
         self.stored = stored
         self.revision = read_revision(sql)
-        for revision, capability in _REVISION_CAPABILITIES.items():
-            if self.dump_mode != RESTORE and self.all_nodes_have(capability):
-                self.revision = max(self.revision, revision)
+        if self.dump_mode != RESTORE:
+            self.revision = max(self.revision, self.target.revision)
 
     def follows_revised_rule(self, *, kept_from: Stored, revision: int = 1) -> bool:
         """Return True if a rule that a revision has changed applies. Call this only where the rule makes a difference.
@@ -290,23 +288,20 @@ class Context:
             raise UnsupportedFeature(f"{reason}. To go on without it: SET {UNENFORCED} = notice")
         self.notices.append(reason)
 
-    def all_nodes_have(self, capability: Capability) -> bool:
-        """Return True unless the cluster has a node of an earlier version, which lacks the capability."""
-        return self.session.protocol_level >= capability
+    def require(self, used: Use, name: Name = "") -> None:
+        """Report something that the statement uses. Raise UnsupportedFeature if the target lacks it."""
+        if self.target.check is not None:
+            self.target.check(used, name)
 
-    def require(self, capability: Capability, what: str) -> None:
-        """Raise UnsupportedFeature unless all nodes have the capability. ``what`` is the subject of the message."""
-        if not self.all_nodes_have(capability):
-            raise upgrade_needed(what)
+    @property
+    def is_definition(self) -> bool:
+        """True if the SQL is going to be stored, so that any node may have to analyze it."""
+        return self.is_ddl and not self.stores_rows
 
-    def all_readers_have(self, capability: Capability) -> bool:
-        """Return True if each node that analyzes this SQL has the capability. Any node may analyze a definition."""
-        return not self.is_ddl or self.stores_rows or self.all_nodes_have(capability)
-
-    def require_in_definition(self, what: str, capability: Capability = Capability.EVERYDAY_SYNTAX) -> None:
-        """Refuse, in a definition, what a node of the cluster can run but not analyze."""
-        if not self.all_readers_have(capability):
-            raise upgrade_needed(what)
+    def require_in_definition(self, used: Use, name: Name = "") -> None:
+        """Report something that every target can run, but that some cannot analyze."""
+        if self.is_definition:
+            self.require(used, name)
 
     def name_after_only(self, name: tuple[str, ...], alias: str | None) -> tuple[str, ...] | None:
         """Return ``t`` for ``ONLY t``, which the grammar reads as a table with an alias, if there is no such table.
@@ -320,11 +315,6 @@ class Context:
     def means_built_in(self, name: tuple[str, ...]) -> bool:
         """Return True unless a call of this name is that of a user-defined function."""
         return registry.hides_user_function(".".join(name)) or not self.catalog.functions(name)
-
-    def require_function(self, name: str) -> None:
-        """Raise UnsupportedFeature if the name is that of a built-in function which a node of the cluster lacks."""
-        if registry.is_added(name):
-            self.require(Capability(registry.protocol_level_of(name)), f"The function {name}")
 
     def start_ids_above(self, highest: int) -> None:
         """Make all further column ids greater than ``highest``."""

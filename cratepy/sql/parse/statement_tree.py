@@ -751,6 +751,7 @@ class CreateBlobTableNode(msgspec.Struct, frozen=True):
 ReplicationStatement = (
     PublicationNode | CreateSubscriptionNode | AlterSubscriptionNode | DropReplicationNode | ReadPublicationNode
 )
+SnapshotPolicyStatement = CreateSnapshotPolicyNode | AlterSnapshotPolicyNode | DropSnapshotPolicyNode
 Statement = (
     Query
     | CreateTableNode
@@ -796,9 +797,7 @@ Statement = (
     | CreateRepositoryNode
     | AlterRepositoryNode
     | RuleStatement
-    | CreateSnapshotPolicyNode
-    | AlterSnapshotPolicyNode
-    | DropSnapshotPolicyNode
+    | SnapshotPolicyStatement
     | DropRepositoryNode
     | CreateSnapshotNode
     | DropSnapshotNode

@@ -34,6 +34,7 @@ from cratepy.sql.parse.literal_slots import SplitText, split_text
 from cratepy.sql.parse.parser import statement_too_long
 from cratepy.sql.plan.rollups.reading import follow_refreshes
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.upgrades import make_target
 from cratepy.statements.session.plan_templates import SHARED_PLANS, PlanTemplates, Refusal, make_template
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
@@ -213,8 +214,7 @@ class Compiler:
         state, versions, key = self._cluster.state, self._read_versions(), (text, parameter_types, view_key)
         may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
         cluster = self._describe_cluster()
-        if cluster[0] != view.protocol_level:
-            view = msgspec.structs.replace(view, protocol_level=cluster[0])
+        view = msgspec.structs.replace(view, target=make_target(cluster[0]))
         recorder = StateRecorder(state)
         compile_text = partial(self._compile_uncached, view=view, state=recorder.state)
         work = partial(compile_text, text, parameter_types)

@@ -10,11 +10,12 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.plan.cost.estimates import UNKNOWN
 from cratepy.sql.plan.optimizer import optimize
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.upgrades import make_target
 from tests.plan_analysis.partitions import CONTEXT
 from tests.sql.analyze.helpers import analysis, error_of, with_tables
 
 AS_POSTGRES = {"compatibility": "postgres"}
-BESIDE_OLDER_NODES = SessionView(settings=AS_POSTGRES, protocol_level=Capability.POSTGRES_COMPATIBILITY - 1)
+BESIDE_OLDER_NODES = SessionView(settings=AS_POSTGRES, target=make_target(Capability.POSTGRES_COMPATIBILITY - 1))
 STATE = apply(
     with_tables(
         "CREATE TABLE t (z timestamptz, year int AS (/* compatibility=postgres */ extract(year FROM z))) "
@@ -55,13 +56,13 @@ def test_what_older_nodes_would_misread_is_refused(statement):
 
 
 def test_only_functions_that_older_nodes_lack_are_refused():
-    session = SessionView(protocol_level=Capability.NEWEST_FUNCTIONS - 1)
+    session = SessionView(target=make_target(Capability.NEWEST_FUNCTIONS - 1))
     assert "until all nodes" in error_of("SELECT regexp_match(s, 'a') FROM plain", STATE, session=session)
     analysis("SELECT make_date(year, 1, 1) FROM plain", STATE, session=session)
 
 
 def test_new_syntax_of_promql_waits_for_all_nodes():
-    session = SessionView(protocol_level=Capability.PROMQL_3_16 - 1)
+    session = SessionView(target=make_target(Capability.PROMQL_3_16 - 1))
     for query in ("a smoothed", "a offset (1m * 2)", "a[1m:step()]", "a </ 1", "sum(first_over_time(a[1m]))"):
         assert "until all nodes" in error_of(f"SELECT * FROM promql('{query}')", STATE, session=session)
     analysis("SELECT * FROM promql('rate(smoothed[1m] offset -1m) < step')", STATE, session=session)
@@ -69,7 +70,7 @@ def test_new_syntax_of_promql_waits_for_all_nodes():
 
 @pytest.mark.parametrize("settings", [{}, AS_POSTGRES])
 def test_a_new_overload_of_an_old_function_waits_for_all_nodes(settings):
-    session = SessionView(settings=settings, protocol_level=Capability.LEVEL_13_FUNCTIONS - 1)
+    session = SessionView(settings=settings, target=make_target(Capability.LEVEL_13_FUNCTIONS - 1))
     for call in ("regexp_replace(s, 'a', 'b', 2)", "format(s)", "btrim(s::bytea, 'a')", "array_to_json([s], true)"):
         assert "until all nodes" in error_of(f"SELECT {call} FROM plain", STATE, session=session)
     calls = "regexp_replace(s, 'a', 'b', 'g'), format(s, 1), split_part(s, ',', year), cardinality([[year]])"
@@ -80,7 +81,7 @@ def test_a_new_overload_of_an_old_function_waits_for_all_nodes(settings):
 
 @pytest.mark.parametrize("settings", [{}, AS_POSTGRES])
 def test_a_series_of_numerics_waits_until_all_nodes_can_run_it(settings):
-    session = SessionView(settings=settings, protocol_level=Capability.NUMERIC_SERIES - 1)
+    session = SessionView(settings=settings, target=make_target(Capability.NUMERIC_SERIES - 1))
     for arguments in ("0.5, 2.5", "0, 6, 1.5", "-3, -0.5", "3, 0.5, -1", "0.5::numeric, NULL"):
         assert "until all nodes" in error_of(f"SELECT * FROM generate_series({arguments})", STATE, session=session)
     for arguments in ("1, 3", "1, NULL", "1, d"):

@@ -10,6 +10,7 @@ from cratepy.errors import CrateError
 from cratepy.model.settings.session_settings import COMPATIBILITY, DUMP_MODE, POSTGRES, RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.upgrades import make_target
 from tests.sql.analyze.helpers import analysis, plan_of, with_tables
 
 TABLE = with_tables("create table fares (fare real, tags text[])")
@@ -34,7 +35,7 @@ def test_only_a_marked_view_follows_the_second_revision(earlier_mark: str) -> No
     [
         SessionView(settings={DUMP_MODE: RESTORE}),
         SessionView(settings={COMPATIBILITY: POSTGRES}),
-        SessionView(protocol_level=Capability.SECOND_REVISION - 1),
+        SessionView(target=make_target(Capability.SECOND_REVISION - 1)),
     ],
 )
 def test_dumps_postgres_and_mixed_clusters_store_no_narrowing(session: SessionView) -> None:
@@ -60,7 +61,7 @@ def test_a_marked_definition_keeps_older_nodes_out() -> None:
 )
 def test_a_mixed_cluster_stores_no_view_that_its_older_nodes_cannot_read(query: str) -> None:
     state = with_tables("create table stops (n int, place geo_point, body object(ignored))")
-    mixed = SessionView(protocol_level=Capability.CRATEDB_QUERIES - 1)
+    mixed = SessionView(target=make_target(Capability.CRATEDB_QUERIES - 1))
     analysis(f"create view v as {query}", state)
     analysis(query, state, session=mixed)
     analysis("create view v as select sum(n) as n from stops order by -sum(n)", state, session=mixed)

@@ -10,6 +10,7 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.plan.cost.estimates import UNKNOWN
 from cratepy.sql.plan.optimizer import optimize
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.upgrades import make_target
 from tests.plan_analysis.partitions import CONTEXT, DAY
 from tests.sql.analyze.helpers import analysis, error_of, with_tables
 
@@ -56,7 +57,7 @@ def test_a_local_day_reads_only_the_partitions_around_it(condition):
     ],
 )
 def test_what_older_nodes_cannot_compute_is_refused(expression, settings):
-    session = SessionView(settings=settings, protocol_level=OLD_LEVEL)
+    session = SessionView(settings=settings, target=make_target(OLD_LEVEL))
     assert "until all nodes" in error_of(f"SELECT {expression} FROM t", STATE, session=session)
 
 
@@ -69,5 +70,7 @@ def test_what_older_nodes_cannot_compute_is_refused(expression, settings):
     ],
 )
 def test_what_older_nodes_could_compute_still_works_beside_them(text, settings):
-    statement = repr(analysis(text, STATE, session=SessionView(settings=settings, protocol_level=OLD_LEVEL)).statement)
+    statement = repr(
+        analysis(text, STATE, session=SessionView(settings=settings, target=make_target(OLD_LEVEL))).statement
+    )
     assert not any(name in statement for name in ("_in_zone", "_interval_times", "_number_to_char"))

@@ -10,13 +10,14 @@ from cratepy.model.plan.walk import expressions_of, operators
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
 from cratepy.sql.plan.optimizer import optimize
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.upgrades import make_target
 from tests.sql.analyze.helpers import analysis
 
 ROWS = "(SELECT current_schemas(oid > 0) AS names, oid FROM pg_class) t"
 
 
 def optimized(text: str, level: int = PROTOCOL_LEVEL) -> list[Relation]:
-    query = analysis(text, session=SessionView(protocol_level=level)).statement
+    query = analysis(text, session=SessionView(target=make_target(level))).statement
     has_positions = level >= Capability.SET_POSITIONS
     return list(operators(optimize(query.relation, list, has_positions=has_positions).relation))  # type: ignore[union-attr]
 

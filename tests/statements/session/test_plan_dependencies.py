@@ -37,6 +37,7 @@ from cratepy.server.postgres.portals import PreparedStatement
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.upgrades import make_target
 from cratepy.statements.session.compiling import Compiler
 from cratepy.statements.session.session import Session, SessionServices
 from cratepy.types.data_types import INTEGER
@@ -169,7 +170,7 @@ class Node:
         return compile_text(
             text,
             parameter_types=types,
-            session=replace(view, protocol_level=self.level),
+            session=replace(view, target=make_target(self.level)),
             state=self.state,
             handler_id=self.node_id,
             fold=lambda expressions: fold(expressions),

@@ -49,13 +49,11 @@ from cratepy.model.settings.session_settings import (
     MAX_STATEMENT_TIME,
     NO_ROLE,
     ROLE,
-    ROLLBACK_AFTER_WRITES,
     TIME_ZONE,
     USER_SQL_SETTINGS,
 )
 from cratepy.model.settings.session_values import format_value, parse_user_setting
 from cratepy.model.settings.values import size_bytes, time_ms
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.session_values import evaluate_session_value
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
@@ -104,7 +102,6 @@ def analyze_role_statement(context: Context, node: _Node) -> tuple[AnalyzedState
         case statement_tree.CreateTokenNode():
             return _create_token(context, node), "CREATE"
         case statement_tree.DropTokenNode():
-            context.require(Capability.AGENT_CREDENTIALS, "Tokens")
             command = DropToken(user=node.user, name=node.name, if_exists=node.if_exists)
             return AnalyzedDirect(plan=RolePlan(command=command), columns=None, tag="DROP"), "DROP"
         case statement_tree.PrivilegesNode():
@@ -134,8 +131,7 @@ def _create_role(context: Context, node: statement_tree.CreateRoleNode) -> Analy
         raise UnsupportedFeature(f"Creating a ROLE with {what} is not allowed, use CREATE USER instead")
     changes = _analyze_limits(context, node.login, node.options)
     changes["is_locked"] = is_user and node.login.can_login is False
-    if (role_limits := msgspec.structs.replace(NO_LIMITS, **changes)) != NO_LIMITS:
-        context.require(Capability.AGENT_CREDENTIALS, "The limits of a user")
+    role_limits = msgspec.structs.replace(NO_LIMITS, **changes)
     role = Role(name=node.name, is_user=is_user, jwt=jwt, settings=settings, limits=role_limits)
     return AnalyzedDirect(plan=RolePlan(command=CreateRole(role), password=password), columns=None, tag="CREATE")
 
@@ -153,10 +149,6 @@ def _alter_role(context: Context, node: statement_tree.AlterRoleNode) -> Analyze
     removed: dict[str, SettingValue] = dict.fromkeys(resets - {"password", "jwt", *_CEILINGS})
     changes = _analyze_limits(context, node.login, node.options)
     changes |= {field: None for name, field in _CEILINGS.items() if name in resets}
-    for name in sorted(resets & _QUOTAS.keys()):
-        context.require(Capability.USER_QUOTAS, name)
-    if changes:
-        context.require(Capability.AGENT_CREDENTIALS, "The limits of a user")
     command = AlterRole(
         name=node.name,
         password="" if "password" in resets else None,
@@ -184,7 +176,6 @@ def _analyze_limits(
         changes["valid_until_ms"] = _parse_valid_until(context, login.valid_until)
     for name, node in options:
         if name in _QUOTAS:
-            context.require(Capability.USER_QUOTAS, name)
             changes[_QUOTAS[name]] = _parse_quota(name, evaluate_constant(context, node))
         elif name in _CEILINGS:
             changes[_CEILINGS[name]] = _parse_ceiling(name, evaluate_constant(context, node))
@@ -224,7 +215,6 @@ def _parse_ceiling(name: str, value: Any) -> int | None:
 
 def _create_token(context: Context, node: statement_tree.CreateTokenNode) -> AnalyzedStatement:
     """Analyze CREATE TOKEN. Its one row holds the secret, which is made when the statement runs."""
-    context.require(Capability.AGENT_CREDENTIALS, "Tokens")
     if not 0 < len(node.name) <= TOKEN_NAME_CHARS_MAX:
         raise SQLParseError(f"The name of a token has between 1 and {TOKEN_NAME_CHARS_MAX} characters")
     valid_until_ms = None if node.valid_until is None else _parse_valid_until(context, node.valid_until)
@@ -248,14 +238,8 @@ def _analyze_options(
             jwt = _parse_jwt_option(evaluate_constant(context, node))
         elif name not in _CEILINGS:
             settings[name] = parse_user_setting(name, evaluate_session_value(context, name, node))
-            if name == COMPATIBILITY and settings[name] is not None:
-                context.require(Capability.POSTGRES_COMPATIBILITY, f"The {COMPATIBILITY} of a user")
             if name == ROLE and settings[name] != NO_ROLE and not isinstance(node, tree.DefaultKeyword):
                 check_role(context, format_value(settings[name]))
-            if name in (ROLE, ROLLBACK_AFTER_WRITES) and settings[name] is not None:
-                context.require(Capability.SESSION_ROLES, f"The {name} of a user")
-            if name in USER_SQL_SETTINGS and settings[name] is not None:
-                context.require(Capability.USER_SQL_SETTINGS, f"The {name} of a user")
     return password, jwt, settings
 
 
@@ -317,10 +301,8 @@ def _analyze_grant_or_revoke(context: Context, node: statement_tree.PrivilegesNo
         for permission in permissions:
             # A user can grant only privileges that the user has.
             context.catalog.access.require(permission, on.schema, on.relation)
-    if "INSERT" in permissions:
-        context.require(Capability.AGENT_CREDENTIALS, "The privilege INSERT")
     privileges = [Privilege(p, on, node.verb == "deny", grantor) for on in objects for p in permissions]
-    if is_revoked and not node.names and context.all_nodes_have(Capability.AGENT_CREDENTIALS):
+    if is_revoked and not node.names and context.target.has_insert_privilege:
         # ALL grants INSERT as a part of DML, but has to remove it in its own right.
         held = (on for on in objects if context.catalog.access.may("INSERT", on.schema, on.relation))
         privileges += (Privilege("INSERT", on, False, grantor) for on in held)

@@ -29,20 +29,11 @@ from cratepy.model.plan.plans import (
     TransactionPlan,
 )
 from cratepy.model.settings.cluster_settings import (
-    AUDIT_SETTINGS,
     GROUPED_TARGETS,
-    PROMOTED_ATTRIBUTES,
-    REPLICA_LABEL,
-    SCHEMA_ORDER,
-    SHARDS_OF_SCHEMA,
-    SHARDS_PER_SCHEMA,
-    TIME_AHEAD,
 )
 from cratepy.model.settings.cluster_values import parse_cluster_value
 from cratepy.model.settings.declarations import JOBS_LOG_FILTER, JOBS_LOG_PERSISTENT_FILTER
-from cratepy.model.settings.session_settings import COMPATIBILITY
 from cratepy.model.settings.values import text_value
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.job_filters import check_job_filter
 from cratepy.sql.analyze.admin.roles import check_role
 from cratepy.sql.analyze.admin.session_values import analyze_session_value
@@ -174,22 +165,11 @@ def _set_global(context: Context, node: statement_tree.SetStatement) -> SetClust
         for key, part in _flatten_setting(name, value):
             check_cluster_setting(key)
             settings[key] = parse_cluster_value(key, part)
-    if COMPATIBILITY in settings:
-        context.require(Capability.POSTGRES_COMPATIBILITY, f"The cluster setting {COMPATIBILITY}")
-    if settings.get(REPLICA_LABEL) is not None:
-        context.require(Capability.REPLICA_LABELS, f"The cluster setting {REPLICA_LABEL}")
     if (patterns := settings.get(GROUPED_TARGETS)) is not None:
-        context.require(Capability.SERIES_PLACEMENT, f"The cluster setting {GROUPED_TARGETS}")
         check_patterns(str(patterns))
-    if settings.get(PROMOTED_ATTRIBUTES) is not None:
-        context.require(Capability.PROMOTED_ATTRIBUTES, f"The cluster setting {PROMOTED_ATTRIBUTES}")
     for name, value in settings.items():
-        if value is not None and name in AUDIT_SETTINGS:
-            context.require(Capability.AUDIT_LOG, f"The cluster setting {name}")
         if value is not None and name in (JOBS_LOG_FILTER, JOBS_LOG_PERSISTENT_FILTER):
             check_job_filter(context, name, str(value))
-        if value is not None and name.startswith((SHARDS_PER_SCHEMA, SHARDS_OF_SCHEMA, TIME_AHEAD, SCHEMA_ORDER)):
-            context.require(Capability.SCHEMA_ISOLATION, f"The cluster setting {name}")
     context.is_cacheable = False
     return SetClusterSettings(settings=settings, is_persistent=node.scope == "global persistent")
 

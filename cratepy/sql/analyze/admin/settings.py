@@ -16,7 +16,6 @@ from cratepy.model.settings.cluster_values import WILDCARD_CLUSTER_SETTINGS
 from cratepy.model.settings.table_settings import TABLE_SETTINGS
 from cratepy.model.settings.table_values import parse_table_value
 from cratepy.model.settings.values import boolean_value, integer_value
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.parse import tree
@@ -31,7 +30,7 @@ def table_settings(context: Context, written: tuple[tuple[str, tree.Node], ...])
     skipped = [name for name, _ in written if _POSTGRES_STORAGE.fullmatch(name)]
     context.notices += (f"{name} has no effect: it is about PostgreSQL's storage" for name in skipped)
     if any(name == SORT_KEY for name, _ in written):
-        context.require(Capability.SEGMENT_FORMAT_3, f'The setting "{SORT_KEY}"')
+        context.require('The setting "{}"', SORT_KEY)
     return {
         name: table_setting(name, evaluate_constant(context, node)) for name, node in written if name not in skipped
     }

@@ -13,7 +13,6 @@ from cratepy.model.cluster.commands import AlterSnapshotPolicy, Command, CreateS
 from cratepy.model.cluster.snapshot_policies import PolicyOptions, PolicyTable, SnapshotPolicy
 from cratepy.model.plan.plans import CommandPlan
 from cratepy.model.settings.values import boolean_value, integer_value, text_value
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid, partition_values
@@ -29,14 +28,10 @@ _OPTION_CHARS_MAX: Final = 1_000
 
 
 def analyze_policy_statement(
-    context: Context,
-    node: statement_tree.CreateSnapshotPolicyNode
-    | statement_tree.AlterSnapshotPolicyNode
-    | statement_tree.DropSnapshotPolicyNode,
+    context: Context, node: statement_tree.SnapshotPolicyStatement
 ) -> tuple[AnalyzedStatement, str]:
     """Analyze a statement on a snapshot policy, and return it with its command tag."""
     context.is_cacheable = False
-    context.require(Capability.SNAPSHOT_POLICIES, "Snapshot policies")
     command: Command
     match node:
         case statement_tree.CreateSnapshotPolicyNode():

@@ -47,7 +47,6 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.settings.values import boolean_value, text_value
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.option_values import evaluate_constant, fill_in_parameters
@@ -97,7 +96,6 @@ def _build_plan(context: Context, node: _Node) -> tuple[Plan, str]:
         case statement_tree.CreateRepositoryNode():
             return _create_repository(context, node), "CREATE"
         case statement_tree.AlterRepositoryNode(action="forget deletions"):
-            context.require(Capability.REPOSITORY_IDENTITIES, "FORGET DELETIONS")
             return CommandPlan(command=ForgetDeletions(node.name)), "ALTER"
         case statement_tree.AlterRepositoryNode(action="release lost cluster"):
             return _release_lost_cluster(context, node), "ALTER"
@@ -134,7 +132,6 @@ def _create_repository(context: Context, node: statement_tree.CreateRepositoryNo
 
 def _release_lost_cluster(context: Context, node: statement_tree.AlterRepositoryNode) -> ReleaseLostClusterPlan:
     _get_repository(context, node.name)
-    context.require(Capability.REPOSITORY_IDENTITIES, "RELEASE LOST CLUSTER")
     is_dry_run = False
     for name, value in node.settings:
         if name != "dry_run":

@@ -37,7 +37,6 @@ from cratepy.model.cluster.commands import (
 from cratepy.model.plan.plans import AddColumnsPlan, ConstraintPlan, NoOperationPlan, ResizePlan, RewritePlan
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.model.settings.values import boolean_value, parse_active_shards, time_ms
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.settings import check_changeable, check_table_setting_name, table_settings
 from cratepy.sql.analyze.catalog import SystemTable
 from cratepy.sql.analyze.context import Context
@@ -239,7 +238,7 @@ def _plan_add_columns(
     key = tuple(path for path, written in walk_declarations(node.columns) if written.is_primary_key)
     has_key_rules = bool(constrained_subcolumns(node.columns)) or any(check.array_path for check in checks)
     if has_key_rules:
-        context.require(Capability.KEY_RULES, "Adding a key with a default, a constraint or a generation expression")
+        context.require("Adding a key with a default, a constraint or a generation expression")
     if key:
         return rewrites.add_key_columns(context, table, target, key)
     if has_key_rules:

@@ -12,7 +12,6 @@ from cratepy.errors import (
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.settings.session_settings import RESTORE
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.sequences import nextval_sequence
 from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
@@ -38,7 +37,7 @@ def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> 
     result = resolve_type_name(context, written.type)
     check_storable(object_of((Field(written.name, result),)) if written.path and _is_open(result) else result)
     if _is_open(result):
-        context.require(Capability.NEWEST_FUNCTIONS, "A NUMERIC column without a precision")
+        context.require("A NUMERIC column without a precision")
     if written.collation not in ("default", "C", "POSIX", "ucs_basic"):
         context.notices.append(f"COLLATE {written.collation} has no effect: strings are compared by code point")
     if context.dump_mode == RESTORE and _is_open(result):
@@ -50,7 +49,7 @@ def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> 
 
 def is_declared_varchar(context: Context, written: tree.TypeName | None, kind: DataType) -> bool | None:
     """Return ``ColumnDefinition.is_varchar`` for a column of the type ``kind``, whose name was ``written``."""
-    if written is None or innermost(kind) != TEXT or not context.all_nodes_have(Capability.DECLARED_VARCHAR):
+    if written is None or innermost(kind) != TEXT or not context.target.has_declared_varchar:
         return None
     return written.name.lower() in ("varchar", "_varchar", "character varying")
 

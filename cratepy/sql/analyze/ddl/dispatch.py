@@ -48,7 +48,6 @@ from cratepy.model.plan.plans import (
     RewritePlan,
 )
 from cratepy.model.settings.session_settings import RESTORE
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.settings import optimize_option
 from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
 from cratepy.sql.analyze.context import Context, Stored
@@ -242,7 +241,7 @@ def _create_view(context: Context, node: statement_tree.CreateViewNode) -> Creat
         view = replace(view, sql=mark_revised_query(view.sql, context.needed_revision))
     if context.uses_unknown_keys:
         view = replace(view, sql=mark_unknown_keys(view.sql))
-    if context.all_nodes_have(Capability.BOUND_VIEWS):
+    if context.target.has_bound_views:
         view = replace(view, sources=materialized_views.collect_sources(context))
     return CreateView(view=view, or_replace=node.or_replace)
 

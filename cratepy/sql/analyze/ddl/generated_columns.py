@@ -10,7 +10,6 @@ from cratepy.errors import ColumnValidation, UnsupportedFeature
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.key_rules import find_type, is_within, list_enclosing_arrays, list_generated, with_type
 from cratepy.model.catalog.schema import SubcolumnDefault, TableDefinition
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import with_column
 from cratepy.sql.analyze.ddl.subcolumn_constraints import walk_declarations
@@ -61,7 +60,7 @@ def _with_expression(
     column = definition.column(path)
     kind = find_type(definition, path)
     a = ExpressionAnalyzer(context, scope, clause="a generated column")
-    are_exact = context.all_nodes_have(Capability.LOW_PRECISIONS)
+    are_exact = context.target.has_low_precisions
     with context.in_utc(), as_written(context, text), context.with_exact_times(are_exact=are_exact):
         expression = a.analyze(node)
         # The cast to the column's type may round too.

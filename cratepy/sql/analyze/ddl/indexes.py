@@ -16,7 +16,6 @@ from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, has_log_words
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
@@ -55,7 +54,7 @@ def _resolve_analyzer_name(context: Context, name: str, options: Iterable[tuple[
     if not context.catalog.has_analyzer(analyzer):
         raise SQLParseError(f'Analyzer "{analyzer}" not found for column "{name}"')
     if has_log_words([analyzer], context.catalog.state.analyzers.values()):
-        context.require(Capability.LOG_WORDS, f"The analyzer {analyzer}")
+        context.require("The analyzer {}", analyzer)
     return analyzer
 
 

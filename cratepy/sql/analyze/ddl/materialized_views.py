@@ -32,7 +32,6 @@ from cratepy.model.settings.session_settings import (
     TIME_ZONE,
     VIEW_READS,
 )
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.ddl.table_definitions import define_query_table
 from cratepy.sql.analyze.expression.stored_expressions import qualify_user_objects, to_stored_query, unquote_widths
@@ -60,7 +59,6 @@ _ALLOWED_ALTERS: Final = frozenset({"rename", "set", "reset", "reroute", "open",
 
 def create_view(context: Context, node: statement_tree.CreateMaterializedViewNode) -> Plan:
     """Analyze CREATE MATERIALIZED VIEW into the definition of the table that stores the view."""
-    context.require(Capability.MATERIALIZED_VIEWS, "Materialized views")
     name = context.catalog.new_relation(node.table.name)
     check_relation_name(name)
     if context.catalog.find((name.schema, name.name)) is not None:
@@ -75,7 +73,7 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
     text = qualify_user_objects(context.catalog, to_stored_query(context, node.text))
     text = drop_schemas_of_columns(text, context.catalog)
     context.is_postgres = is_postgres_sql(text)
-    context.has_exact_times = context.all_nodes_have(Capability.LOW_PRECISIONS)
+    context.has_exact_times = context.target.has_low_precisions
     context.begin_definition(Stored.MATERIALIZED_VIEW, text)
     result = _analyze_text(context, text)
     if context.integer_buckets or context.needed_revision:
@@ -146,9 +144,9 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
             raise NotIncremental("it reads the audit log")
         rollup = _analyze_new_rollup(context, table)
         is_plain = rollup.bucketing.is_plain and rollup.join is None
-        if not is_plain and not context.all_nodes_have(Capability.MORE_ROLLUPS):
+        if not is_plain and not context.target.has_joins_in_rollups:
             raise NotIncremental("a node of the cluster has a version that cannot maintain its join or its time bucket")
-        if rollup.has_documents and not context.all_nodes_have(Capability.OBJECTS_IN_ROLLUPS):
+        if rollup.has_documents and not context.target.has_objects_in_rollups:
             raise NotIncremental("a node of the cluster has a version that cannot maintain objects or JSON values")
     except NotIncremental as reason:
         context.notices.append(f'materialized view "{table.name.name}" is not incremental: {reason}')
@@ -164,7 +162,7 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
 
 def _analyze_new_rollup(context: Context, table: TableDefinition) -> Rollup:
     """Analyze a view as a rollup with exact values if that is possible, and otherwise as earlier versions did."""
-    if context.all_nodes_have(Capability.EXACT_ROLLUPS):
+    if context.target.has_exact_rollups:
         with suppress(NotIncremental):
             return analyze_rollup(with_exact_values(table, are_exact=True), context.catalog.state, context.fold)
     return analyze_rollup(table, context.catalog.state, context.fold)

@@ -21,7 +21,6 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.plan.row_conversions import RowConversion
 from cratepy.model.plan.walk import column_ids
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.rewrites import plan_rewrite, with_added_columns
 from cratepy.sql.analyze.expression.stored_expressions import (
@@ -98,7 +97,7 @@ def _analyze_default(context: Context, column: ColumnDefinition) -> Expression |
     if has_sequence_default(column):
         return None if column.is_nullable else Literal(None, column.type)
     value = default_expression(context, column.default_sql, column.type)
-    return value if is_null_literal(value) or context.all_nodes_have(Capability.MISSING_VALUES) else None
+    return value if is_null_literal(value) or context.target.has_missing_values else None
 
 
 def _is_per_row(command: AddColumns, column: ColumnDefinition, value: Expression) -> bool:
@@ -113,7 +112,7 @@ def _may_rewrite(context: Context, table: TableDefinition) -> bool:
         check_all_blocks(context.catalog.state, table, "READ")
     except CrateError:
         return False
-    return context.all_nodes_have(Capability.MISSING_VALUES)
+    return context.target.has_missing_values
 
 
 def _warn_of_nulls(column: ColumnDefinition) -> WarningText:

@@ -27,7 +27,6 @@ from cratepy.model.plan.row_conversions import UNCAST_VALUE_ID, RowConversion, T
 from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import column_at, is_declared_varchar, resolve_column_type, with_column
 from cratepy.sql.analyze.ddl.indexes import column_index, custom_analyzers
@@ -75,7 +74,6 @@ def plan_rewrite(
 
     ``used`` has the oids of the columns that the conversion reads or changes.
     """
-    context.require(Capability.TABLE_REWRITES, "A change of the schema that rewrites the table")
     check_blocks(table, "READ")
     oids = set(used)
     # The missing value of a converted column is not converted, and no row needs it afterwards.
@@ -130,7 +128,7 @@ def add_primary_key(
         raise InvalidTableDefinition(f'multiple primary keys for table "{table.name}" are not allowed')
     if any(check.name == name for check in table.checks):
         raise SQLParseError(f"a check constraint of the same name is already declared [{name}]")
-    if context.accepts_unenforced and not context.all_nodes_have(Capability.TABLE_REWRITES):
+    if context.accepts_unenforced and not context.target.has_table_rewrites:
         return NoOperationPlan(notice=f"PRIMARY KEY ({', '.join(key)}) is not added: some nodes are not upgraded")
     return _plan_new_key(context, table, replace(table, primary_key_name=name), key)
 
@@ -204,7 +202,7 @@ def change_type(
     if is_plain and (old == new or (old.kind == new.kind == TypeKind.TEXT and is_longer)):
         return ChangeTable(definition=with_column(table, replace(column, type=new)))
     obstacle = _find_obstacle(table, column, new)
-    if is_plain and old == with_millis(new) and (obstacle or not context.all_nodes_have(Capability.TABLE_REWRITES)):
+    if is_plain and old == with_millis(new) and (obstacle or not context.target.has_table_rewrites):
         # Migration tools restate the types that earlier versions accepted, in which TIMESTAMP(6) had milliseconds.
         context.notices.append(WarningText(f"Column {column.name} stays in milliseconds. Add a column and UPDATE it"))
         return ChangeTable(definition=table)

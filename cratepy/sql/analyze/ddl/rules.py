@@ -22,7 +22,6 @@ from cratepy.model.cluster.commands import DropObjects, PutObjects
 from cratepy.model.cluster.rule_states import index_receivers, lacks_receiver, may_see_definitions, reads_all_of_owner
 from cratepy.model.plan.plans import CommandPlan, Plan, ReceiverTestPlan
 from cratepy.model.plan.promql import list_selectors, type_of
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.rule_options import (
     ALERT_FIELDS,
@@ -52,7 +51,6 @@ _AGGREGATES: Final = ("count", "sum", "avg", "min", "max")
 def analyze_rule_statement(context: Context, node: RuleStatement) -> Plan:
     """Return the plan of CREATE, ALTER or DROP for a group, an alert or a receiver."""
     context.is_cacheable = False
-    context.require(Capability.RULES, "Rules and receivers")
     name, user = context.catalog.new_name(node.name), context.session.user
     context.catalog.access.require("DDL", name.schema)
     blank = Receiver(name=name, owner=user) if node.kind == "receiver" else RuleGroup(name=name, owner=user)
@@ -122,8 +120,6 @@ def _build_receiver(context: Context, node: RuleStatement, blank: Receiver) -> R
     if (receiver.token and receiver.username) or (receiver.password and not receiver.username):
         raise SQLParseError("A receiver logs in either with 'token', or with 'username' and 'password'")
     check_certificates(receiver)
-    if receiver.has_newer_options:
-        context.require(Capability.RECEIVER_OPTIONS, "A receiver with labels, headers or certificates")
     _warn_of_shared_receiver(context, receiver)
     return receiver
 

@@ -19,7 +19,7 @@ from cratepy.errors import (
 from cratepy.limits import TABLE_SHARDS_MAX
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.inferred_types import mark_as_inferred, types_by_keys
-from cratepy.model.catalog.key_rules import has_new_key_rules, list_enclosing_arrays, with_one_element
+from cratepy.model.catalog.key_rules import list_enclosing_arrays, with_one_element
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName, check_column_name, check_relation_name
 from cratepy.model.catalog.schema import (
     SYSTEM_COLUMNS,
@@ -42,7 +42,6 @@ from cratepy.model.plan.plans import CommandPlan, InsertPlan
 from cratepy.model.plan.relations import ExternalScan, OutputColumn, Project, Relation, Scan, children, output_columns
 from cratepy.model.plan.walk import operators, subexpressions
 from cratepy.model.settings.values import boolean_value
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.admin.settings import table_settings
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, is_declared_varchar, resolve_column_type
@@ -113,8 +112,6 @@ def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_b
     definition = msgspec.structs.replace(definition, checks=_collect_checks(context, definition, node))
     definition = _with_layout(context, definition, node, settings)
     check_total_columns(definition)
-    if has_new_key_rules(definition):
-        context.require(Capability.KEY_RULES, "A generated key, or a default or constraint within an array of objects,")
     return _plan_create(context, definition, node)
 
 
@@ -181,7 +178,7 @@ def column_definition(context: Context, written: statement_tree.ColumnDef, oid: 
         is_inferred=() in written.inferred,
         inferred_keys=tuple(keys for keys, _ in types_by_keys(kind) if keys and keys in written.inferred),
         is_varchar=is_declared_varchar(context, written.type, kind),
-        source_key=written.source_key if context.all_nodes_have(Capability.LOG_FILES) else None,
+        source_key=written.source_key if context.target.has_source_keys else None,
     )
 
 
@@ -464,7 +461,7 @@ def create_table_as(context: Context, node: statement_tree.CreateTableNode, quer
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
     result = analyze_query(context, query, parent=None, with_names={})
     definition = define_query_table(context, node, name, result.relation, result.columns)
-    if context.all_nodes_have(Capability.LOG_FILES):
+    if context.target.has_source_keys:
         definition = _with_source_keys(definition, result.relation)
     plan = InsertPlan(
         table_uuid=definition.uuid, table=name, targets=tuple(column.name for column in definition.columns)
@@ -511,7 +508,7 @@ def define_query_table(
         check_new_column_name(column.name)
         # Earlier versions stored ``min`` and ``max`` of an undeclared key as a string.
         kind = TEXT if column.type == ANY_JSON and context.ordered_keys else to_column_type(column.type)
-        if kind == NUMERIC and not context.all_nodes_have(Capability.BOUND_VIEWS):
+        if kind == NUMERIC and not context.target.has_bound_views:
             kind = EARLIER_NUMERIC
         defined = ColumnDefinition(
             oid=oid, name=column.name, type=kind, display_scales=scales[oid - 1] if scales else ()

@@ -21,12 +21,10 @@ from cratepy.functions.analysis.analyzers import (
     TOKENIZER_NAMES,
     check_analyzer,
     extend_builtin,
-    has_log_words,
 )
 from cratepy.functions.analysis.tokenizers import TOKENIZER_ALIASES
 from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.cluster.commands import CreateAnalyzer, DropAnalyzer
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.parse import statement_tree, tree
@@ -53,8 +51,6 @@ def create_analyzer(context: Context, node: statement_tree.CreateAnalyzerNode) -
         check_analyzer(analyzer)
     except BadRequest as error:
         raise SQLParseError(error.message) from error
-    if has_log_words([analyzer.name], [analyzer]):
-        context.require(Capability.LOG_WORDS, "The tokenizer logs")
     return CreateAnalyzer(analyzer)
 
 

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.schema import ViewDefinition
 from cratepy.model.cluster.commands import CreateView
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.parse import statement_tree, tree
@@ -27,8 +26,6 @@ def with_view_options(
             view = replace(view, is_barrier=is_on)
         elif is_on:
             raise UnsupportedFeature(f"{name} is not supported: a view always reads with the privileges of its owner")
-    if view.is_barrier:
-        context.require(Capability.VIEW_BARRIERS, "The option security_barrier")
     return view
 
 

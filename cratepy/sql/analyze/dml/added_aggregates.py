@@ -13,7 +13,6 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition, chec
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.plan.plans import ExtendViewPlan
 from cratepy.model.plan.walk import column_ids
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.dml.expired_buckets import list_needed_values
 from cratepy.sql.analyze.expression.stored_expressions import qualify_user_objects
@@ -37,11 +36,11 @@ def add_aggregates(context: Context, node: statement_tree.AlterTableNode, view: 
     """Analyze the addition of columns to a rollup that the user owns."""
     assert view.materialized is not None
     context.catalog.access.require("DDL", view.name.schema, view.name.name)
-    context.require(Capability.EXPIRY_BOUNDARIES, "Adding a column to a materialized view")
+    context.require("Adding a column to a materialized view")
     check_blocks(view, "ALTER")
     old = describe_rollup(view, context.catalog.state, context.fold)
     record, visible = view.materialized, list(view.visible_columns)
-    if context.all_nodes_have(Capability.EXACT_ROLLUPS):
+    if context.target.has_exact_rollups:
         if not may_differ_from_query(view, context.catalog.state, context.fold):
             record = replace(record, has_exact_values=True)
     first_oid = max(view.next_column_oid, *(column.oid + 1 for column in view.columns))
@@ -61,7 +60,7 @@ def add_aggregates(context: Context, node: statement_tree.AlterTableNode, view: 
     _check_same_groups(old, new)
     warn_of_inexact_values(context, table, new)
     if new.has_documents:
-        context.require(Capability.OBJECTS_IN_ROLLUPS, "An aggregate of objects in an incremental materialized view")
+        context.require("An aggregate of objects in an incremental materialized view")
     added = range(len(old.outputs), len(visible))
     for position in added:
         visible[position] = replace(visible[position], type=choose_shown_type(new.outputs[position]))

@@ -13,7 +13,6 @@ from cratepy.model.cluster.partitions import parse_key_string, partition_columns
 from cratepy.model.plan.plans import CopyFromPlan, InsertPlan
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.settings.values import boolean_value
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.sequences import omitted_sequence_columns
 from cratepy.sql.analyze.dml.targets import highest_oid, target_names
@@ -55,7 +54,7 @@ def analyze_copy_from(context: Context, node: statement_tree.CopyFromNode) -> An
     options = {name: evaluate_constant(context, value) for name, value in node.options}
     if context.zone is not None and any(holds_moments(column.type) for column in table.columns):
         options.setdefault("timezone", zone_argument(context).value)
-    if context.is_postgres and context.all_nodes_have(Capability.REVISED_RULES) and "time_unit" not in options:
+    if context.is_postgres and context.target.revision >= 1 and "time_unit" not in options:
         options.setdefault("digits_as_dates", True)
     chosen = options.pop("format", None)
     waits = boolean_value(options.pop("wait_for_completion", True))

@@ -38,7 +38,6 @@ from cratepy.model.plan.expressions import TRUE, Aggregate, Call, Cast, Column, 
 from cratepy.model.plan.plans import ChangeHistoryPlan, InsertPlan
 from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation, Scan, ScanColumn, Values
 from cratepy.model.plan.walk import column_ids, item_reference, reference, substitute
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.dml.inserts import analyze_insert
 from cratepy.sql.analyze.dml.literal_columns import to_values_query
@@ -78,7 +77,7 @@ def analyze_history_change(
     """Analyze an INSERT or DELETE of a rollup that the user owns."""
     assert view.materialized is not None
     context.catalog.access.require("DDL", view.name.schema, view.name.name)
-    context.require(Capability.EXPIRY_BOUNDARIES, "Changing the expired buckets of a materialized view")
+    context.require("Changing the expired buckets of a materialized view")
     if not view.materialized.is_populated:
         raise ViewNotPopulated(f'materialized view "{view.name}" has not been populated. Use REFRESH MATERIALIZED VIEW')
     if node.returning or (isinstance(node, statement_tree.InsertNode) and node.conflict is not None):
@@ -323,7 +322,7 @@ def analyze_history_restore(context: Context, name: tuple[str, ...]) -> Analyzed
         or table.column(BUCKET_COLUMN.removeprefix(HIDDEN_PREFIX)) is None
     ):
         return None
-    context.require(Capability.EXPIRY_BOUNDARIES, "Restoring the expired buckets of a materialized view")
+    context.require("Restoring the expired buckets of a materialized view")
     context.catalog.access.require("DQL", table.name.schema, table.name.name)
     rollup, described = describe_rollup(view, context.catalog.state, context.fold), read_history_comment(table)
     scanned = tuple(

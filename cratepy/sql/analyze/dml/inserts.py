@@ -21,7 +21,6 @@ from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Cast, Column, Expression, Literal, Parameter
 from cratepy.model.plan.plans import ComputedValues, ConflictAction, InsertPlan
 from cratepy.model.plan.relations import Item, OutputColumn, Project, Relation
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.sequences import SequencesByColumn, SequenceTargets, extract_sequence_columns
 from cratepy.sql.analyze.dml.conflict_subqueries import build_conflict_query
@@ -226,7 +225,7 @@ def _keep_written_digits(context: Context, value: Expression) -> Expression:
     """Give microseconds to a value for a new column if it is a timestamp parameter, or a constant that has some."""
     written = value.argument if isinstance(value, Cast) else value
     has_digits = has_finer_digits([written.value]) if isinstance(written, Literal) else isinstance(written, Parameter)
-    return keep_micros(context, value) if has_digits and context.all_nodes_have(Capability.MICROSECONDS) else value
+    return keep_micros(context, value) if has_digits and context.target.has_microseconds else value
 
 
 def _plain_values(query: tree.Query) -> tree.ValuesNode | None:

@@ -16,7 +16,6 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.plan.row_conversions import RowUpdate
 from cratepy.model.plan.walk import column_ids
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyzed_statements import AnalyzedUpdate
 from cratepy.types.data_types import BOOLEAN
@@ -53,7 +52,7 @@ def _find_obstacle(
     context: Context, table: TableDefinition, update: AnalyzedUpdate, assigned: Sequence[Item], condition: Expression
 ) -> str:
     """Describe what keeps the UPDATE from being a rewrite, or return an empty string."""
-    if not context.all_nodes_have(Capability.KEY_UPDATES):
+    if not context.target.has_key_updates:
         return "while the cluster has nodes of an older version"
     if update.returning:
         return "with RETURNING"

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from cratepy.errors import FunctionUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions.time_series.buckets import INTEGER_PATTERN, default_origin
 from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Expression, Literal
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.key_numbers import is_key_number
@@ -53,7 +52,6 @@ def analyze_bucket_call(a: ExpressionAnalyzer, name: str, node: tree.Function) -
         return _analyze_time_bucket(a, node)
     if "window" not in a.allows and a.clause not in ("GROUP BY", "a window function"):
         raise UnsupportedFeature(f"{name} cannot be used in {a.clause}")
-    a.context.require(Capability.ADDED_FUNCTIONS, f"The function {name}")
     a.context.fills_gaps = True
     if name == "time_bucket_gapfill":
         return _analyze_gapfill(a, node)
@@ -148,7 +146,7 @@ def _build_bucket(a: ExpressionAnalyzer, given: dict[str, Expression], node: tre
         ]
     else:
         is_ambiguous = time.type.is_integer and width.type == TEXT and not isinstance(width, Literal)
-        if is_ambiguous and context.all_nodes_have(Capability.LEVEL_8_FUNCTIONS):
+        if is_ambiguous and context.target.has_width_units:
             width = a.call("_width_with_unit", [width], node)
         zone = [cast_to(context, given["timezone"], TEXT)] if "timezone" in given else []
         if time.type.kind not in ((TypeKind.TIMESTAMPTZ,) if zone else DATETIME_KINDS):

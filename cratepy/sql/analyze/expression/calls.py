@@ -39,7 +39,6 @@ from cratepy.model.plan.expressions import (
 from cratepy.model.plan.relations import Item
 from cratepy.model.settings.session_settings import DUMP
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.bucket_calls import BUCKET_CALLS, analyze_bucket_call
 from cratepy.sql.analyze.expression.casts import boolean_to_integer
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, read_key_as_array, resolve_overload
@@ -70,7 +69,6 @@ from cratepy.sql.analyze.expression.summary_calls import (
     SUMMARY_CALLS,
     analyze_summary_call,
     order_named_arguments,
-    require_merging,
 )
 from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields, times_as_intervals
 from cratepy.sql.analyze.expression.time_fields import analyze_date_part, analyze_extract
@@ -124,7 +122,7 @@ _ACCEPT_IGNORE_NULLS: Final = frozenset({"lag", "lead", "first_value", "last_val
 def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     """Resolve a function call of any kind and return it as a typed expression."""
     if node.within_group and node.name[-1] in HYPOTHETICAL_SETS:
-        a.context.require(Capability.LEVEL_13_FUNCTIONS, f"{node.name[-1]} WITHIN GROUP")
+        a.context.require("{} WITHIN GROUP", node.name[-1])
         return a.analyze(rewrite_hypothetical_set(node))
     if node.within_group and node.name[-1] not in ORDERED_SETS:
         supported = ", ".join([*sorted(ORDERED_SETS), *sorted(HYPOTHETICAL_SETS)])
@@ -142,7 +140,7 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         raise FunctionLeftOut(f"Unknown function: {shown}. PostgreSQL's {node.name[-1]} is not supported. {reason}")
     # Earlier nodes never see a search, which becomes other calls, unless a definition stores it.
     if name.removeprefix("pg_catalog.") != SEARCH or a.context.is_ddl:
-        a.context.require_function(name)
+        a.context.require(node)
     node = order_json_options(order_named_arguments(node))
     match name.removeprefix("pg_catalog."), node.arguments:
         case "date_part", (_, _):
@@ -185,7 +183,7 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
     if name.removeprefix("pg_catalog.") in SUMMARY_CALLS:
         return analyze_summary_call(a, plain, node)
     if name.removeprefix("pg_catalog.") in _CAST_FUNCTIONS and len(node.arguments) == 1:
-        a.context.require_in_definition(f"The function {plain}")
+        a.context.require_in_definition("The function {}", plain)
         return a.analyze(tree.CastNode(node.arguments[0], tree.TypeName(plain)))
     if plain in FUNCTION_HINTS:
         raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}. {FUNCTION_HINTS[plain]}")
@@ -276,7 +274,7 @@ def _analyze_aggregate_call(a: ExpressionAnalyzer, name: str, node: tree.Functio
         value = _analyze_ordered_set(a, name, node)
     else:
         value = aggregate = _analyze_aggregate(a, name, node)
-        if aggregate.function in STATISTICS_OF_PAIRS and a.context.all_nodes_have(Capability.ANALYTICAL_SQL):
+        if aggregate.function in STATISTICS_OF_PAIRS and a.context.target.has_partial_covariances:
             value = expand_statistic(aggregate)
         elif a.context.is_postgres:
             value = _adapt_to_postgres(a, node, _sort_distinct(a, aggregate))
@@ -313,7 +311,7 @@ def _sort_distinct(a: ExpressionAnalyzer, call: Aggregate) -> Aggregate:
 
 def _may_change_aggregates(a: ExpressionAnalyzer) -> bool:
     """Return False where an aggregate must be that of 0.2.0: beside its nodes, and in a rollup that stores it so."""
-    return not a.context.is_earlier_rollup and a.context.all_nodes_have(Capability.EVERYDAY_SYNTAX)
+    return not a.context.is_earlier_rollup and a.context.target.has_jsonb_order
 
 
 def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Aggregate:
@@ -326,7 +324,7 @@ def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) ->
         arguments = []
     untyped = _order_key_as_jsonb(a, arguments, node)
     chosen, arguments = _resolve_aggregate(a, name, untyped, node)
-    require_merging(a.context, chosen)
+    a.context.require(chosen)
     _check_extreme(a, chosen)
     condition = None if node.filter is None else inner.analyze_as_boolean(node.filter)
     # An ORDER BY key that repeats an argument reuses its expression, so that a subquery in it is analyzed once.
@@ -428,7 +426,7 @@ def _analyze_sort_key(
     found = next((expression for node, expression in known if is_same_syntax(node, item.expression)), None)
     key = a.analyze(item.expression) if found is None else found
     if key.type.kind == TypeKind.JSONB:
-        a.context.require(Capability.EVERYDAY_SYNTAX, "The order of jsonb")
+        a.context.require("The order of {}", "jsonb")
     return SortKey(key, item.is_descending, nulls_first)
 
 
@@ -457,7 +455,7 @@ def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over:
     arguments = [inner.analyze(argument) for argument in node.arguments]
     untyped = _order_key_as_jsonb(a, arguments, node)
     chosen, arguments = _resolve_window(a, name, untyped, node)
-    require_merging(a.context, chosen)
+    a.context.require(chosen)
     _check_extreme(a, chosen)
     full = _merge_base_window(a.windows, over)
     order_by = tuple(_analyze_sort_key(inner, item) for item in full.order_by)
@@ -553,7 +551,7 @@ def analyze_table_arguments(a: ExpressionAnalyzer, name: str, node: tree.Functio
     if name.removeprefix("pg_catalog.") == "unnest":
         arrays = [read_key_as_array(a.context, argument) for argument in arguments]
         if arrays != arguments:
-            a.context.require_in_definition("unnest of a key without a type", Capability.CRATEDB_QUERIES)
+            a.context.require_in_definition("unnest of a key without a type")
         arguments = arrays
     if name.removeprefix("pg_catalog.") == "generate_series":
         return adapt_series_arguments(a.context, arguments, lambda function, given: a.call(function, given, node))

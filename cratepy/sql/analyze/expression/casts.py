@@ -30,7 +30,6 @@ from cratepy.model.plan.expressions import (
     is_null_literal,
 )
 from cratepy.model.plan.walk import has_columns
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.coercion import (
     NUMERIC_DIGITS_MAX,
     cast_to,
@@ -199,7 +198,7 @@ def _rewrite_cast(
     if source == GEO_POINT and target.element is not None and target.element.is_numeric:
         return build_cast(a.context, share_operands([operand], _point_to_array, uses=3), target, is_try=node.is_try)
     if source.element is not None and target.kind in CHARACTER_KINDS:
-        a.context.require(Capability.NEWEST_FUNCTIONS, "A cast from an array to text")
+        a.context.require("A cast from an array to text")
         if (written := as_output(a.context, operand)) is not operand:
             return Cast(written, target)
         if innermost(source).is_timestamp:  # Their text depends on the session's time zone.

@@ -29,7 +29,6 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.relations import Item, Relation
 from cratepy.plan_analysis.time_bounds import round_time_bound
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.at_signs import analyze_with_at_sign
@@ -235,8 +234,7 @@ class ExpressionAnalyzer:
             return self._bind(node, name, with_fractions)
         if fitted := cast_shared_arguments(self.context, chosen, arguments):
             chosen, arguments = registry.resolve(name, [argument.type for argument in fitted]), fitted
-        if chosen.protocol_level:
-            self.context.require(Capability(chosen.protocol_level), f"The call {self.format_node(node)}")
+        self.context.require(chosen, lambda: self.format_node(node))
         if chosen.function in _KEEPS_PADDING:
             arguments = [
                 Call("_with_blanks", (e,), TEXT) if e.type.kind == TypeKind.CHARACTER else e for e in arguments
@@ -321,11 +319,11 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
         return analyze_row_test(a, test, rows, uses=2) if operator in _ORDERINGS else a.analyze(test)
     left = a.analyze(node.left)
     if operator == "#" and left.type == JSONB and isinstance(node.right, tree.Unary) and node.right.operator == "-":
-        a.context.require(Capability.LEVEL_13_FUNCTIONS, "The operator #- with a computed path")
+        a.context.require("The operator #- with a computed path")
         return a.call("op_#-", [left, a.analyze(node.right.operand)], node)  # The grammar has read ``# -path``.
     right = a.analyze(node.right)
     if operator in _SHIFTS and _is_shift(left, right):
-        a.context.require(Capability.EVERYDAY_SYNTAX, "A shift of bits")
+        a.context.require("A shift of bits")
         left = cast_to(a.context, left, INTEGER) if left.type == UNDEFINED else left
         return _call_on_bits(a, _SHIFTS[operator], [left, cast_to(a.context, right, INTEGER)], node)
     if operator == "+" and right.type == TIME:

@@ -12,7 +12,6 @@ from typing import Final, TypeVar
 
 from cratepy.functions.registry import Resolution
 from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Column, Expression, Literal
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.shared_operands import share_operands
@@ -115,7 +114,7 @@ def as_key_value(value: Expression) -> Expression:
 
 def is_extreme_of_key(context: Context, function: str, arguments: Sequence[Expression]) -> bool:
     """Return True for ``min`` or ``max`` of an undeclared key, whose numbers and strings only ``jsonb`` can order."""
-    is_new = not context.is_earlier_rollup and context.all_nodes_have(Capability.EVERYDAY_SYNTAX)
+    is_new = not context.is_earlier_rollup and context.target.has_jsonb_order
     return function in ("min", "max") and len(arguments) == 1 and _is_key(arguments[0]) and is_new
 
 

@@ -24,7 +24,6 @@ from cratepy.model.plan.expressions import (
     Expression,
     Literal,
 )
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.postgres_casts import decimal_literal
 from cratepy.sql.analyze.expression.session_zone import zone_of_cast
 from cratepy.sql.analyze.expression.whole_rows import analyze_whole_row
@@ -134,7 +133,7 @@ def analyze_interval(a: ExpressionAnalyzer, node: tree.IntervalLiteral) -> Expre
         value = _truncate_interval(value, last)
     if node.is_negative:
         value = [-part for part in value]
-    is_exact = a.context.all_nodes_have(Capability.MICROSECONDS)
+    is_exact = a.context.target.has_microseconds
     return Literal(value if is_exact else intervals.without_micros(value), INTERVAL)
 
 

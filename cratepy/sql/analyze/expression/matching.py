@@ -43,7 +43,6 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import operators, subexpressions
 from cratepy.model.settings.values import text_value
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, compare, negate_if
 from cratepy.sql.analyze.expression.naming import format_syntax_node
@@ -128,7 +127,7 @@ def _match_whole_value(
     value = a.analyze(target.node)
     if "fuzziness" not in options:
         return compare(a, "=", value, term, target.node)
-    a.context.require(Capability.FUZZY_VALUES, f"A fuzzy MATCH on {target.name}, which has no fulltext index,")
+    a.context.require("A fuzzy MATCH on {}, which has no fulltext index,", target.name)
     names = [name for name in ("fuzziness", "prefix_length", "fuzzy_transpositions") if name in options]
     settings = Call("_array", tuple(options[name] for name in names), array_of(TEXT))
     return a.call(IS_SIMILAR, [value, term, Literal(names, array_of(TEXT)), settings], target.node)
@@ -555,7 +554,7 @@ def _analyze_options(
     if checked.analyzer is not None and find_analyzer(checked.analyzer, definition.analyzers) is None:
         raise SQLParseError(f"[match] analyzer [{checked.analyzer}] not found")
     if has_log_words([checked.analyzer], definition.analyzers):
-        a.context.require(Capability.LOG_WORDS, f"The analyzer {checked.analyzer}")
+        a.context.require("The analyzer {}", checked.analyzer)
     return checked.kind, tuple(found.items()), late
 
 

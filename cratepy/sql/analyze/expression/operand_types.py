@@ -29,7 +29,6 @@ from cratepy.model.plan.expressions import (
     is_null_literal,
 )
 from cratepy.model.plan.walk import has_columns, subexpressions
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.coercion import cast_to, find_common_type, floats_to_numerics, is_untyped_string
 from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
@@ -369,9 +368,7 @@ def _cast_compared_operand(
         if is_special and (found := try_extend(operand.value, operand.type, target)) is not None:
             return Literal(found, target)
     elif source.kind in FLOAT_KINDS or (source == TEXT and not has_columns(operand)):
-        if context.all_nodes_have(Capability.REVISED_RULES) and context.follows_revised_rule(
-            kept_from=Stored.MATERIALIZED_VIEW
-        ):
+        if context.target.revision >= 1 and context.follows_revised_rule(kept_from=Stored.MATERIALIZED_VIEW):
             return Call(EXTENDED_NUMERIC, (operand,), target)
     return _cast_operand(context, operand, target)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.types.data_types import DataType, TypeKind, innermost
 
@@ -19,5 +18,5 @@ def can_order(context: Context, data_type: DataType) -> bool:
     if innermost(data_type).kind in UNORDERED_KINDS:
         return False
     if data_type.kind in (TypeKind.ARRAY, TypeKind.JSONB):
-        context.require(Capability.EVERYDAY_SYNTAX, f"The order of {data_type.name}")
+        context.require("The order of {}", data_type.name)
     return True

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from cratepy.functions.scalar.numbers.scales import PAD_NUMBER
 from cratepy.functions.scalar.output import FORMAT_OUTPUT, OUTPUT
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.scales import find_scales
 from cratepy.types.data_types import FLOAT_KINDS, INTEGER, JSON, TEXT, DataType, TypeKind, innermost, with_element
@@ -25,7 +24,7 @@ def writes_as_postgres(context: Context) -> bool:
     The expressions of a table stay as they were in earlier versions, because keys and partitions may have been computed
     from their texts. So do the rollups of those versions, and all statements while the cluster has older nodes.
     """
-    is_possible = context.all_nodes_have(Capability.LEVEL_13_FUNCTIONS) and not context.catalog.is_in_stored_expression
+    is_possible = context.target.has_postgres_output and not context.catalog.is_in_stored_expression
     return context.is_postgres and context.has_postgres_output and is_possible
 
 

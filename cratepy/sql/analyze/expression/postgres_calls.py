@@ -26,12 +26,10 @@ from cratepy.model.plan.expressions import (
     Window,
     strip_casts,
 )
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.operand_types import read_decimals_as_reals
 from cratepy.sql.analyze.expression.outputs import adapt_format, as_json, as_output
-from cratepy.sql.analyze.expression.postgres_casts import require_postgres_functions
 from cratepy.sql.analyze.expression.session_zone import build_cast, with_timestamp_kind
 from cratepy.sql.analyze.expression.time_calls import Bind, build_time_call, is_interval_string
 from cratepy.types.data_types import (
@@ -79,7 +77,7 @@ class _Calls:
 
     def call(self, name: str, *arguments: Expression) -> Expression:
         if name.startswith("_postgres_"):
-            require_postgres_functions(self.context)
+            self.context.require("PostgreSQL's meaning of this expression")
         return build_time_call(self.context, self._bind, name, list(arguments))
 
     def cast(self, expression: Expression, target: DataType) -> Expression:
@@ -135,7 +133,7 @@ def adapt_aggregate(context: Context, name: str, call: _Call) -> Expression:
         case "sum" if argument == BIGINT:
             return _sum_exactly(context, call)
         case "avg" if argument is not None and (argument.is_integer or argument.kind == TypeKind.NUMERIC):
-            require_postgres_functions(context)
+            context.require("PostgreSQL's meaning of this expression")
             count = Cast(replace(call, function="count", type=BIGINT), bounded_argument(NUMERIC, BIGINT))
             return Call("_postgres_divide", (_sum_exactly(context, call), count), NUMERIC)
         case "array_agg":
@@ -245,7 +243,7 @@ def _translate_patterns(context: Context, name: str, arguments: list[Expression]
     flags_at = _FLAGS_AT.get(name.removeprefix("pg_catalog."))
     if flags_at is None or len(arguments) < 2:
         return arguments
-    require_postgres_functions(context)
+    context.require("PostgreSQL's meaning of this expression")
     adapted = list(arguments)
     if name.endswith("replace") and (len(arguments) > 4 or arguments[-1].type.is_integer):
         flags_at += 2  # The start and the number of the match come first.
@@ -282,14 +280,14 @@ def _adapt_split_part(calls: _Calls, name: str, arguments: list[Expression]) -> 
     match found := calls.call(name, *arguments):
         case Call(arguments=(_, _, Literal(int() as index))) if index > 0:
             return found
-    is_available = calls.context.all_nodes_have(Capability.LEVEL_13_FUNCTIONS)
+    is_available = calls.context.target.has_postgres_output
     return calls.call("_postgres_split_part", *arguments) if is_available else found
 
 
 def _adapt_cardinality(calls: _Calls, _name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``cardinality``, which counts the elements in all dimensions."""
     is_nested = len(arguments) == 1 and array_depth(arguments[0].type) > 1
-    is_available = is_nested and calls.context.all_nodes_have(Capability.LEVEL_13_FUNCTIONS)
+    is_available = is_nested and calls.context.target.has_postgres_output
     return calls.call("_postgres_cardinality", *arguments) if is_available else None
 
 
@@ -320,7 +318,7 @@ def _as_text(context: Context, value: Expression) -> Expression:
         return written
     if value.type.element is None:
         return build_cast(context, value, TEXT)
-    context.require(Capability.NEWEST_FUNCTIONS, "A cast from an array to text")
+    context.require("A cast from an array to text")
     return Call("_array_text", (value,), TEXT)
 
 

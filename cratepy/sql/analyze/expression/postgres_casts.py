@@ -11,7 +11,6 @@ from typing import Final
 
 from cratepy.functions.scalar.time.digit_strings import SPELL_DIGITS
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.outputs import as_output
 from cratepy.types.casts import convert
@@ -60,11 +59,6 @@ def decimals_as_doubles(context: Context, expression: Expression) -> Expression:
     return Literal(convert(expression.value, expression.type, doubles), doubles)
 
 
-def require_postgres_functions(context: Context) -> None:
-    """Raise UnsupportedFeature if a node of the cluster lacks the functions that have PostgreSQL's meaning."""
-    context.require(Capability.POSTGRES_COMPATIBILITY, "PostgreSQL's meaning of this expression")
-
-
 def adapt_cast_operand(context: Context, operand: Expression, target: DataType) -> Expression:
     """Return the operand with which a cast to ``target`` gives PostgreSQL's result."""
     source = operand.type
@@ -91,7 +85,7 @@ def adapt_cast_operand(context: Context, operand: Expression, target: DataType) 
 
 def round_seconds(context: Context, value: Expression, digits: int) -> Expression:
     """Round a time of day or an interval to the precision that its cast names, unless older nodes could not."""
-    if digits >= MICROS.digits or not context.all_nodes_have(Capability.LOW_PRECISIONS):
+    if digits >= MICROS.digits or not context.target.has_low_precisions:
         return value
     return Call("_postgres_precision", (value, Literal(digits, INTEGER)), value.type)
 
@@ -109,7 +103,7 @@ def _apply(context: Context, function: str, arguments: tuple[Expression, ...], r
     if isinstance(arguments[0], Literal):
         return context.fold([call])[0]
     if function.startswith("_postgres_"):
-        require_postgres_functions(context)
+        context.require("PostgreSQL's meaning of this expression")
     return call
 
 
@@ -127,7 +121,7 @@ def _spell_digits(context: Context, operand: Expression, target: DataType) -> Ex
                 with_element(operand.type, TEXT) if innermost(operand.type).kind in CHARACTER_KINDS else operand.type,
             )
         )
-    elif innermost(operand.type).kind in CHARACTER_KINDS and context.all_nodes_have(Capability.REVISED_RULES):
+    elif innermost(operand.type).kind in CHARACTER_KINDS and context.target.revision >= 1:
         strings = with_element(operand.type, TEXT)
         text = Cast(operand, strings) if innermost(operand.type).kind == TypeKind.CHARACTER else operand
         spelled = Call(SPELL_DIGITS, (text, Literal(None, target)), strings)

@@ -15,7 +15,6 @@ from cratepy.functions.scalar.numbers.narrowing import NARROW_TO_REAL, narrow_to
 from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter
 from cratepy.model.plan.walk import has_columns
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.types.data_types import (
@@ -100,7 +99,7 @@ def _narrow_constant(context: Context, operand: Expression) -> Expression:
         has_more_digits = operand.written is not None or operand.value != double.value
         if has_more_digits or narrowed.value == double.value:
             return operand
-    elif context.all_nodes_have(Capability.SECOND_REVISION):
+    elif context.target.revision >= 2:
         narrowed = Call(NARROW_TO_REAL, (double,), double.type)
     else:
         return operand

@@ -20,7 +20,6 @@ from cratepy.model.catalog.full_text import AnalyzerDefinition
 from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Cast, Expression, Literal
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.protocols.log_reader.usual_fields import name_level, number_severity
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources.work_budget import leave_event_loop, spend_steps
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
@@ -85,7 +84,7 @@ class RowTests:
         self._a, self._column, self._fields = a, column, fields
         #: True if the search has the same effect whether it is NULL or false.
         self._is_filter = is_filter
-        self._is_upgraded = a.context.all_nodes_have(Capability.TERM_TESTS)
+        self._has_term_tests = a.context.target.has_term_tests
         self.notices: list[str] = []
 
     def build(self, condition: Condition, *, is_wanted: bool) -> Expression:
@@ -163,7 +162,7 @@ class RowTests:
             # This analyzer was chosen to decide which words are alike, for example by their stems.
             return a.analyze(tree.MatchNode(((column, None),), tree.StringLiteral(term.value), "phrase"))
         text = cast_to(a.context, a.analyze(column), TEXT)
-        if self._is_upgraded:
+        if self._has_term_tests:
             return self._has_term(text, term)
         return self._call("_postgres_match", self._call("regexp_replace", text, COLORS, ESCAPE, "g"), wanted.regex)
 
@@ -261,7 +260,7 @@ class RowTests:
         kind = innermost(field.type)
         if kind == UNDEFINED or kind.kind == TypeKind.OBJECT or term.operator == REGEX:
             return False
-        if kind not in _JSON_TYPES or self._has_words(field) or not self._is_upgraded:
+        if kind not in _JSON_TYPES or self._has_words(field) or not self._has_term_tests:
             return True
         if term.operator in ORDERINGS or term.has_wildcards or kind == TEXT:
             return False
@@ -277,7 +276,7 @@ class RowTests:
         name = ".".join(field.keys)
         if self._fields.is_record and term.operator == ":" and not term.is_whole and not self._fields.is_column(name):
             name += AND_BELOW
-        if self._is_upgraded:
+        if self._has_term_tests:
             return [self._call(FIELD_TEXT, self._a.analyze(tree.Name(field.column)), name)]
         document = tree.CastNode(tree.Name(field.column), tree.TypeName("jsonb"))
         paths = (tuple(map(tree.StringLiteral, path)) for path in dict.fromkeys([field.keys, tuple(name.split("."))]))
@@ -297,7 +296,7 @@ class RowTests:
         is_equal = _any_of([self._compare_text(text, symbol, spelling) for spelling in spellings])
         if is_level or not self._wants_words(term):
             # The test of words decides nothing here, but the filters of blocks can answer it.
-            has_words = self._is_upgraded and symbol == "=" and term.value.isprintable() and not is_blank(term)
+            has_words = self._has_term_tests and symbol == "=" and term.value.isprintable() and not is_blank(term)
             return _all_of([is_equal, self._has_term(text, term)]) if has_words else is_equal
         if NUMBER.fullmatch(term.value.rstrip("*") if term.has_wildcards else term.value):
             # A number has no words: 5 finds "try 5", but neither 0.5 nor -5.
@@ -309,7 +308,7 @@ class RowTests:
 
     def _compare_text(self, text: Expression, symbol: str, operand: str) -> Expression:
         """Return a call of ``_compare_field``, or the same test of a single value for older nodes."""
-        if self._is_upgraded:
+        if self._has_term_tests:
             return self._call(COMPARE_FIELD, text, symbol, operand)
         if symbol in ("like", "ilike"):
             regex = ".*".join(map(escape_regex, operand.split("*")))

@@ -17,7 +17,6 @@ from cratepy.functions.analysis.search_terms import SEARCH_RECORD, analyze_term
 from cratepy.model.catalog.full_text import Formula
 from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter
 from cratepy.model.plan.walk import has_columns, subexpressions, transform
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -136,7 +135,7 @@ class _Translator:
         a, first = self._a, _find_first_term(conjunct)
         column = self._find_text(first) or self._column
         analyzer = find_index_analyzer(a, column) if a.clause in ("WHERE", "ON") else None
-        if analyzer not in PLAIN_ANALYZERS or not a.context.all_nodes_have(Capability.MATCH_FORMULAS):
+        if analyzer not in PLAIN_ANALYZERS or not a.context.target.has_match_formulas:
             return None, False
         formula, is_exact = self._build_formula(conjunct, column, is_for_logs=analyzer == PLAIN_ANALYZERS[0])
         if formula is None:

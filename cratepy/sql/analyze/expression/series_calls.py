@@ -10,7 +10,6 @@ from collections.abc import Callable
 from decimal import Decimal
 
 from cratepy.model.plan.expressions import Expression, Literal
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, to_exact_numeric
 from cratepy.sql.analyze.expression.postgres_casts import may_have_fraction
@@ -45,7 +44,7 @@ def adapt_series_arguments(
         if increment is not None and end is None:
             rounded = call("floor" if increment > 0 else "ceil", [last])
             return [first, cast_to(context, rounded, last.type), *rest]
-    context.require(Capability.NUMERIC_SERIES, "generate_series of numerics")
+    context.require("generate_series of numerics")
     exact = (
         keep_scales(context, to_exact_numeric(argument), argument) if isinstance(argument, Literal) else argument
         for argument in arguments

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from cratepy.functions.scalar.time.zones import CAST_IN_ZONE
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.postgres_casts import adapt_cast_operand
 from cratepy.sql.analyze.expression.timestamp_precision import follows_postgres, is_whole_seconds, may_have_finer_digits
@@ -48,7 +47,7 @@ def zone_argument(context: Context, *, is_folded: bool = False) -> Literal:
     if context.zone is None:
         return Literal("UTC", TEXT)
     if not is_folded:
-        context.require(Capability.ADDED_FUNCTIONS, "A session time zone other than UTC")
+        context.require("A session time zone other than UTC")
     return Literal(unambiguous_name(context.zone), TEXT)
 
 

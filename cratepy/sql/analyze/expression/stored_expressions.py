@@ -34,7 +34,6 @@ from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster import partitions
 from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item, PartitionColumn
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.coercion import cast_to
@@ -83,7 +82,7 @@ def to_stored_sql(context: Context, text: str, *, is_generated: bool = False) ->
     context.needed_revision = 0
     if not is_postgres or (is_neutral(sql) and not is_generated):
         return sql
-    context.require(Capability.POSTGRES_COMPATIBILITY, "An expression of a table with PostgreSQL's meaning")
+    context.require("An expression of a table with PostgreSQL's meaning")
     return mark_expression(sql, is_postgres=True)
 
 
@@ -91,7 +90,7 @@ def to_stored_query(context: Context, text: str) -> str:
     """Return the text of a view's query as it is stored: with a comment if it has PostgreSQL's meaning."""
     if not is_postgres_sql(text, default=context.is_postgres):
         return unmark_query(text)
-    context.require(Capability.POSTGRES_COMPATIBILITY, "A view with PostgreSQL's meaning")
+    context.require("A view with PostgreSQL's meaning")
     return mark_query(unmark_query(text), is_postgres=True)
 
 

@@ -22,7 +22,6 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.relations import TableFunction, Values, children
 from cratepy.model.plan.walk import column_ids, operators, output_ids
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.whole_rows import find_whole_row
@@ -129,7 +128,7 @@ def analyze_field_access(a: ExpressionAnalyzer, node: tree.FieldOf) -> Expressio
     if node.field == tree.ALL_FIELDS:
         raise UnsupportedFeature("(value).* is supported only as an item of a select list")
     if isinstance(node.base, tree.Name) and (relation := find_whole_row(node.base, a.scope)):
-        a.context.require(Capability.EVERYDAY_SYNTAX, "A field of a whole row")
+        a.context.require("A field of a whole row")
         return a.analyze(tree.Name((*relation, node.field)))
     base = a.analyze(node.base)
     if base.type.kind == TypeKind.COMPOSITE:
@@ -263,7 +262,7 @@ def _declared_field_type(
 
 def _is_computed(a: ExpressionAnalyzer, value: Expression) -> bool:
     """Return True if a value comes from table functions or constants, so that no table could have declared its keys."""
-    if not a.context.all_readers_have(Capability.CRATEDB_QUERIES):
+    if a.context.is_definition and not a.context.target.has_cratedb_queries:
         return False
     computed_ids = {item.id for item in a.sets}
     for source in a.scope.sources:

@@ -6,15 +6,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.functions.registry import Resolution
 from cratepy.model.plan.expressions import Expression, Literal
-from cratepy.protocols.node.capabilities import Capability
-from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.bucket_calls import name_arguments, to_interval
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.parse import tree
-from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMPTZ, array_of
+from cratepy.types.data_types import DOUBLE, TEXT, TIMESTAMPTZ, array_of
 
 _SUMMARY: Final = array_of(DOUBLE)
 _BUCKET: Final = ("start", "interval", "prev", "next")
@@ -51,7 +48,6 @@ def analyze_summary_call(a: ExpressionAnalyzer, name: str, node: tree.Function) 
     The end of the bucket takes the place of its interval, and is computed in the session's time zone.
     """
     context, names = a.context, SUMMARY_CALLS[name]
-    context.require(Capability.LEVEL_8_FUNCTIONS, f"The function {name}")
     named = name_arguments(node, names, required=3 if "start" in names else 1)
     given = {parameter: a.analyze(argument) for parameter, argument in named.items()}
     arguments = [cast_to(context, given[names[0]], _SUMMARY)]
@@ -64,9 +60,3 @@ def analyze_summary_call(a: ExpressionAnalyzer, name: str, node: tree.Function) 
     if "unit" in names:
         arguments.append(cast_to(context, given.get("unit", Literal("second", TEXT)), TEXT))
     return a.call(f"_{name}", arguments, node)
-
-
-def require_merging(context: Context, chosen: Resolution) -> None:
-    """Raise UnsupportedFeature for ``rollup`` of summaries or histograms while a node can merge only sketches."""
-    if chosen.function == "rollup" and chosen.result_type.element != BIGINT:
-        context.require(Capability.LEVEL_8_FUNCTIONS, "rollup of summaries or histograms")

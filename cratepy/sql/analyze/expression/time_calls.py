@@ -18,7 +18,6 @@ from cratepy.functions.scalar.numbers.number_templates import is_number_template
 from cratepy.functions.scalar.time.template_parsing import reads_microseconds
 from cratepy.functions.scalar.time.zones import TRUNCATE_IN_ZONE
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to, to_exact_numeric
 from cratepy.sql.analyze.expression.session_zone import build_cast, with_timestamp_kind, zone_argument
@@ -63,12 +62,10 @@ def build_time_call(context: Context, bind: Bind, name: str, arguments: list[Exp
     """Return the call of any scalar function, adapted if it is about time."""
     adapt = _ADAPTERS.get(name.removeprefix("pg_catalog."))
     found = (adapt and adapt(context, bind, name.removeprefix("pg_catalog."), arguments)) or bind(name, arguments)
-    if isinstance(found, Call) and found.function.startswith("_timetz_"):
-        context.require(Capability.LEVEL_13_FUNCTIONS, "This operation on a time with time zone")
     if not isinstance(found, Call) or not context.has_local_times:
         return found
     if found.function in _INTERVAL_SUMS and all(argument.type == INTERVAL for argument in found.arguments):
-        context.require(Capability.ADDED_FUNCTIONS, "A sum of intervals that keeps their hours")
+        context.require("A sum of intervals that keeps their hours")
         return replace(found, function=_INTERVAL_SUMS[found.function])
     return found if context.zone is None else _apply_zone(context, found)
 
@@ -118,7 +115,7 @@ def adapt_table_call(context: Context, name: str, arguments: list[Expression]) -
     if context.zone is not None and step.type == INTERVAL and not is_local and not zone:
         zone = [zone_argument(context)]
     if zone:
-        context.require(Capability.ADDED_FUNCTIONS, "generate_series with a time zone")
+        context.require("generate_series with a time zone")
     return widen_for_intervals(context, name, [start, stop, step, *zone])
 
 
@@ -165,7 +162,7 @@ def _keeps_old_form(context: Context, *, may_be_right: bool) -> bool:
     That is so if their result may be right, and in a table's definition, where a refusal would stop all writes.
     """
     is_needed = may_be_right or context.catalog.is_in_stored_expression
-    return is_needed and not context.all_nodes_have(Capability.ADDED_FUNCTIONS)
+    return is_needed and not context.target.has_time_overloads
 
 
 def _with_interval_at(index: int) -> _Adapter:
@@ -213,7 +210,6 @@ def _adapt_product(context: Context, bind: Bind, name: str, arguments: list[Expr
     if name == "op_*" and not context.has_local_times:
         if number.type == INTEGER or _keeps_old_form(context, may_be_right=number.type.is_integer or is_untyped):
             return bind(name, arguments)
-    context.require(Capability.ADDED_FUNCTIONS, "This multiplication or division of an interval")
     scaled = bind("_interval_times" if name == "op_*" else "_interval_divided", [interval, number])
     return scaled if context.has_local_times else Call("_carry_hours", (scaled,), INTERVAL)
 
@@ -225,10 +221,8 @@ def _adapt_date_trunc(context: Context, bind: Bind, name: str, arguments: list[E
     if the argument is a local time: in a session that has local times, or from AT TIME ZONE.
     """
     if len(arguments) == 2 and arguments[1].type in (INTERVAL, TIME):
-        context.require(Capability.LEVEL_13_FUNCTIONS, "date_trunc of an interval")
         return bind("_interval_date_trunc", list(map(time_as_interval, arguments)))
     if len(arguments) == 3 and _has_zone_last(*arguments[1:]):
-        context.require(Capability.ADDED_FUNCTIONS, "date_trunc with the time zone last")
         return bind(TRUNCATE_IN_ZONE, arguments)
     if len(arguments) not in (2, 3):
         return None
@@ -267,7 +261,6 @@ def _adapt_offset_zone(context: Context, bind: Bind, name: str, arguments: list[
         case [Literal([0, 0, *_] as interval, kind), time] if kind == INTERVAL:
             return bind(name, [Literal(offset_text(intervals.unpack(interval)[2] // MICROS.per_second), TEXT), time])
         case [zone, time] if zone.type == INTERVAL:
-            context.require(Capability.LEVEL_13_FUNCTIONS, "AT TIME ZONE with an interval that is not a constant")
             return bind(name, [bind("_offset_zone", [zone]), time])
     return None
 
@@ -285,7 +278,6 @@ def _adapt_negation(context: Context, bind: Bind, _name: str, arguments: list[Ex
     """Adapt unary minus, which subtracts an interval from zero without carrying its hours into days."""
     if len(arguments) != 1 or arguments[0].type not in (INTERVAL, TIME):
         return None
-    context.require(Capability.ADDED_FUNCTIONS, "The negation of an interval")
     return bind("_interval_minus", [Literal(intervals.pack(0, 0, 0), INTERVAL), time_as_interval(arguments[0])])
 
 
@@ -316,7 +308,7 @@ def _adapt_concatenation(context: Context, bind: Bind, name: str, arguments: lis
 
 def _adapt_timeofday(context: Context, bind: Bind, _name: str, arguments: list[Expression]) -> Expression | None:
     now, template = bind("clock_timestamp", arguments), Literal("Dy Mon DD HH24:MI:SS.US YYYY TZ", TEXT)
-    context.require(Capability.ADDED_FUNCTIONS, "timeofday")
+    context.require("timeofday")
     return bind("to_char", [now, template])
 
 
@@ -341,7 +333,6 @@ def _adapt_to_char(context: Context, bind: Bind, name: str, arguments: list[Expr
         return None
     if text is not None and not is_number_template(text):
         return None
-    context.require(Capability.ADDED_FUNCTIONS, "to_char of a number")
     # PostgreSQL reads 0.125 as a numeric, which is rounded away from zero.
     exact = to_exact_numeric(value) if isinstance(value, Literal) and value.type == DOUBLE else value
     return bind("_number_to_char", [exact, template])
@@ -351,7 +342,6 @@ def _adapt_to_timestamp(context: Context, bind: Bind, name: str, arguments: list
     """Adapt ``to_timestamp``. Its result has microseconds only if its arguments can have some."""
     if len(arguments) != 2:
         return bind(name, [_as_double_unless_whole(context, argument) for argument in arguments])
-    context.require(Capability.ADDED_FUNCTIONS, name)
     call, template = bind("_parse_timestamp", [*arguments, zone_argument(context)]), _string_of(arguments[1])
     return call if template is None or reads_microseconds(template) else replace(call, type=TIMESTAMPTZ)
 

@@ -14,7 +14,6 @@ from cratepy.errors import FunctionUnknown, SQLParseError
 from cratepy.functions import registry
 from cratepy.functions.scalar.time.datetimes import find_field
 from cratepy.model.plan.expressions import Branch, Call, Case, Expression, Literal, strip_casts
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.session_zone import build_cast, with_timestamp_kind
 from cratepy.sql.analyze.expression.shared_operands import share_operands
@@ -61,7 +60,7 @@ def analyze_date_part(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     field = a.analyze(written)
     if isinstance(constant := strip_casts(field), Literal) and isinstance(constant.value, str):
         return analyze_extract(a, constant.value, operand, node)
-    a.context.require(Capability.LEVEL_13_FUNCTIONS, "date_part with a field that is not a constant")
+    a.context.require("date_part with a field that is not a constant")
 
     def choose(shared: Sequence[Expression]) -> Expression:
         values: dict[str, Expression] = {}

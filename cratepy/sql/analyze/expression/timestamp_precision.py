@@ -18,7 +18,6 @@ from cratepy.model.catalog.cut_keys import has_finer_digits
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.model.settings.session_settings import TIMESTAMP_PRECISION
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.types import intervals
 from cratepy.types.casts import try_convert
@@ -53,13 +52,13 @@ def resolve_precision(context: Context, plain: DataType, arguments: tuple[int, .
         digits = None if has_own_default else context.session.settings.get(TIMESTAMP_PRECISION)
         return with_micros(plain) if digits == "6" or (digits is None and context.is_postgres) else plain
     written = min(arguments[0], MICROS.digits)
-    is_low = written < MILLIS.digits and context.all_nodes_have(Capability.LOW_PRECISIONS) and follows_postgres(context)
+    is_low = written < MILLIS.digits and context.target.has_low_precisions and follows_postgres(context)
     return replace(plain, precision=written) if written > MILLIS.digits or is_low else plain
 
 
 def follows_postgres(context: Context) -> bool:
     """Return True if times are compared and rounded as in PostgreSQL, which needs microseconds on all nodes."""
-    follows = context.is_postgres and context.has_exact_times and context.all_nodes_have(Capability.MICROSECONDS)
+    follows = context.is_postgres and context.has_exact_times and context.target.has_microseconds
     context.uses_exact_times |= follows
     return follows
 
@@ -100,7 +99,7 @@ def cast_target(context: Context, operand: Expression, target: DataType, *, has_
     """
     if not innermost(target).is_timestamp:
         return target
-    if not context.all_nodes_have(Capability.MICROSECONDS):
+    if not context.target.has_microseconds:
         return with_millis(target)
     if target.is_timestamp and target.second_digits < MILLIS.digits and is_whole_seconds(operand):
         return replace(target, precision=operand.type.precision)  # Rollups and pruning cannot see through a rounding.
@@ -158,7 +157,7 @@ def widen_for_intervals(context: Context, function: str, arguments: Sequence[Exp
     if (
         function.removeprefix("pg_catalog.") in _SHIFTING_FUNCTIONS
         and any(argument.type == INTERVAL and _brings_micros(context, argument) for argument in arguments)
-        and context.all_nodes_have(Capability.MICROSECONDS)
+        and context.target.has_microseconds
     ):
         return [_as_micros(context, argument) for argument in arguments]
     return list(arguments)

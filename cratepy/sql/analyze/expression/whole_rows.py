@@ -8,7 +8,6 @@ import msgspec
 
 from cratepy.errors import ColumnUnknown, RelationUnknown
 from cratepy.model.plan.expressions import TRUE, Call, Expression, Literal, case_when
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.query.scope import ROW_MARKER, Scope, matches_qualifier
 from cratepy.sql.parse import tree
@@ -50,7 +49,7 @@ def analyze_whole_row(a: ExpressionAnalyzer, node: tree.Node) -> Expression | No
     """Return the row that ``t`` or ``t.*`` stands for, with the columns as its fields, or None for another node."""
     if a.clause in ("CHECK", "a generated column") or not (relation := find_whole_row(node, a.scope)):
         return None
-    a.context.require(Capability.EVERYDAY_SYNTAX, "A whole row as a value")
+    a.context.require("A whole row as a value")
     columns = list_row_columns(relation, a.scope)
     row = a.analyze(tree.RowNode(tuple(columns)))
     assert row.type.named is not None
@@ -68,7 +67,7 @@ def expand_stars(context: Context, row: tree.RowNode, scope: Scope) -> tree.RowN
     """Return a row constructor with the columns of ``t`` in place of each ``t.*``."""
     if not any(isinstance(item, tree.Star) for item in row.items):
         return row
-    context.require(Capability.EVERYDAY_SYNTAX, "A * in a row")
+    context.require("A * in a row")
     items: list[tree.Node] = []
     for item in row.items:
         relation = find_whole_row(item, scope) if isinstance(item, tree.Star) else ()
@@ -83,7 +82,7 @@ def rewrite_row_count(context: Context, node: tree.Function, scope: Scope) -> tr
     """
     if len(node.arguments) != 1 or not (relation := find_whole_row(node.arguments[0], scope)):
         return node
-    context.require(Capability.EVERYDAY_SYNTAX, "count of a whole row")
+    context.require("count of a whole row")
     return node if node.is_distinct else msgspec.structs.replace(node, arguments=(tree.Name((*relation, ROW_MARKER)),))
 
 

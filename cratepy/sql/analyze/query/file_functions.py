@@ -4,15 +4,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from msgspec.structs import replace
-
 from cratepy.errors import SQLParseError
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.stored_sql import FILE_FUNCTIONS
 from cratepy.model.plan.external import FileCall, FilesWanted, FileTable
 from cratepy.model.plan.relations import ExternalScan, OutputColumn, ScanColumn, output_columns
 from cratepy.model.settings.values import boolean_value
-from cratepy.protocols.node.capabilities import Capability
+from cratepy.plan_analysis.older_forms import files_without_micros
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.analyze.expression.option_values import evaluate_constant, require_scalars
@@ -21,12 +19,10 @@ from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.type_names import parse_type
 from cratepy.sql.parse.tokens import END, tokenize_statements
-from cratepy.types.data_types import TEXT, Field, with_millis
+from cratepy.types.data_types import Field
 
 #: Rows that a query samples to infer the types of a file, unless it specifies another number.
 FILE_SAMPLE_ROWS: Final = 20_000
-
-_RECORD_OPTIONS: Final = frozenset({"log_records", "message_field", "service"})
 
 
 def calls_file_function(context: Context, node: tree.Function) -> bool:
@@ -41,10 +37,7 @@ def file_scan(context: Context, node: tree.Function) -> ExternalScan:
     Raise FilesWanted if the session has not inspected the files yet to find their columns.
     """
     call = _parse_file_call(context, node)
-    if context.is_ddl and not context.stores_rows and _reads_logs(call):
-        context.require(Capability.LOG_FILES, "Reading log files in a definition")
-    if context.is_ddl and not context.stores_rows and dict(call.options).keys() & _RECORD_OPTIONS:
-        context.require(Capability.LOG_RECORDS, "Reading log records in a definition")
+    context.require_in_definition(call)
     # A client needs no privilege to read what it has just uploaded.
     if not all(uri.startswith("upload://") for uri in call.uris):
         context.catalog.access.require("FILES")
@@ -53,7 +46,7 @@ def file_scan(context: Context, node: tree.Function) -> ExternalScan:
         wanted = FilesWanted(f"{node.name[-1]} cannot be used here")
         wanted.call = call
         raise wanted
-    table = found if context.all_nodes_have(Capability.MICROSECONDS) else _without_micros(found)
+    table = found if context.target.has_microseconds else files_without_micros(found)
     context.is_cacheable = False
     context.notices += table.notices
     columns = tuple(ScanColumn(context.next_id(), c.name, c.type, c.source) for c in table.columns)
@@ -62,27 +55,6 @@ def file_scan(context: Context, node: tree.Function) -> ExternalScan:
     }
     context.inferred_ids.update(column.id for column in columns if column.name not in given)
     return ExternalScan(table=RelationName("", node.name[-1]), columns=columns, origin=table)
-
-
-def _reads_logs(call: FileCall) -> bool:
-    """Return True if the call has the format or one of the options that are meant for logs."""
-    options = dict(call.options)
-    return options.get("format") == "lines" or not options.keys().isdisjoint(
-        ("pattern", "multiline", "keep_unmatched", "time_field", "time_unit", "year")
-    )
-
-
-def _without_micros(table: FileTable) -> FileTable:
-    """Return the files with the types that older nodes give them: milliseconds in Parquet, and otherwise text."""
-    finer = {column.source for column in table.columns if with_millis(column.type) != column.type}
-    is_parquet = table.options.get("format") == "parquet"
-    columns = tuple(
-        replace(c, type=with_millis(c.type), is_inferred=False)  # An inferred type would refuse the microseconds.
-        if is_parquet and c.source in finer
-        else replace(c, type=TEXT if c.type.has_micros and c.is_inferred else with_millis(c.type))
-        for c in table.columns
-    )
-    return replace(table, columns=columns, converted=(*table.converted, *sorted(finer)))
 
 
 def split_hidden_columns(scan: ExternalScan) -> tuple[tuple[OutputColumn, ...], tuple[OutputColumn, ...]]:

@@ -46,7 +46,6 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import map_items, operators, output_ids, transform
 from cratepy.model.settings.session_settings import DUMP, RESTORE
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources.work_budget import leave_event_loop
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import VIEW_DEPTH_MAX, Context, Stored
@@ -213,7 +212,7 @@ def _analyze_table(context: Context, table: tree.TableNode, scope: Scope) -> Rel
     if isinstance(source, DerivedSource):
         note_scales(context, source.relation())
     if isinstance(table, tree.TableName) and table.sample is not None:
-        context.require(Capability.ANALYTICAL_SQL, "TABLESAMPLE")
+        context.require("TABLESAMPLE")
         is_chosen = analyze_sample(context, table.sample, source)
         return lambda: source.marker.add_to(Filter(source.relation(), is_chosen))
     return lambda: source.marker.add_to(source.relation())
@@ -488,7 +487,7 @@ def _analyze_function_table(context: Context, table: tree.FunctionTable, scope: 
     if has_subquery(call):
         return analyze_function_with_subqueries(context, table, call, around)
     name = ".".join(call.name)
-    context.require_function(name)
+    context.require(call)
     arguments = analyze_table_arguments(a, name, call)
     types = [argument.type for argument in arguments]
     chosen = registry.resolve_table_function(name, types, shown=format_syntax_node(call))
@@ -553,7 +552,7 @@ def _analyze_join(context: Context, table: tree.JoinTable, scope: Scope) -> Rela
         join = Join(table.kind, left(), right(), condition)
         if not table.is_asof:
             return _build_join(context, table.right, join, applies)
-        context.require(Capability.ANALYTICAL_SQL, "ASOF JOIN")
+        context.require("ASOF JOIN")
         if applies or find_lateral_columns(table.right, join.left, join.right):
             raise UnsupportedFeature("ASOF JOIN supports neither subqueries in its condition nor LATERAL references")
         return build_asof_join(context, join)

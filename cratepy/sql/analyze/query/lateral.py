@@ -14,7 +14,6 @@ from cratepy.functions.table_functions import POSITION, ordinality_of
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal
 from cratepy.model.plan.relations import Item, Project, ProjectSet, Values
 from cratepy.model.plan.walk import column_ids, item_reference
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.stored_expressions import column_references
@@ -70,7 +69,7 @@ def analyze_function_with_subqueries(
     context: Context, table: tree.FunctionTable, written: tree.Function, scope: Scope
 ) -> DerivedSource:
     """Return the FROM item for a table function whose arguments have subqueries. ``scope`` has no tables itself."""
-    context.require(Capability.EVERYDAY_SYNTAX, "A subquery in the arguments of a table function")
+    context.require("A subquery in the arguments of a table function")
     a = ExpressionAnalyzer(context, scope, clause="a function in FROM", allows=frozenset({"set"}))
     row = a.analyze(written)
     if len(a.sets) > 1:
@@ -94,7 +93,7 @@ def _list_columns(
         values = [Call("subscript", (row, Literal(name, TEXT)), kind) for name, kind in declared]
     names = column_names(table, [name for name, _ in declared])
     if table.with_ordinality:
-        number = POSITION if a.context.all_nodes_have(Capability.SET_POSITIONS) else ordinality_of(call)
+        number = POSITION if a.context.target.has_set_positions else ordinality_of(call)
         a.sets.append(Item(a.context.next_id(), "ordinality", number))
         values.append(Column(a.sets[-1].id, "ordinality", BIGINT))
         names.append("ordinality")

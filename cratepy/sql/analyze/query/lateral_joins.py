@@ -64,7 +64,6 @@ from cratepy.plan_analysis.dependent_join import DependentJoinPushdown, sign_ite
 from cratepy.plan_analysis.row_order import OrderColumns, OrderedRows
 from cratepy.plan_analysis.subquery_effects import fails_by_outer_row, varies_by_outer_row
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import PendingApply
 from cratepy.sql.analyze.query.applies import filter_with_applies
@@ -102,7 +101,7 @@ def build_lateral_join(context: Context, join: Join, outer: frozenset[int]) -> R
             items = map_items(join.right.items, lambda value: localize_outer_columns(value, outer))
             columns = identity_items(output_columns(join.left))
             return Filter(Project(join.left, (*columns, *items)), join.condition or TRUE)
-    orders = OrderColumns(iter(context.next_id, 0), context.all_nodes_have(Capability.SET_POSITIONS))
+    orders = OrderColumns(iter(context.next_id, 0), context.target.has_set_positions)
     right = OrderedRows(order_inputs(join.right, orders))
     if has_outer_recursion(join.left):  # Further operators could keep the subquery from becoming a plain join.
         return _remove_references(context, Join(join.kind, join.left, right.relation, join.condition), outer)
@@ -228,7 +227,7 @@ def _push_outer_values(
             raise StatementTooComplex("Statement is too complex: too many LATERAL subqueries depend on each other")
         return renumber_columns(Project(source, values.items), context.next_id)
 
-    has_positions = context.all_nodes_have(Capability.SET_POSITIONS)
+    has_positions = context.target.has_set_positions
     pushed = DependentJoinPushdown(copy_values, keys, ids, is_exact=is_exact, has_positions=has_positions).push(right)
     # Without the list of values, the right side has taken them from its own equalities, and so has no NULL in them.
     equal = "op_is_not_distinct_from" if is_read_twice else "op_="

@@ -37,7 +37,6 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import conjunction
 from cratepy.model.settings.cluster_settings import REPLICA_LABEL
 from cratepy.plan_analysis.volatility import is_constant
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, compare
@@ -123,13 +122,12 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     from cratepy.sql.promql.rule_scopes import choose_schemas, match_without_external_labels, read_scope
     from cratepy.sql.promql.sources import find_sources
 
-    context.require(Capability.PROMQL, "PromQL")
+    context.require("PromQL")
     context.text_objects.add(_LABELS[1])
     output, columns, _ = PROMQL_FUNCTIONS[call.name[-1]]
     arguments = _analyze_arguments(context, call)
     expression = (parse_selector if output == LABEL_SETS else parse_query)(arguments.text, len(arguments.label_values))
-    if promql.needs_level_13(expression):
-        context.require(Capability.PROMQL_3_16, "The syntax of PromQL that is stable since Prometheus 3.16")
+    context.require(expression)
     kind = promql.type_of(expression)
     if kind == promql.STRING or (kind == promql.MATRIX and arguments.step is not None):
         shown, query = "range vector" if kind == promql.MATRIX else kind, "range query" if arguments.step else "rows"
@@ -147,7 +145,7 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
         lists = _MetricLists(a, call)
         wanted: list[_WantedScan] = []
         for selector, around in promql.list_selectors(expression):
-            _check_parameters(context, selector, arguments)
+            _check_parameters(selector, arguments)
             bounds = _bound_times(a, call, arguments, selector, around, is_listing=is_listing)
             # A further metric would change what is computed from a selector that does not list its metrics.
             is_exclusive = selector is not expression and list_names(selector.matchers) is None
@@ -164,7 +162,7 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
                 _WantedScan(source, precedence, selector, bounds, is_exclusive, source.table in found.yielding)
                 for source, precedence in found.sources
             ]
-        if any(scan.precedence for scan in wanted) and not context.all_nodes_have(Capability.SCHEMA_ISOLATION):
+        if any(scan.precedence for scan in wanted) and not context.target.has_schema_precedence:
             # Older nodes know no precedence, so the tables are merged and any series may be in several.
             wanted = [
                 scan._replace(source=replace(scan.source, has_unique_keys=False), precedence=None) for scan in wanted
@@ -255,7 +253,7 @@ def _evaluate_listed(context: Context, options: dict[str, tree.Node]) -> tuple[s
     """Return the label whose values are listed, and whether only the names of labels are."""
     if "values_of" not in options and "names_only" not in options:
         return None, False
-    context.require(Capability.PROMQL_LISTS, "The option values_of or names_only")
+    context.require("The option values_of or names_only")
     label = evaluate_constant(context, options["values_of"]) if "values_of" in options else None
     lists_names = evaluate_constant(context, options["names_only"]) if "names_only" in options else False
     if not isinstance(lists_names, bool) or ("values_of" in options and (lists_names or not isinstance(label, str))):
@@ -264,21 +262,15 @@ def _evaluate_listed(context: Context, options: dict[str, tree.Node]) -> tuple[s
 
 
 def _analyze_label_values(a: ExpressionAnalyzer, node: tree.Node) -> tuple[Expression, ...]:
-    a.context.require(Capability.PROMQL_PARAMETERS, "The option label_values")
+    a.context.require("The option label_values")
     if not isinstance(node, tree.ArrayNode):
         raise SQLParseError("The option label_values is a list of strings or parameters, such as [?, 'node']")
     return tuple(cast_to(a.context, _analyze_constant(a, item), TEXT) for item in node.items)
 
 
-def _check_parameters(context: Context, selector: promql.Selector, arguments: _Arguments) -> None:
-    for matcher in (
-        matcher_with_parameter
-        for matcher_with_parameter in selector.matchers
-        if matcher_with_parameter.parameter is not None
-    ):
-        if matcher.name == promql.NAME_LABEL or matcher.operator != "=":
-            context.require(Capability.PROMQL_GENERIC_QUERIES, "A name or a pattern in label_values")
-        if matcher.name == promql.NAME_LABEL and not arguments.schemas:
+def _check_parameters(selector: promql.Selector, arguments: _Arguments) -> None:
+    for matcher in selector.matchers:
+        if matcher.parameter is not None and matcher.name == promql.NAME_LABEL and not arguments.schemas:
             # Which schema has precedence depends on the name.
             raise SQLParseError("A PromQL query with a metric's name in label_values needs the option schema")
 

@@ -38,7 +38,6 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import column_ids, expressions_of, item_reference, outer_column_ids, with_output
 from cratepy.plan_analysis.dependent_join import within_limit
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply
@@ -285,7 +284,7 @@ def ordinal(node: tree.Node) -> int | None:
 
 def sort_key(context: Context, expression: Expression, item: tree.SortItem) -> SortKey:
     """Build a sort key, with NULLs largest by default. Raise UnsupportedFeature for a type without an order."""
-    if expression.type == ANY_JSON and context.all_nodes_have(Capability.EVERYDAY_SYNTAX):
+    if expression.type == ANY_JSON and context.target.has_jsonb_order:
         expression = Call(registry.resolve("to_jsonb", [ANY_JSON]).function, (expression,), JSONB)
     if not can_order(context, expression.type):
         raise UnsupportedFeature(

@@ -23,7 +23,6 @@ from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import FilesWanted
 from cratepy.model.plan.relations import Scan
 from cratepy.model.plan.walk import expression_key, operators
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Fold, Stored
@@ -122,10 +121,7 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold, *, i
         return None if source.rollup is None else describe_rollup(source, state, fold)
 
     query = fold_constants(result.relation, fold)
-    merges_counters = state.all_nodes_have(Capability.LEVEL_8_FUNCTIONS)
-    return assign_columns(
-        define_rollup(table, query, find_table, find_lower, is_new=is_new, merges_counters=merges_counters)
-    )
+    return assign_columns(define_rollup(table, query, find_table, find_lower, state, is_new=is_new))
 
 
 def with_exact_values(table: TableDefinition, *, are_exact: bool) -> TableDefinition:

@@ -57,7 +57,6 @@ from cratepy.model.plan.walk import (
     with_items,
 )
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.protocols.node.capabilities import Capability
 from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import default_to_any_json
@@ -355,7 +354,7 @@ def _analyze_order_by(
             clauses.context, clauses.source.scope, clause="ORDER BY", allows=_ALL_FUNCTION_KINDS, windows=windows
         )
         # Aggregates, windows and subqueries have analyzers of their own, so their arguments stay input columns.
-        if clauses.context.all_readers_have(Capability.CRATEDB_QUERIES):
+        if clauses.context.target.has_cratedb_queries or not clauses.context.is_definition:
             a.analyzed = _resolve_output_names(clauses, item.expression)
         if a.analyzed:
             clauses.sorts_over_outputs.append(item)
@@ -453,7 +452,7 @@ def _add_grouped_sets(clauses: Clauses, relation: Relation) -> Relation:
     """Add the set-returning calls that group keys use, which run before the grouping."""
     if column_ids(*(key for key, _ in clauses.group_keys)).isdisjoint(item.id for item in clauses.sets):
         return relation
-    clauses.context.require(Capability.EVERYDAY_SYNTAX, "A table function in GROUP BY")
+    clauses.context.require("A table function in GROUP BY")
     # A call that is written both in the select list and in GROUP BY is one call.
     distinct: dict[bytes, Item] = {}
     firsts: dict[int, int] = {}
@@ -732,7 +731,7 @@ def _add_distinct(
         if column.type.kind in UNORDERED_KINDS - _DISTINCT_KINDS:
             raise UnsupportedFeature(f"Cannot use DISTINCT on column '{column.name}' of type {column.type.name}")
         if column.type.kind in UNORDERED_KINDS - {TypeKind.OBJECT}:
-            clauses.context.require_in_definition(f"DISTINCT on a {column.type.name}", Capability.CRATEDB_QUERIES)
+            clauses.context.require_in_definition("DISTINCT on a {}", column.type.name)
     result = Aggregation(result, passed, ())
     keys: list[SortKey] = []
     for expression, written in clauses.sort:

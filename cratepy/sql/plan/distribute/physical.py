@@ -24,7 +24,6 @@ from typing import assert_never
 
 import msgspec
 
-from cratepy.functions.aggregate.moments import without_refinements
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column, SortKey
 from cratepy.model.plan.plans import MATERIALIZED, Phase, QueryPlan, SubPlan, TopGroups
@@ -66,6 +65,7 @@ from cratepy.model.plan.walk import (
     with_output,
 )
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
+from cratepy.plan_analysis.older_forms import without_refinements
 from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability

@@ -20,6 +20,7 @@ from cratepy.functions.scalar.json.json_texts import FROM_JSON_TEXT, TO_JSON_TEX
 from cratepy.model.catalog.kept_conflicts import without_keys
 from cratepy.model.catalog.rollups import BUCKET_COLUMN, DOCUMENT_SUFFIX, HIDDEN_PREFIX, RollupProgress
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal, conjuncts
 from cratepy.model.plan.relations import Aggregation, Filter, Item, Project, Relation, Scan, Sort, output_columns
 from cratepy.model.plan.walk import (
@@ -39,6 +40,7 @@ from cratepy.model.plan.walk import (
 from cratepy.plan_analysis.bucket_boundaries import Bucketing, find_time_bucket
 from cratepy.plan_analysis.time_conversions import TimeScale
 from cratepy.plan_analysis.volatility import is_immutable
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.rollups.joins import RollupJoin, check_new_join, has_join, split_join
 from cratepy.sql.plan.rollups.not_incremental import NotIncremental
@@ -276,15 +278,16 @@ def define_rollup(
     query: Relation,
     find_table: Callable[[Scan], TableDefinition],
     find_lower: Callable[[Scan], Rollup | None],
+    state: ClusterState,
     *,
     is_new: bool,
-    merges_counters: bool,
 ) -> Rollup:
     """Describe the analyzed and constant-folded query of a view as a rollup, or raise NotIncremental.
 
     ``find_lower`` returns the rollup that a scan reads, or None for a table. A query that ``is_new`` must also suit the
     keys and partitions of its tables. An existing view stays readable when those change.
     """
+    merges_counters = state.all_nodes_have(Capability.LEVEL_8_FUNCTIONS)
     aggregation, steps = _split_steps(query, (Filter, Project, Sort))
     new_id, join = unused_ids(query).__next__, None
     results = {column.id: reference(column) for column in output_columns(aggregation)}

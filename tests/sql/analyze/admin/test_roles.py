@@ -17,6 +17,7 @@ from cratepy.model.plan.plans import CommandPlan, RolePlan
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyzed_statements import AnalyzedDirect
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.upgrades import make_target
 from cratepy.types.data_types import TEXT
 from tests.named_limits import limits
 from tests.sql.analyze.helpers import TABLES, analysis, error_of
@@ -210,7 +211,7 @@ def test_the_tokens_of_a_user_are_limited_and_share_a_salt() -> None:
 
 
 def test_what_an_older_node_would_drop_waits_for_the_upgrade() -> None:
-    older = SessionView(protocol_level=Capability.AGENT_CREDENTIALS - 1)
+    older = SessionView(target=make_target(Capability.AGENT_CREDENTIALS - 1))
     for text in (
         "create user v nologin",
         "alter user u connection limit 1",

@@ -8,6 +8,7 @@ from cratepy.model.catalog.schema import SubcolumnDefault, TableDefinition
 from cratepy.model.catalog.table_text import create_table_text
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.upgrades import make_target
 from tests.sql.analyze.helpers import error_of, with_tables
 
 TABLE = (
@@ -89,5 +90,5 @@ def test_unsupported_subcolumn_constraints_are_refused(text: str, error: str) ->
     ],
 )
 def test_rules_that_older_nodes_would_misread_wait_for_the_upgrade(text: str) -> None:
-    mixed = SessionView(protocol_level=Capability.KEY_RULES - 1)
+    mixed = SessionView(target=make_target(Capability.KEY_RULES - 1))
     assert "upgraded" in error_of(text, with_tables(TABLE), session=mixed)

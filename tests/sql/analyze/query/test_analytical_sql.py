@@ -6,10 +6,11 @@ import pytest
 
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.upgrades import make_target
 from tests.sql.analyze.helpers import analysis, error_of, with_tables
 
 STATE = with_tables("CREATE TABLE m (k INT, v DOUBLE PRECISION, ts TIMESTAMP)")
-BESIDE_OLDER_NODES = SessionView(protocol_level=Capability.ANALYTICAL_SQL - 1)
+BESIDE_OLDER_NODES = SessionView(target=make_target(Capability.ANALYTICAL_SQL - 1))
 
 
 @pytest.mark.parametrize(
@@ -39,7 +40,7 @@ def test_what_older_nodes_cannot_run_is_refused(text: str) -> None:
     ],
 )
 def test_summaries_are_merged_only_if_all_nodes_can(call: str) -> None:
-    session = SessionView(protocol_level=Capability.LEVEL_8_FUNCTIONS - 1)
+    session = SessionView(target=make_target(Capability.LEVEL_8_FUNCTIONS - 1))
     analysis("SELECT delta(counter_agg(ts, v)), rollup([k::bigint]) FROM m", STATE, session=session)
     analysis(f"SELECT {call} FROM m", STATE)
     assert "until all nodes of the cluster are upgraded" in error_of(f"SELECT {call} FROM m", STATE, session=session)
@@ -57,7 +58,7 @@ def test_a_view_is_not_incremental_if_older_nodes_could_not_maintain_it(rest: st
     state = with_tables("CREATE TABLE m (k INT, ts TIMESTAMP)", "CREATE TABLE other (k INT)")
     text, older = (
         f"CREATE MATERIALIZED VIEW v AS SELECT {rest}",
-        SessionView(protocol_level=Capability.MORE_ROLLUPS - 1),
+        SessionView(target=make_target(Capability.MORE_ROLLUPS - 1)),
     )
     assert analysis(text, state).notices[-1].endswith("is incremental")
     assert ("is_plain_rollup=False" in repr(analysis(text, state).statement)) == is_new

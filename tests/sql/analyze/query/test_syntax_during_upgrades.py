@@ -6,10 +6,11 @@ import pytest
 
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.session_view import SessionView
+from cratepy.sql.upgrades import make_target
 from tests.sql.analyze.helpers import analysis, error_of, with_tables
 
 STATE = with_tables("CREATE TABLE m (k INT, v INT)")
-BESIDE_OLDER_NODES = SessionView(protocol_level=Capability.EVERYDAY_SYNTAX - 1)
+BESIDE_OLDER_NODES = SessionView(target=make_target(Capability.EVERYDAY_SYNTAX - 1))
 
 
 @pytest.mark.parametrize(
