@@ -188,70 +188,14 @@ def _analyze_by_kind(
             return copy_from.analyze_copy_from(context, node), "COPY"
         case statement_tree.CopyStreamNode():
             return AnalyzedDirect(plan=analyze_copy_stream(context, node), columns=None, tag="COPY"), "COPY"
-        case (
-            statement_tree.CreateRoleNode()
-            | statement_tree.AlterRoleNode()
-            | statement_tree.CreateTokenNode()
-            | statement_tree.DropTokenNode()
-            | statement_tree.DropRoleNode()
-            | statement_tree.PrivilegesNode()
-        ):
-            return analyze_role_statement(context, node)
-        case (
-            statement_tree.CreateRepositoryNode()
-            | statement_tree.AlterRepositoryNode()
-            | statement_tree.DropRepositoryNode()
-            | statement_tree.CreateSnapshotNode()
-            | statement_tree.DropSnapshotNode()
-            | statement_tree.VerifySnapshotNode()
-            | statement_tree.RestoreSnapshotNode()
-        ):
-            return snapshots.analyze_snapshot_statement(context, node)
-        case (
-            statement_tree.CreateSnapshotPolicyNode()
-            | statement_tree.AlterSnapshotPolicyNode()
-            | statement_tree.DropSnapshotPolicyNode()
-        ):
-            return analyze_policy_statement(context, node)
         case statement_tree.RuleStatement():
             leave_event_loop()
             from cratepy.sql.analyze.ddl.rules import analyze_rule_statement
 
             tag = node.action.upper()
             return AnalyzedDirect(plan=analyze_rule_statement(context, node), columns=None, tag=tag), tag
-        case (
-            statement_tree.PublicationNode()
-            | statement_tree.CreateSubscriptionNode()
-            | statement_tree.AlterSubscriptionNode()
-            | statement_tree.DropReplicationNode()
-            | statement_tree.ReadPublicationNode()
-        ):
-            analyzed = analyze_replication_statement(context, node)
-            return analyzed, analyzed.tag
         case statement_tree.CopyToNode():
             return copy_to.analyze_copy_to(context, node), "COPY"
-        case (
-            statement_tree.CreateTableNode()
-            | statement_tree.CreateViewNode()
-            | statement_tree.CreateMaterializedViewNode()
-            | statement_tree.RefreshMaterializedViewNode()
-            | statement_tree.CreateSchemaNode()
-            | statement_tree.CreateAnalyzerNode()
-            | statement_tree.DropAnalyzerNode()
-            | statement_tree.DropNode()
-            | statement_tree.AlterTableNode()
-            | statement_tree.SwapTablesNode()
-            | statement_tree.RefreshNode()
-            | statement_tree.OptimizeNode()
-            | statement_tree.SequenceNode()
-            | statement_tree.FunctionNode()
-            | statement_tree.ForeignNode()
-            | statement_tree.CreateBlobTableNode()
-            | statement_tree.CreateTypeNode()
-            | statement_tree.AddLabelNode()
-            | statement_tree.CommentNode()
-        ):
-            return dispatch.analyze_ddl(context, node)
         case statement_tree.ExplainStatement():
             return _analyze_explain(context, node, parsed), "EXPLAIN"
         case statement_tree.DeclareStatement():
@@ -264,24 +208,20 @@ def _analyze_by_kind(
             return declared, "DECLARE"
         case statement_tree.ShowStatement():
             return shows.analyze_show(context, node), "SHOW"
-        case (
-            statement_tree.SetStatement()
-            | statement_tree.ResetStatement()
-            | statement_tree.TransactionStatement()
-            | statement_tree.KillStatement()
-            | statement_tree.AlterClusterStatement()
-            | statement_tree.DeallocateStatement()
-            | statement_tree.FetchStatement()
-            | statement_tree.CloseStatement()
-            | statement_tree.UnsupportedCopyNode()
-            | statement_tree.NoOperation()
-            | statement_tree.ScriptNode()
-            | statement_tree.PrepareNode()
-            | statement_tree.ExecuteNode()
-        ):
-            return sessions.analyze_session_statement(context, node)
-        case _:
-            assert_never(node)
+    if isinstance(node, statement_tree.RoleStatement):
+        return analyze_role_statement(context, node)
+    if isinstance(node, statement_tree.SnapshotStatement):
+        return snapshots.analyze_snapshot_statement(context, node)
+    if isinstance(node, statement_tree.SnapshotPolicyStatement):
+        return analyze_policy_statement(context, node)
+    if isinstance(node, statement_tree.ReplicationStatement):
+        analyzed = analyze_replication_statement(context, node)
+        return analyzed, analyzed.tag
+    if isinstance(node, statement_tree.DdlStatement):
+        return dispatch.analyze_ddl(context, node)
+    if isinstance(node, statement_tree.SessionStatement):
+        return sessions.analyze_session_statement(context, node)
+    assert_never(node)
 
 
 def analyze_top_level_query(context: Context, node: tree.Query) -> AnalyzedQuery:

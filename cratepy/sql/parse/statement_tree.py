@@ -752,9 +752,8 @@ ReplicationStatement = (
     PublicationNode | CreateSubscriptionNode | AlterSubscriptionNode | DropReplicationNode | ReadPublicationNode
 )
 SnapshotPolicyStatement = CreateSnapshotPolicyNode | AlterSnapshotPolicyNode | DropSnapshotPolicyNode
-Statement = (
-    Query
-    | CreateTableNode
+DdlStatement = (
+    CreateTableNode
     | CreateViewNode
     | CreateMaterializedViewNode
     | RefreshMaterializedViewNode
@@ -763,56 +762,62 @@ Statement = (
     | CreateAnalyzerNode
     | DropAnalyzerNode
     | AlterTableNode
+    | SwapTablesNode
+    | RefreshNode
+    | OptimizeNode
+    | SequenceNode
+    | FunctionNode
+    | ForeignNode
+    | CreateBlobTableNode
+    | CreateTypeNode
+    | AddLabelNode
+    | CommentNode
+)
+RoleStatement = CreateRoleNode | AlterRoleNode | DropRoleNode | CreateTokenNode | DropTokenNode | PrivilegesNode
+SnapshotStatement = (
+    CreateRepositoryNode
+    | AlterRepositoryNode
+    | DropRepositoryNode
+    | CreateSnapshotNode
+    | DropSnapshotNode
+    | VerifySnapshotNode
+    | RestoreSnapshotNode
+)
+SessionStatement = (
+    SetStatement
+    | ResetStatement
+    | TransactionStatement
+    | KillStatement
+    | AlterClusterStatement
+    | DeallocateStatement
+    | FetchStatement
+    | CloseStatement
+    | UnsupportedCopyNode
+    | NoOperation
+    | ScriptNode
+    | PrepareNode
+    | ExecuteNode
+)
+Statement = (
+    Query
     | InsertNode
     | UpdateNode
     | DeleteNode
     | CopyFromNode
     | CopyToNode
     | CopyStreamNode
-    | UnsupportedCopyNode
-    | RefreshNode
-    | OptimizeNode
-    | SetStatement
-    | ResetStatement
     | ShowStatement
-    | TransactionStatement
-    | KillStatement
-    | AlterClusterStatement
-    | DeallocateStatement
     | DeclareStatement
-    | FetchStatement
-    | CloseStatement
     | ExplainStatement
-    | NoOperation
-    | FunctionNode
-    | ForeignNode
-    | CreateBlobTableNode
-    | CreateRoleNode
-    | AlterRoleNode
-    | CreateTokenNode
-    | DropTokenNode
-    | DropRoleNode
-    | PrivilegesNode
-    | SwapTablesNode
-    | CreateRepositoryNode
-    | AlterRepositoryNode
     | RuleStatement
     | SnapshotPolicyStatement
-    | DropRepositoryNode
-    | CreateSnapshotNode
-    | DropSnapshotNode
-    | VerifySnapshotNode
-    | RestoreSnapshotNode
     | MergeNode
     | WithNode
-    | ScriptNode
-    | CommentNode
-    | PrepareNode
-    | ExecuteNode
-    | SequenceNode
-    | CreateTypeNode
-    | AddLabelNode
     | ReplicationStatement
+    | DdlStatement
+    | RoleStatement
+    | SnapshotStatement
+    | SessionStatement
 )
 
 

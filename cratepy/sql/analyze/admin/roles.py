@@ -79,17 +79,8 @@ _CEILINGS: Final = {MAX_STATEMENT_TIME: "statement_ms_max", MAX_STATEMENT_MEMORY
 _CONNECTION_LIMIT_MAX: Final = 2**31 - 1
 _CEILING_BYTES_MAX: Final = 2**63 - 1
 
-_Node = (
-    statement_tree.CreateRoleNode
-    | statement_tree.AlterRoleNode
-    | statement_tree.DropRoleNode
-    | statement_tree.CreateTokenNode
-    | statement_tree.DropTokenNode
-    | statement_tree.PrivilegesNode
-)
 
-
-def analyze_role_statement(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
+def analyze_role_statement(context: Context, node: statement_tree.RoleStatement) -> tuple[AnalyzedStatement, str]:
     """Analyze a statement on users, roles or privileges, and return it with its command tag."""
     context.is_cacheable = False  # Caching the plan would gain nothing, and the SQL text may contain a password.
     match node:

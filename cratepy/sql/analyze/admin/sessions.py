@@ -60,24 +60,8 @@ _TAGS: Final = {
     "set_default": "SET",
 }
 
-_Node = (
-    statement_tree.SetStatement
-    | statement_tree.ResetStatement
-    | statement_tree.TransactionStatement
-    | statement_tree.KillStatement
-    | statement_tree.AlterClusterStatement
-    | statement_tree.DeallocateStatement
-    | statement_tree.FetchStatement
-    | statement_tree.CloseStatement
-    | statement_tree.UnsupportedCopyNode
-    | statement_tree.NoOperation
-    | statement_tree.ScriptNode
-    | statement_tree.PrepareNode
-    | statement_tree.ExecuteNode
-)
 
-
-def analyze_session_statement(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
+def analyze_session_statement(context: Context, node: statement_tree.SessionStatement) -> tuple[AnalyzedStatement, str]:
     """Analyze SET, KILL, a transaction or cursor statement or the like, and return it with its command tag."""
     match node:
         case statement_tree.SetStatement():

@@ -59,15 +59,6 @@ from cratepy.types.data_types import BIGINT, OBJECT, TEXT
 #: The longest snapshot name. Together with the snapshot's id it must be a valid file name.
 SNAPSHOT_NAME_BYTES_MAX: Final = 128
 
-_Node = (
-    statement_tree.CreateRepositoryNode
-    | statement_tree.AlterRepositoryNode
-    | statement_tree.DropRepositoryNode
-    | statement_tree.CreateSnapshotNode
-    | statement_tree.DropSnapshotNode
-    | statement_tree.VerifySnapshotNode
-    | statement_tree.RestoreSnapshotNode
-)
 #: It is reset like a setting, but cannot be set.
 _IDENTITY = "identity"
 _CREATE_OPTIONS = frozenset({"wait_for_completion", "ignore_unavailable"})
@@ -82,7 +73,9 @@ _DRY_RUN_COLUMNS = (
 _RENAMINGS = ("schema_rename_pattern", "schema_rename_replacement", "table_rename_pattern", "table_rename_replacement")
 
 
-def analyze_snapshot_statement(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
+def analyze_snapshot_statement(
+    context: Context, node: statement_tree.SnapshotStatement
+) -> tuple[AnalyzedStatement, str]:
     """Analyze a statement on a repository or snapshot, and return it with its command tag."""
     context.is_cacheable = False
     plan, tag = _build_plan(context, node)
@@ -90,7 +83,7 @@ def analyze_snapshot_statement(context: Context, node: _Node) -> tuple[AnalyzedS
     return AnalyzedDirect(plan=plan, columns=columns, tag=tag), tag
 
 
-def _build_plan(context: Context, node: _Node) -> tuple[Plan, str]:
+def _build_plan(context: Context, node: statement_tree.SnapshotStatement) -> tuple[Plan, str]:
     """Return the plan and command tag of a repository or snapshot statement."""
     match node:
         case statement_tree.CreateRepositoryNode():

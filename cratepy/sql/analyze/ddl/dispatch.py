@@ -72,30 +72,8 @@ from cratepy.sql.parse import statement_tree
 #: Comments are part of the cluster state.
 COMMENT_CHARS_MAX: Final = 8192
 
-_Node = (
-    statement_tree.CreateTableNode
-    | statement_tree.CreateViewNode
-    | statement_tree.CreateMaterializedViewNode
-    | statement_tree.RefreshMaterializedViewNode
-    | statement_tree.CreateSchemaNode
-    | statement_tree.DropNode
-    | statement_tree.CreateAnalyzerNode
-    | statement_tree.DropAnalyzerNode
-    | statement_tree.AlterTableNode
-    | statement_tree.SwapTablesNode
-    | statement_tree.RefreshNode
-    | statement_tree.OptimizeNode
-    | statement_tree.SequenceNode
-    | statement_tree.FunctionNode
-    | statement_tree.ForeignNode
-    | statement_tree.CreateBlobTableNode
-    | statement_tree.CreateTypeNode
-    | statement_tree.AddLabelNode
-    | statement_tree.CommentNode
-)
 
-
-def analyze_ddl(context: Context, node: _Node) -> tuple[AnalyzedStatement, str]:
+def analyze_ddl(context: Context, node: statement_tree.DdlStatement) -> tuple[AnalyzedStatement, str]:
     """Analyze a DDL statement, and return it with its command tag."""
     # These plans depend on the current cluster state, so each execution has to analyze the statement again.
     context.is_cacheable = False
