@@ -15,8 +15,8 @@ from cratepy.cluster.service import ClusterService
 from cratepy.execution.engine.engine import Engine
 from cratepy.resources import machine
 from cratepy.resources.caches import sweep_dropped_tables, sweep_plan_details
+from cratepy.resources.memory import release_free_memory
 from cratepy.runtime.background import Task, TaskSupervisor
-from cratepy.types.memory_checks import release_free_memory
 
 #: How often a node sweeps its caches and returns free memory, whatever its load.
 SWEEP_INTERVAL_S: Final = 20.0

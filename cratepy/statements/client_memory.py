@@ -14,7 +14,6 @@ its requests is counted in ``sessions``, and is never taken back. See docs/archi
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable
 from typing import Final
 
@@ -22,18 +21,9 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import TooManyRequests
-from cratepy.protocols.decoding.allowances import MemoryPool
-from cratepy.resources import machine
+from cratepy.resources.memory import HIGH_PRESSURE, LEDGER, LOW_PRESSURE, Account, Use
 from cratepy.support.records import dataclass
-from cratepy.types.memory_checks import NODE_MEMORY, share_of_memory
 
-#: The node's memory is divided by these for the requests that it has received or is receiving, and for unsent replies.
-REQUESTS_MEMORY_FRACTION: Final = 8
-REPLIES_MEMORY_FRACTION: Final = 12
-#: Replies may exceed their share while the process uses less than this share of the node's memory.
-REPLIES_SPARE_MEMORY_SHARE: Final = 0.45
-#: The node's memory is divided by this for the cursors, suspended portals and prepared statements of all sessions.
-SESSIONS_MEMORY_FRACTION: Final = 8
 #: A cursor or portal up to this size is never refused for lack of memory, nor are a session's prepared statements.
 SESSION_SMALL_BYTES: Final = limits.MIB
 #: A client is slow once it is CLIENT_BEHIND_S behind the pace that would move all it holds in CLIENT_TRANSFER_S.
@@ -41,35 +31,24 @@ CLIENT_TRANSFER_S: Final = 30.0
 CLIENT_BEHIND_S: Final = 3.0
 #: How often slow clients are looked for while memory is short.
 CLIENT_PACE_CHECK_S: Final = 0.25
-#: The node's memory is divided by these for the decoded data of requests, and for writing that.
-INGEST_DECODED_MEMORY_FRACTION: Final = 3
-INGEST_WORK_MEMORY_FRACTION: Final = 5
-#: Large requests take turns while the process uses more than this share of the node's memory.
-INGEST_FULL_MEMORY_SHARE: Final = 0.6
 
 
 class ClientMemory:
-    """The account of one node, which both protocols share."""
+    """The ledger's accounts for clients, which both protocols share."""
 
     def __init__(self) -> None:
-        self.requests = Share(share_of_memory(REQUESTS_MEMORY_FRACTION, sys.maxsize))
-        self.replies = Share(share_of_memory(REPLIES_MEMORY_FRACTION, sys.maxsize), has_spare=_has_spare)
+        self.requests = Share(LEDGER.accounts[Use.REQUESTS])
+        self.replies = Share(LEDGER.accounts[Use.REPLIES], has_spare=_has_spare)
         #: Cursors, suspended portals and prepared statements. See :class:`KeptMemory`.
-        self.sessions = Share(share_of_memory(SESSIONS_MEMORY_FRACTION, sys.maxsize))
+        self.sessions = Share(LEDGER.accounts[Use.SESSIONS])
         #: What is decoded from the bodies of agents, and results while they are built.
-        self.decoded = MemoryPool(
-            share_of_memory(INGEST_DECODED_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full
-        )
+        self.decoded = LEDGER.accounts[Use.DECODED]
         #: What it takes to write decoded rows.
-        self.work = MemoryPool(share_of_memory(INGEST_WORK_MEMORY_FRACTION, sys.maxsize), is_node_full=_is_node_full)
-
-
-def _is_node_full() -> bool:
-    return 0 < NODE_MEMORY.limit_bytes * INGEST_FULL_MEMORY_SHARE < machine.private_memory_bytes()
+        self.work = LEDGER.accounts[Use.WORK]
 
 
 def _has_spare(size_bytes: int) -> bool:
-    return machine.private_memory_bytes() + size_bytes < NODE_MEMORY.limit_bytes * REPLIES_SPARE_MEMORY_SHARE
+    return LEDGER.measure_pressure(size_bytes) < LOW_PRESSURE
 
 
 class Pace:
@@ -157,7 +136,8 @@ class KeptMemory(Holding):
         """Hold this many bytes. Raises TooManyRequests if the others have filled the share, and the node is full."""
         share = self.share
         is_taken = share.held_bytes - self.size_bytes > share.capacity_bytes
-        if is_taken and size_bytes > max(self.size_bytes, SESSION_SMALL_BYTES) and _is_node_full():
+        is_large = size_bytes > max(self.size_bytes, SESSION_SMALL_BYTES)
+        if is_taken and is_large and LEDGER.measure_pressure() > HIGH_PRESSURE:
             share.refusals += 1
             raise TooManyRequests(
                 "Open cursors and prepared statements hold too much of the node's memory. "
@@ -167,7 +147,7 @@ class KeptMemory(Holding):
 
 
 class Share:
-    """A part of the node's memory for bytes that come from clients or go to them. Use it only on the event loop.
+    """Hands out an account for bytes that come from clients or go to them. Use it only on the event loop.
 
     Holdings that do not wait have the capacity together, and those that wait have half as much again. One holding at a
     time may overdraw the share by any amount. So a request that is larger than the capacity is still served, and
@@ -177,11 +157,11 @@ class Share:
     nobody is evicted, and the share lends more. It suits holdings that are allocated as soon as they are granted.
     """
 
-    def __init__(self, capacity_bytes: int, *, has_spare: Callable[[int], bool] = lambda _: False) -> None:
-        self.capacity_bytes = capacity_bytes
+    def __init__(self, account: Account, *, has_spare: Callable[[int], bool] = lambda _: False) -> None:
+        self._account = account
+        self.capacity_bytes = account.capacity_bytes
         self._has_spare = has_spare
         self._lent_bytes = 0
-        self.held_bytes = 0
         #: How many holdings were refused memory, and how many lost it because their clients were slow.
         self.refusals = self.evictions = 0
         self._holdings: dict[Holding, None] = {}
@@ -189,6 +169,10 @@ class Share:
         self._waiting_bytes = 0
         self._overdrawn: Holding | None = None
         self._checked_at = self._evicted_at = self._lent_at = -float("inf")
+
+    @property
+    def held_bytes(self) -> int:
+        return self._account.reserved_bytes
 
     @property
     def waiting(self) -> int:
@@ -237,7 +221,7 @@ class Share:
             self._grant()
 
     def _set_size(self, holding: Holding, size_bytes: int) -> None:
-        self.held_bytes += size_bytes - holding.size_bytes
+        self._account.reserved_bytes += size_bytes - holding.size_bytes
         holding.size_bytes = size_bytes
         if size_bytes:
             self._holdings[holding] = None

@@ -12,7 +12,7 @@ import pytest
 
 from cratepy.errors import CrateError
 from cratepy.resources import machine
-from cratepy.types.memory_checks import NODE_MEMORY
+from cratepy.resources.memory import LEDGER
 from tests.named_limits import limits
 
 
@@ -43,7 +43,7 @@ def measure(compute: Callable[[], Any]) -> Outcome:
 def small_node(memory_bytes: int) -> Iterator[None]:
     """Set the memory limit of the process. The memory in use is what :func:`measure` has traced, so runs repeat."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(NODE_MEMORY, "limit_bytes", memory_bytes)
+        patch.setattr(LEDGER, "limit_bytes", memory_bytes)
         patch.setattr(limits, "MEMORY_MEASURE_BYTES", memory_bytes // 64)
         patch.setattr(machine, "private_memory_bytes", lambda: tracemalloc.get_traced_memory()[0])
         yield

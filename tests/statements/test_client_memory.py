@@ -12,6 +12,7 @@ import trio.testing
 
 from cratepy.errors import TooManyRequests
 from cratepy.limits import KIB, MIB
+from cratepy.resources.memory import Account
 from cratepy.statements.client_memory import Holding, Pace, Share
 from tests import effort
 from tests.named_limits import limits
@@ -46,7 +47,7 @@ async def transfer(share: Share, *sizes: int, seconds: float = 0.1) -> str:
 
 @pytest.mark.parametrize("seed", range(effort.choose(short=10, long=300)))
 def test_any_clients_stay_within_the_bound_and_leave_nothing(seed: int) -> None:
-    chance, share, largest = random.Random(seed), Share(CAPACITY), 100 * MIB
+    chance, share, largest = random.Random(seed), Share(Account(CAPACITY)), 100 * MIB
 
     async def client() -> None:
         await trio.sleep(chance.uniform(0, 20))
@@ -70,7 +71,7 @@ def test_any_clients_stay_within_the_bound_and_leave_nothing(seed: int) -> None:
 
 @pytest.mark.parametrize("sizes", [(10 * MIB,), (MIB, 30 * MIB), (100 * MIB,)], ids=["known", "growing", "larger"])
 def test_requests_that_do_not_fit_together_are_all_served(sizes: tuple[int, ...]) -> None:
-    share, outcomes = Share(CAPACITY), Counter[str]()
+    share, outcomes = Share(Account(CAPACITY)), Counter[str]()
 
     async def client() -> None:
         outcomes.update([await transfer(share, *sizes)])
@@ -88,7 +89,7 @@ def test_requests_that_do_not_fit_together_are_all_served(sizes: tuple[int, ...]
 @pytest.mark.parametrize("size_bytes", [KIB, 10 * MIB, 100 * MIB])
 def test_a_request_gets_past_hundreds_of_stalled_ones(stalled_bytes: int, size_bytes: int) -> None:
     async def main() -> None:
-        share = Share(CAPACITY // 8)
+        share = Share(Account(CAPACITY // 8))
         async with trio.open_nursery() as nursery:
             for _ in range(200):
                 nursery.start_soon(lambda: transfer(share, stalled_bytes, seconds=1e6))
@@ -101,7 +102,7 @@ def test_a_request_gets_past_hundreds_of_stalled_ones(stalled_bytes: int, size_b
 
 def test_a_slow_client_keeps_memory_that_nobody_needs() -> None:
     async def main() -> None:
-        share = Share(CAPACITY)
+        share = Share(Account(CAPACITY))
 
         async def slow(size_bytes: int) -> None:
             assert await transfer(share, size_bytes, seconds=1000) == "served"
@@ -117,7 +118,7 @@ def test_a_slow_client_keeps_memory_that_nobody_needs() -> None:
 
 def test_a_wait_for_memory_that_the_node_itself_holds_ends_with_a_refusal() -> None:
     async def main() -> None:
-        share = Share(CAPACITY)
+        share = Share(Account(CAPACITY))
         for _ in range(2):
             assert Holding(share, Pace()).try_reserve(CAPACITY)
         assert await transfer(share, MIB) == "refused"
@@ -129,7 +130,7 @@ def test_a_wait_for_memory_that_the_node_itself_holds_ends_with_a_refusal() -> N
 
 def test_while_the_node_has_memory_to_spare_nobody_is_refused_or_evicted() -> None:
     outcomes, has_spare = Counter[str](), True
-    share = Share(CAPACITY, has_spare=lambda _: has_spare)
+    share = Share(Account(CAPACITY), has_spare=lambda _: has_spare)
 
     async def client() -> None:
         holding = Holding(share, Pace())

@@ -68,12 +68,12 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import referenced_columns, substitute
 from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, run_path, take_path
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
+from cratepy.resources.memory import Promise
 from cratepy.resources.scheduler import Lane, Scheduler
 from cratepy.resources.work_budget import leave_event_loop
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_schema, arrow_type, from_arrow
-from cratepy.types.memory_checks import Promise
 
 if TYPE_CHECKING:
     from datafusion import SessionContext

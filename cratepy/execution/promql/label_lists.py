@@ -28,6 +28,7 @@ from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.labels import EMPTY, NAME, Labels
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.plan.relations import SeriesEvaluation
+from cratepy.resources.memory import Promise
 from cratepy.resources.work_budget import spend_bytes, spend_work
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.read.series_selection import SegmentSeries
@@ -41,7 +42,7 @@ from cratepy.storage.segment.series_directory import (
 )
 from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import from_numpy, unpack_booleans
-from cratepy.types.memory_checks import promise_memory, reserve
+from cratepy.types.memory_checks import reserve
 from cratepy.types.string_arrays import string_offsets
 
 _NO_STRINGS: Final = pa.array([], pa.string())
@@ -209,12 +210,12 @@ class LabelLister:
                 if codes.max() >= 0:
                     spend_work(3 * _VALUE_NS * (len(series) + self._series.count))
                     reserve("a PromQL query", 0, work_bytes=_LABEL_BYTES * (len(series) + self._series.count))
-                    with promise_memory("a PromQL query", _COPIES * _estimate_bytes(column, codes)):
+                    with Promise("a PromQL query", _COPIES * _estimate_bytes(column, codes)):
                         columns[name] = column.take_values(codes)
             parts = [part for part in (self._series, label_sets.from_columns(len(series), columns)) if part.count]
             work_bytes = _COPIES * sum(values.nbytes for part in parts for values in part.columns.values())
             reserve("a PromQL query", 0, work_bytes=work_bytes)  # This also adds up copies too small for a promise.
-            with promise_memory("a PromQL query", work_bytes):
+            with Promise("a PromQL query", work_bytes):
                 self._series = reduce_to_listed(label_sets.concat(parts), self._operator)
         return choice.uncertain_stretches
 

@@ -12,14 +12,12 @@ from typing import Final, TypeVar
 
 import trio
 
-from cratepy.resources import machine
+from cratepy.resources.memory import LEDGER, MEDIUM_PRESSURE
 from cratepy.resources.scheduler import Lane
 from cratepy.shards.lifecycle.workers import Workers
-from cratepy.types.memory_checks import NODE_MEMORY
 
-#: Evaluations that have asked for the node's memory divided by this take turns while it uses more than this share.
+#: Evaluations that have asked for the node's memory divided by this take turns above ``MEDIUM_PRESSURE``.
 PROMQL_LARGE_MEMORY_FRACTION: Final = 64
-PROMQL_FULL_MEMORY_SHARE: Final = 0.5
 
 _T = TypeVar("_T")
 
@@ -58,12 +56,8 @@ class EvaluationTurn:
     def count(self, size_bytes: int) -> None:
         """Count memory that the evaluation is about to use. The evaluation must let any exception pass."""
         self._requested_bytes += size_bytes
-        limit_bytes = NODE_MEMORY.limit_bytes
-        is_large = 0 < limit_bytes // PROMQL_LARGE_MEMORY_FRACTION < self._requested_bytes
-        if self._is_held or not is_large:
-            return
-        if machine.private_memory_bytes() + size_bytes <= limit_bytes * PROMQL_FULL_MEMORY_SHARE:
-            # The node has room, so large evaluations run side by side.
+        is_large = self._requested_bytes > LEDGER.share(PROMQL_LARGE_MEMORY_FRACTION)
+        if self._is_held or not is_large or LEDGER.measure_pressure(size_bytes) <= MEDIUM_PRESSURE:
             return
         if not self._is_running or not trio.from_thread.run_sync(self._try_take):
             raise TurnTaken

@@ -1,4 +1,4 @@
-"""Provides sys.scheduler: whose work runs on this node, who waits, and who was deferred."""
+"""Provides sys.scheduler and sys.memory, which show how this node's threads and memory are shared."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.roles import Access
+from cratepy.resources.memory import LEDGER
 
 
 def _scheduler(view: SystemView) -> Iterator[Row]:
@@ -29,4 +30,22 @@ def _scheduler(view: SystemView) -> Iterator[Row]:
             }
 
 
-PROVIDERS: Final[Mapping[str, Provider]] = {"scheduler": _scheduler}
+def _memory(view: SystemView) -> Iterator[Row]:
+    """Yield a row for the whole process, one for the promises, and one for each account of the ledger."""
+    local = view.local
+    entries = [
+        ("total", LEDGER.measure_use(), LEDGER.limit_bytes),
+        ("promised", LEDGER.promised_bytes, LEDGER.limit_bytes),
+    ]
+    entries += [(use.value, account.reserved_bytes, account.capacity_bytes) for use, account in LEDGER.accounts.items()]
+    for name, used_bytes, limit_bytes in entries:
+        yield {
+            "node": {"id": local.node_id, "name": None if local.node is None else local.node.name},
+            "account": name,
+            "used_bytes": used_bytes,
+            "limit_bytes": limit_bytes,
+            "pressure": used_bytes / limit_bytes if limit_bytes else 0.0,
+        }
+
+
+PROVIDERS: Final[Mapping[str, Provider]] = {"memory": _memory, "scheduler": _scheduler}

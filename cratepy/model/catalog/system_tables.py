@@ -29,6 +29,7 @@ PER_NODE_TABLES: Final = frozenset(
         "jobs_log",
         "jobs_metrics",
         "load_history",
+        "memory",
         "nodes",
         "node_checks",
         "object_conflicts",

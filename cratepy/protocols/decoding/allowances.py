@@ -3,59 +3,29 @@
 from __future__ import annotations
 
 import sys
-import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
 from cratepy import limits
 from cratepy.errors import BodyTooLarge, TooManyRequests
+from cratepy.resources.memory import Account
 from cratepy.resources.work_budget import spend_work
 from cratepy.runtime.loop_priority import give_way
 
-#: A request takes this much more from its pool than it needs, so that it does not take the pool's lock for each row.
+#: A request takes this much more from its account than it needs, so that it does not take the lock for each row.
 INGEST_RESERVE_STEP_BYTES: Final = 256 * limits.KIB
 #: The work that a decoder announces for each byte of memory that it takes.
 INGEST_BUILT_BYTE_NS: Final = 4
 
 
-class MemoryPool:
-    """The bytes that the requests of a node may reserve together. Any thread may use it.
-
-    While ``is_node_full`` returns True, as when queries and caches have filled the node, large requests take turns.
-    """
-
-    def __init__(self, capacity_bytes: int, *, is_node_full: Callable[[], bool] = lambda: False) -> None:
-        self.capacity_bytes = capacity_bytes
-        self.reserved_bytes = 0
-        self._is_node_full = is_node_full
-        self._lock = threading.Lock()
-
-    def try_reserve(self, size_bytes: int, *, held_bytes: int) -> bool:
-        """Reserve more bytes for a request that holds ``held_bytes``, or return False if it cannot have them now."""
-        large_bytes = self.capacity_bytes // limits.INGEST_LARGE_REQUEST_FRACTION
-        if min(held_bytes + size_bytes, self.reserved_bytes - held_bytes) > large_bytes and self._is_node_full():
-            return False
-        with self._lock:
-            if self.reserved_bytes + size_bytes > self.capacity_bytes:
-                return False
-            self.reserved_bytes += size_bytes
-            return True
-
-    def release(self, size_bytes: int) -> None:
-        """Give reserved bytes back."""
-        with self._lock:
-            self.reserved_bytes -= size_bytes
-            assert self.reserved_bytes >= 0
-
-
 class Allowance:
-    """The memory of one request, which one thread uses at a time. Without a pool, it is unlimited."""
+    """The memory of one request, for one thread at a time. With no account, it is unlimited."""
 
-    def __init__(self, pool: MemoryPool | None = None) -> None:
-        self._pool = pool or MemoryPool(sys.maxsize)
-        self.bytes_max = self._pool.capacity_bytes
-        #: The bytes that the request has asked for, and those that it holds in the pool.
+    def __init__(self, account: Account | None = None) -> None:
+        self._account = account or Account(sys.maxsize)
+        self.bytes_max = self._account.capacity_bytes
+        #: The bytes that the request has asked for, and those that it holds in the account.
         self.used_bytes = self._reserved_bytes = 0
         #: True while a decoder runs on the event loop. What it builds then also stands for the work that it does.
         self.announces_work = False
@@ -100,17 +70,17 @@ class Allowance:
             self.used_bytes -= size_bytes
 
     def try_reserve(self, total_bytes: int) -> bool:
-        """Make the request hold this many bytes, or the whole pool if that is less. Return False if it cannot now."""
+        """Make the request hold this many bytes, at most the whole account. Return False if it cannot now."""
         missing = max(min(total_bytes, self.bytes_max) - self._reserved_bytes, 0)
-        is_reserved = self._pool.try_reserve(missing, held_bytes=self._reserved_bytes)
+        is_reserved = self._account.try_reserve(missing, own_bytes=self._reserved_bytes)
         if is_reserved:
             self._reserved_bytes += missing
         return is_reserved
 
     def shrink(self, kept_bytes: int) -> None:
-        """Give all but ``kept_bytes`` back to the pool."""
+        """Give all but ``kept_bytes`` back to the account."""
         kept_bytes = min(kept_bytes, self._reserved_bytes)
-        self._pool.release(self._reserved_bytes - kept_bytes)
+        self._account.release(self._reserved_bytes - kept_bytes)
         self.used_bytes = self._reserved_bytes = kept_bytes
 
 

@@ -336,10 +336,10 @@ def _run_node(
     hide_pandas()
     gc.disable()  # imports create no garbage, and collecting takes a tenth of their time
     from cratepy.model.cluster.machines import format_process_name
+    from cratepy.resources.memory import LEDGER
     from cratepy.server.node import run_node  # imported late, so that an invalid option is rejected quickly
-    from cratepy.types.memory_checks import NODE_MEMORY
 
-    NODE_MEMORY.limit_bytes = machine.memory_bytes(limit=config.memory_limit)
+    LEDGER.open(machine.memory_bytes(limit=config.memory_limit))
     import_packages_first()
     gc.freeze()
     gc.set_threshold(GC_YOUNG_OBJECTS)

@@ -11,7 +11,6 @@ without waking the connection's task (:mod:`cratepy.server.postgres.fast_path`).
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator, Sequence
 from typing import Final, assert_never
 
@@ -68,6 +67,7 @@ from cratepy.protocols.postgres.messages import (
     UnreadableMessage,
 )
 from cratepy.protocols.postgres.rows import RowEncoder
+from cratepy.resources.memory import LEDGER
 from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
@@ -80,7 +80,6 @@ from cratepy.server.postgres.results import copy_with_notices, send_all, send_po
 from cratepy.statements.client_memory import KeptMemory
 from cratepy.statements.session.admission import admit
 from cratepy.statements.session.session import Session, can_combine, check_parameter_count
-from cratepy.types.memory_checks import share_of_memory
 
 #: A message that is larger than the node's memory divided by this is refused, because decoding copies it twice.
 PG_MESSAGE_MEMORY_FRACTION: Final = 3
@@ -682,7 +681,7 @@ class PostgresConnection:
 
 def _check_message_size(size_bytes: int) -> None:
     """Raise BodyTooLarge if the node can never have the memory to decode a message of this size."""
-    if size_bytes > (bytes_max := share_of_memory(PG_MESSAGE_MEMORY_FRACTION, sys.maxsize)):
+    if size_bytes > (bytes_max := LEDGER.share(PG_MESSAGE_MEMORY_FRACTION)):
         raise too_large_for_memory(bytes_max, "The message")
 
 

@@ -20,17 +20,15 @@ import trio
 
 from cratepy import limits
 from cratepy.resources import machine
+from cratepy.resources.memory import LEDGER, MEDIUM_PRESSURE
 from cratepy.resources.scheduler import Lane, Scheduler
 from cratepy.runtime.loop_priority import give_way
 from cratepy.runtime.tasks import run_in_thread
-from cratepy.types.memory_checks import NODE_MEMORY
 
 #: Threads of a node for files: opening, refreshing and flushing shards, spilling.
 FILE_THREADS_MAX: Final = 4
 #: How long work waits at most after it has offered its compute thread to others.
 TURN_PAUSE_S_MAX: Final = 1.0
-#: Beyond this share of the node's memory, a user's computations are not interrupted for more of that user's.
-OVERTAKING_MEMORY_SHARE: Final = 0.5
 #: The compute threads that may be added in place of those that wait for a repository.
 COLD_WAITING_THREADS_MAX: Final = 64
 #: How long a refresh pauses before each use of a compute thread while the statements of clients are using them.
@@ -102,7 +100,7 @@ def offer_thread() -> None:
 
 
 def _has_spare_memory() -> bool:
-    return not 0 < NODE_MEMORY.limit_bytes * OVERTAKING_MEMORY_SHARE < machine.private_memory_bytes()
+    return LEDGER.measure_pressure() <= MEDIUM_PRESSURE
 
 
 class Workers:

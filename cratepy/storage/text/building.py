@@ -16,6 +16,7 @@ import json
 import logging
 import mmap
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,6 +26,7 @@ import tantivy
 from cratepy.functions.analysis.index_analyzers import Value, get_analyzer
 from cratepy.limits import MIB
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.resources.memory import LEDGER, Use
 from cratepy.runtime.loop_priority import give_way
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
@@ -44,7 +46,6 @@ from cratepy.storage.text.formats import (
     has_valid_footer,
 )
 from cratepy.storage.text.joining import join_indexes
-from cratepy.storage.text.memory import build_memory
 from cratepy.storage.text.scratch import build_directory
 from cratepy.storage.text.view import has_text_index, read_text_meta
 
@@ -52,8 +53,11 @@ logger = logging.getLogger(__name__)
 
 #: Bytes copied at once from a built text index to its segment.
 TEXT_COPY_BYTES: Final = 4 * MIB
-#: tantivy requires less than 4,293,967,295. This is a limit, not a reservation; the ``memory`` module bounds actual
-#: use.
+#: Builds over less text never wait. They belong to a refresh and need about as much memory as its buffered rows.
+TEXT_BUILD_SMALL_BYTES: Final = 8 * 1024 * 1024
+#: The memory that tantivy needs for a byte of text. It is 1 for prose, 4 for short texts and 9 if every word is new.
+_MEMORY_PER_BYTE: Final = 4
+#: tantivy requires less than 4,293,967,295. This is a limit, not a reservation.
 _HEAP_BYTES: Final = 4_000_000_000
 
 
@@ -82,7 +86,7 @@ def build_text_index(
     ordered.extend(field for field in fields if field.source not in seen)
     size = _text_bytes(segment, ordered)
     target = directory / segment_name(segment.number)
-    with build_memory(size, check):
+    with hold_build_memory(size, check):
         if (meta := _find_common_meta(sources, segment, ordered)) is not None:
             try:
                 with build_directory(files, directory, bytes_expected=size) as scratch:
@@ -95,6 +99,13 @@ def build_text_index(
             with translating_errors(f"the text index of {target} cannot be built"):
                 meta = _build(scratch, segment, ordered, check)
             return _store(files, scratch, target, meta)
+
+
+def hold_build_memory(text_bytes: int, check: Callable[[], None]) -> AbstractContextManager[None]:
+    """Hold the memory for indexing so much text during the ``with`` block, after waiting for it."""
+    if text_bytes <= TEXT_BUILD_SMALL_BYTES:
+        return nullcontext()
+    return LEDGER.accounts[Use.TEXT_INDEXES].hold(text_bytes * _MEMORY_PER_BYTE, check)
 
 
 def _find_common_meta(sources: Sequence[LiveSegment], segment: Segment, fields: Sequence[TextField]) -> TextMeta | None:

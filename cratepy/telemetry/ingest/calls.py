@@ -30,6 +30,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.batches import Batch, Outcome, TableBatch, TupleBatch, table_name
 from cratepy.protocols.http.requests import BodyRefused, Request
+from cratepy.resources.memory import LEDGER
 from cratepy.resources.scheduler import CURRENT_USER, Lane, Scheduler
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.statements.client_memory import ClientMemory
@@ -50,7 +51,6 @@ from cratepy.telemetry.ingest.trials import try_batches
 from cratepy.telemetry.ingest.tuples import TupleWriter
 from cratepy.telemetry.ingest.writer import write_batches
 from cratepy.types import lazy_compute
-from cratepy.types.memory_checks import share_of_memory
 
 #: The requests that may wait for their turn.
 INGEST_WAITING_MAX: Final = 10_000
@@ -85,11 +85,11 @@ class IngestLoad:
         self.threads = add_lane("decoding", make_lane(limits.INGEST_DECODE_THREADS_MAX))
         self.reads = add_lane("remote reads", make_lane(REMOTE_READS_MAX))
         self.admission = Admission(self.turns, self.threads)
-        replies_max = share_of_memory(UNSIZED_REPLY_MEMORY_BYTES, limits.CONNECTIONS_MAX)
+        replies_max = LEDGER.share(UNSIZED_REPLY_MEMORY_BYTES, limits.CONNECTIONS_MAX)
         #: Limits the first attempts of :meth:`Call.build_reply`, whose statements have reserved next to nothing.
         self.unsized_replies = add_lane("replies", make_lane(max(replies_max, UNSIZED_REPLIES_MIN)))
         self.decoded, self.work = memory.decoded, memory.work
-        cache_bytes = share_of_memory(INGEST_SERIES_MEMORY_FRACTION, INGEST_SERIES_CACHE_BYTES_MAX)
+        cache_bytes = LEDGER.share(INGEST_SERIES_MEMORY_FRACTION, INGEST_SERIES_CACHE_BYTES_MAX)
         self.series = SeriesCache(cache_bytes)
         self.inserts = InsertPlans()
         self.tuples = TupleWriter(self.inserts)

@@ -23,9 +23,9 @@ from cratepy.server.http.listener import HttpServer
 from cratepy.server.postgres.listener import PostgresServer
 from cratepy.statements.client_memory import ClientMemory, Holding, Pace, Share
 from cratepy.types.data_types import TEXT
-from cratepy.types.memory_checks import NODE_MEMORY
 from tests.named_limits import limits
 from tests.protocols.postgres.frames import frame
+from tests.resources.ledgers import limit_memory
 from tests.server.auth.logins import tls_config
 from tests.server.fakes import INSERT, Fakes, columns_of, serving
 from tests.server.http import test_listener as http
@@ -41,9 +41,9 @@ _INSERT = "insert into t values ($1, $2)"
 @pytest.fixture(autouse=True)
 def _small_and_impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     """Give each share 2 MiB."""
-    monkeypatch.setattr(NODE_MEMORY, "limit_bytes", 16 * MIB)
     monkeypatch.setattr(limits, "REPLIES_MEMORY_FRACTION", limits.REQUESTS_MEMORY_FRACTION)
-    monkeypatch.setattr(limits, "LARGE_VALUES_MEMORY_SHARE", 10_000)
+    monkeypatch.setattr(limits, "CRITICAL_PRESSURE", 10_000)
+    limit_memory(monkeypatch, 16 * MIB)
     monkeypatch.setattr(limits, "CLIENT_BEHIND_S", 0.2)
     monkeypatch.setattr(limits, "CLIENT_PACE_CHECK_S", 0.02)
 
@@ -309,7 +309,7 @@ def test_the_values_of_a_large_statement_wait_for_memory(monkeypatch: pytest.Mon
     def client(port: int, _: int, memory: ClientMemory) -> None:
         assert ask(port, http.request(_ECHO))[0] == 200
         assert ask(port, http.request(_ECHO[:-1]))[0] == 400
-        assert memory.decoded.try_reserve(memory.decoded.capacity_bytes, held_bytes=0)
+        assert memory.decoded.try_reserve(memory.decoded.capacity_bytes)
         assert ask(port, http.request(_ECHO))[0] == 429
         assert ask(port, http.request(_SELECT))[0] == 200
 

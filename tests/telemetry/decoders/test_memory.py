@@ -12,19 +12,20 @@ import pytest
 from cratepy.errors import BodyTooLarge, CircuitBreaking, TooManyRequests
 from cratepy.limits import MIB
 from cratepy.model.catalog.names import RelationName
-from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
+from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.batches import OnDuplicate, TableBatch, json_column
 from cratepy.resources import machine
+from cratepy.resources.memory import LEDGER, Account, Promise
 from cratepy.telemetry.decoders.arrow.streams import read_stream
 from cratepy.telemetry.decoders.compression import decompress
 from cratepy.telemetry.decoders.otlp.decoder import decode_export_request
 from cratepy.telemetry.decoders.prometheus.remote_read import ResponseBuilder
 from cratepy.telemetry.decoders.prometheus.remote_write import decode_write_request
 from cratepy.telemetry.decoders.slices import plan_write
-from cratepy.types.memory_checks import NODE_MEMORY, promise_memory
 from harness.prometheus import encode_fields as fields
 from harness.prometheus import encode_references, encode_series, encode_version_2
 from tests.named_limits import limits
+from tests.resources.ledgers import limit_memory
 from tests.telemetry.decoders.arrow.test_streams import to_stream
 from tests.telemetry.decoders.test_bad_records import export, log, pair, span
 
@@ -80,7 +81,7 @@ def test_a_small_body_is_refused_before_it_takes_more_than_the_pool(shape):
     tracemalloc.start()
     try:
         with pytest.raises(BodyTooLarge, match=r"memory\.limit"):
-            decode(body, allowance=Allowance(MemoryPool(POOL_BYTES)))
+            decode(body, allowance=Allowance(Account(POOL_BYTES)))
         assert tracemalloc.get_traced_memory()[1] < 1.2 * POOL_BYTES
     finally:
         tracemalloc.stop()
@@ -88,14 +89,14 @@ def test_a_small_body_is_refused_before_it_takes_more_than_the_pool(shape):
 
 def test_a_record_that_can_never_fit_is_refused_alone():
     oversized = fields((6, b"")) * 80_000
-    (batch,), outcome = logs(export(log("a"), oversized, log("b")), allowance=Allowance(MemoryPool(POOL_BYTES)))
+    (batch,), outcome = logs(export(log("a"), oversized, log("b")), allowance=Allowance(Account(POOL_BYTES)))
     assert (batch.rows["body"].to_pylist(), outcome.refused) == (["a", "b"], 1)
     with pytest.raises(BodyTooLarge):
-        logs(export(log("a"), *[oversized] * 4), allowance=Allowance(MemoryPool(POOL_BYTES)))
+        logs(export(log("a"), *[oversized] * 4), allowance=Allowance(Account(POOL_BYTES)))
 
 
 def test_memory_that_another_request_holds_is_a_temporary_error():
-    pool = MemoryPool(POOL_BYTES)
+    pool = Account(POOL_BYTES)
     first, body = Allowance(pool), export(*[log("a")] * 1000)
     first.take(POOL_BYTES - MIB)
     with pytest.raises(TooManyRequests):
@@ -104,8 +105,9 @@ def test_memory_that_another_request_holds_is_a_temporary_error():
     assert logs(body, allowance=Allowance(pool))[0][0].rows.num_rows == 1000
 
 
-def test_large_requests_take_turns_on_a_full_node():
-    pool = MemoryPool(POOL_BYTES, is_node_full=lambda: True)
+def test_large_requests_take_turns_on_a_full_node(monkeypatch):
+    monkeypatch.setattr(LEDGER, "measure_pressure", lambda: 0.7)
+    pool = Account(POOL_BYTES)
     first, second, small = Allowance(pool), Allowance(pool), Allowance(pool)
     first.take(POOL_BYTES // 4)
     small.take(MIB)
@@ -119,7 +121,7 @@ def test_the_response_of_a_remote_read_is_counted():
         [["m"] * 1000, ["{}"] * 1000, range(1000), [0.0] * 1000, [False] * 1000], names=list("abcde")
     )
     with pytest.raises(BodyTooLarge):
-        ResponseBuilder(Allowance(MemoryPool(50_000))).add_rows(rows)
+        ResponseBuilder(Allowance(Account(50_000))).add_rows(rows)
 
 
 def plan(column):
@@ -146,13 +148,13 @@ def test_shared_values_and_nested_json_count_for_each_row():
 
 
 def test_a_response_is_not_encoded_in_memory_that_is_promised_to_another_request(monkeypatch):
-    monkeypatch.setattr(NODE_MEMORY, "limit_bytes", 100 * limits.MIB)
+    limit_memory(monkeypatch, 100 * limits.MIB)
     monkeypatch.setattr(machine, "private_memory_bytes", lambda: 80 * limits.MIB)
     labels = '{"note":"' + "x" * 3 * limits.MIB + '"}'
     response = ResponseBuilder()
     response.add_rows(pa.record_batch([["m"], [labels], [0], [0.0], [False]], names=list("abcde")))
     for step in (response.finish_query, response.encode):
-        with pytest.raises(CircuitBreaking, match="a remote read") as raised, promise_memory("other", 6 * limits.MIB):
+        with pytest.raises(CircuitBreaking, match="a remote read") as raised, Promise("other", 6 * limits.MIB):
             step()
         assert raised.value.is_node_full
         body = step()

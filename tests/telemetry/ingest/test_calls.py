@@ -12,8 +12,8 @@ from cratepy.errors import BodyTooLarge, CircuitBreaking, TooManyRequests
 from cratepy.protocols.http.requests import Request
 from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.calls import Call, IngestLoad
-from cratepy.types.memory_checks import NODE_MEMORY
 from tests.named_limits import limits
+from tests.resources.ledgers import limit_memory
 from tests.server.fakes import Fakes
 
 POOL_BYTES = 30 * limits.MIB
@@ -21,7 +21,7 @@ POOL_BYTES = 30 * limits.MIB
 
 @pytest.fixture
 def load(monkeypatch: pytest.MonkeyPatch) -> IngestLoad:
-    monkeypatch.setattr(NODE_MEMORY, "limit_bytes", POOL_BYTES * limits.INGEST_DECODED_MEMORY_FRACTION)
+    limit_memory(monkeypatch, POOL_BYTES * limits.INGEST_DECODED_MEMORY_FRACTION)
     monkeypatch.setattr(limits, "INGEST_REQUESTS_MAX", 4)
     return IngestLoad()
 

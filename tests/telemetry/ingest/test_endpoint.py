@@ -15,6 +15,7 @@ from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.calls import Call, IngestLoad
 from cratepy.telemetry.ingest.endpoint import Endpoint, Reply, serve
 from tests.named_limits import limits
+from tests.resources.ledgers import limit_memory
 from tests.server.fakes import Fakes
 
 REQUEST = Request(method="POST", path="/", query="", headers={}, body=b"12", is_kept_alive=True, is_http_1_0=False)
@@ -32,6 +33,7 @@ def test_an_overloaded_node_answers_429_until_a_request_has_ended(
 ) -> None:
     monkeypatch.setattr(limits, "INGEST_REQUESTS_MAX", 1)
     monkeypatch.setattr(limits, "INGEST_WAITING_MAX", waiting_max)
+    limit_memory(monkeypatch, 0)
 
     async def main() -> None:
         memory, may_end = ClientMemory(), trio.Event()

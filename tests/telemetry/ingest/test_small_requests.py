@@ -21,6 +21,7 @@ from cratepy.telemetry.decoders.shippers.parameters import Target, read_field_na
 from cratepy.telemetry.ingest.calls import Call, IngestLoad
 from harness.prometheus import encode_fields
 from tests.named_limits import limits
+from tests.resources.ledgers import limit_memory
 from tests.server.fakes import Fakes
 
 _TEXT = "GET /basket took 12 ms " * 8
@@ -40,6 +41,11 @@ def _encode_export(record: bytes, count: int) -> bytes:
 
 def _encode_push(line: str, count: int) -> bytes:
     return encode_fields((1, encode_fields((1, '{app="a"}'), *[(2, encode_fields((2, line)))] * count)))
+
+
+@pytest.fixture(autouse=True)
+def _empty_accounts(monkeypatch: pytest.MonkeyPatch) -> None:
+    limit_memory(monkeypatch, 0)
 
 
 @pytest.mark.parametrize(

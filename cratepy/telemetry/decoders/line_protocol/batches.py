@@ -35,6 +35,7 @@ from cratepy.protocols.decoding.batches import (
 )
 from cratepy.protocols.decoding.decoded_rows import DecodedSeries, Rows, expand_rows
 from cratepy.protocols.decoding.series import SeriesBatch, number_distinct
+from cratepy.resources.memory import LEDGER
 from cratepy.telemetry.decoders.line_protocol.parser import FieldKind, Points, parse_points
 from cratepy.telemetry.decoders.line_protocol.series_keys import (
     ESCAPE_IN_NAME,
@@ -44,7 +45,6 @@ from cratepy.telemetry.decoders.line_protocol.series_keys import (
 )
 from cratepy.telemetry.decoders.series_cache import NO_CACHE, KnownSeries
 from cratepy.types.fixed_width import from_numpy
-from cratepy.types.memory_checks import share_of_memory
 
 #: The columns of all tables of one request.
 INGEST_COLUMNS_MAX: Final = 20_000
@@ -371,7 +371,7 @@ def _place_time_and_tags(rows: pa.RecordBatch, table: TableDefinition) -> pa.Rec
     series = _decode_tags(tags)
     names = {key: column_name(key) for key in dict.fromkeys(key for tag_set in series for key in tag_set)}
     wanted = {key: name for key, name in names.items() if name in declared or not has_tags}
-    cells_max = share_of_memory(INGEST_TAG_CELLS_MEMORY_FRACTION, limits.INGEST_CELLS_MAX)
+    cells_max = LEDGER.share(INGEST_TAG_CELLS_MEMORY_FRACTION, limits.INGEST_CELLS_MAX)
     if len(wanted) > INGEST_COLUMNS_MAX or len(wanted) * rows.num_rows > cells_max:
         raise BodyTooLarge("The lines have too many different tags. Send smaller batches.")
     if taken := set(wanted.values()).intersection(rows.schema.names):

@@ -17,6 +17,7 @@ from cratepy.functions.promql.matchers import matches_missing_label
 from cratepy.model.plan.promql import LabelMatcher
 from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.batches import shorten
+from cratepy.resources.memory import Promise
 from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.fixed_tables import MalformedRecord
 from cratepy.telemetry.decoders.prometheus.messages import (
@@ -28,7 +29,7 @@ from cratepy.telemetry.decoders.prometheus.messages import (
 )
 from cratepy.telemetry.decoders.protobuf.encoding import encode_bytes_field
 from cratepy.telemetry.decoders.protobuf.message_reader import MessageReader, check_kind
-from cratepy.types.memory_checks import promise_memory, reserve
+from cratepy.types.memory_checks import reserve
 
 #: The matchers of a request, each of which may take a statement.
 REMOTE_READ_MATCHERS_MAX: Final = 256
@@ -136,7 +137,7 @@ class ResponseBuilder:
         """Add the result of the current query: its series sorted by their labels, each with its samples by time."""
         self._numbers_by_columns = {}
         size_bytes = self._label_bytes - self._encoded_label_bytes + sum(part.nbytes for part in self._parts)
-        with promise_memory("a remote read", _COPIES * size_bytes):
+        with Promise("a remote read", _COPIES * size_bytes):
             self._encoded_label_bytes = self._label_bytes
             series = self._encode_series()
             self._numbers, self._parts = {}, []  # The labels are freed before the series are copied.
@@ -166,7 +167,7 @@ class ResponseBuilder:
 
     def encode(self) -> bytes:
         """Return the body of the response, compressed with Snappy."""
-        with promise_memory("a remote read", _COPIES * sum(map(len, self._results))):
+        with Promise("a remote read", _COPIES * sum(map(len, self._results))):
             return pa.compress(b"".join(self._results), codec="snappy", asbytes=True)
 
     def _number_series(self, metric: str, text: str) -> int:

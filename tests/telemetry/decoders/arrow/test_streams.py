@@ -11,7 +11,8 @@ import pyarrow as pa
 import pytest
 
 from cratepy.errors import BadRequest, BodyTooLarge, UnsupportedFeature
-from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.resources.memory import Account
 from cratepy.telemetry.decoders.arrow.streams import read_stream
 from cratepy.telemetry.decoders.compression import decompress
 from cratepy.telemetry.decoders.row_sizes import measure_rows
@@ -85,7 +86,7 @@ def test_a_small_stream_that_announces_too_much_is_refused(column: pa.Array) -> 
 def test_a_stream_whose_schema_alone_needs_too_much_is_refused() -> None:
     body = to_stream(pa.table({f"c{number}": pa.nulls(0) for number in range(1000)}))
     with pytest.raises(BodyTooLarge):
-        read_stream(body, bytes_max=10**6, allowance=Allowance(MemoryPool(10**6)))
+        read_stream(body, bytes_max=10**6, allowance=Allowance(Account(10**6)))
 
 
 def test_a_shared_value_counts_for_each_of_its_rows() -> None:

@@ -9,7 +9,8 @@ import pytest
 from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 
 from cratepy.errors import CrateError
-from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
+from cratepy.protocols.decoding.allowances import Allowance
+from cratepy.resources.memory import Account
 from cratepy.telemetry.decoders.otlp import decoder as otlp
 from cratepy.telemetry.decoders.row_sizes import STORED, WRITING, bound_bytes, measure_rows
 from harness.prometheus import encode_fields as fields
@@ -181,7 +182,7 @@ def test_the_arrays_stay_within_the_allowance(record):
     body, pool_bytes = export(*[record] * (300_000 // (len(record) + 2))), 4 * limits.MIB
     tracemalloc.start()
     try:
-        otlp.decode_log_columns(body, lambda _: [ORIGIN], Allowance(MemoryPool(pool_bytes)), now_us=0)
+        otlp.decode_log_columns(body, lambda _: [ORIGIN], Allowance(Account(pool_bytes)), now_us=0)
         assert tracemalloc.get_traced_memory()[1] < pool_bytes
     finally:
         tracemalloc.stop()

@@ -18,9 +18,10 @@ import pytest
 import xxhash
 
 from cratepy.errors import BodyTooLarge, CrateError
-from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
+from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.decoded_rows import DecodedSeries, divide_columns, expand_rows
 from cratepy.protocols.http.requests import BodyRefused
+from cratepy.resources.memory import Account
 from cratepy.telemetry.decoders.prometheus import remote_write, series_arrays
 from cratepy.telemetry.decoders.prometheus.remote_write import decode_write_request
 from cratepy.telemetry.decoders.series_cache import SeriesCache
@@ -252,7 +253,7 @@ def test_only_a_repeated_sample_with_another_value_is_refused() -> None:
 def test_series_that_share_a_long_label_take_little_more_memory_than_their_labels() -> None:
     series = (encode_references(1, 2, 3, 4 + number) + encode_fields((2, b"\x10\1")) for number in range(500))
     body = encode_version_2(["", "query", "x" * 4000, "number", *map(str, range(500))], *series)
-    (batch,), _ = decode_write_request(body, schema="s", version=2, allowance=Allowance(MemoryPool(12 * limits.MIB)))
+    (batch,), _ = decode_write_request(body, schema="s", version=2, allowance=Allowance(Account(12 * limits.MIB)))
     labels = expand_rows(batch.rows)["labels"]
     found = map(json.loads, labels.dictionary.storage.take(labels.indices).to_pylist())
     assert list(found) == [{"number": str(number), "query": "x" * 4000} for number in range(500)]
@@ -275,7 +276,7 @@ def test_a_small_body_is_refused_before_it_takes_more_than_the_pool(shape: str) 
     tracemalloc.start()
     try:
         with pytest.raises(BodyTooLarge, match=r"memory\.limit"):
-            decode_write_request(body, schema="s", version=version, allowance=Allowance(MemoryPool(pool_bytes)))
+            decode_write_request(body, schema="s", version=version, allowance=Allowance(Account(pool_bytes)))
         assert tracemalloc.get_traced_memory()[1] < 1.2 * pool_bytes
     finally:
         tracemalloc.stop()

@@ -9,8 +9,9 @@ from functools import partial
 import pytest
 
 from cratepy.errors import BadRequest, BodyTooLarge
-from cratepy.protocols.decoding.allowances import Allowance, MemoryPool
+from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.log_reader.context import FieldNames
+from cratepy.resources.memory import Account
 from cratepy.telemetry.decoders.shippers.bulk import decode_bulk
 from cratepy.telemetry.decoders.shippers.json_lines import decode_json_lines
 from cratepy.telemetry.decoders.shippers.loki import decode_json_push, decode_protobuf_push, parse_labels
@@ -310,7 +311,7 @@ def test_a_body_is_refused_before_it_takes_more_than_the_pool(shape):
     tracemalloc.start()
     try:
         with pytest.raises(BodyTooLarge):
-            DECODERS[protocol](body, make_target(Allowance(MemoryPool(POOL_BYTES))))
+            DECODERS[protocol](body, make_target(Allowance(Account(POOL_BYTES))))
         assert tracemalloc.get_traced_memory()[1] < 1.2 * POOL_BYTES
     finally:
         tracemalloc.stop()

@@ -1,0 +1,82 @@
+"""Tests that holders stay within their account and can give up waiting, and that all of them see one pressure."""
+
+from __future__ import annotations
+
+import threading
+
+import pytest
+
+from cratepy.resources import machine
+from cratepy.resources.memory import LEDGER, Account, Promise
+from cratepy.storage.text.building import hold_build_memory
+from tests.named_limits import limits
+from tests.resources.ledgers import limit_memory
+
+
+class Stopped(Exception):
+    pass
+
+
+def stop() -> None:
+    raise Stopped
+
+
+def go_on() -> None:
+    pass
+
+
+def test_a_reservation_that_does_not_fit_waits_for_another_to_end() -> None:
+    budget = Account(100)
+    began = threading.Event()
+
+    def third() -> None:
+        with budget.hold(30, go_on):
+            began.set()
+
+    thread = threading.Thread(target=third)
+    with budget.hold(40, go_on):
+        with budget.hold(40, go_on):
+            thread.start()
+            with pytest.raises(Stopped), budget.hold(21, stop):
+                pass
+            assert not began.is_set()
+        assert began.wait(10)
+    thread.join()
+    assert budget.reserved_bytes == 0
+
+
+def test_a_reservation_is_capped_at_half_the_budget() -> None:
+    budget = Account(100)
+    with budget.hold(1_000, go_on), budget.hold(1_000, go_on):
+        assert budget.reserved_bytes == 100
+    assert budget.reserved_bytes == 0
+
+
+def test_a_failed_task_releases_its_reservation() -> None:
+    budget = Account(100)
+    with pytest.raises(Stopped), budget.hold(60, go_on):
+        stop()
+    assert budget.reserved_bytes == 0
+
+
+def test_builds_of_text_indexes_follow_the_limit_and_small_ones_never_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+    limit_memory(monkeypatch, 256 * limits.MIB)
+    monkeypatch.setattr(machine, "private_memory_bytes", lambda: 0)
+    with (
+        hold_build_memory(limits.TEXT_BUILD_SMALL_BYTES + 1, stop),
+        hold_build_memory(limits.TEXT_BUILD_SMALL_BYTES + 1, stop),
+    ):
+        with hold_build_memory(limits.TEXT_BUILD_SMALL_BYTES, stop):
+            pass
+        with pytest.raises(Stopped), hold_build_memory(limits.TEXT_BUILD_SMALL_BYTES + 1, stop):
+            pass
+
+
+def test_large_holders_take_turns_while_a_promise_fills_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
+    limit_memory(monkeypatch, 100 * limits.MIB)
+    monkeypatch.setattr(machine, "private_memory_bytes", lambda: 50 * limits.MIB)
+    account = Account(100)
+    with Promise("a copy", 20 * limits.MIB):
+        assert LEDGER.measure_pressure() == 0.7
+        assert [account.try_reserve(size) for size in (30, 30, 5)] == [True, False, True]
+    assert account.try_reserve(30)
