@@ -303,7 +303,7 @@ ID_POOL_PARTS_MAX: Final = 16
 #: A batch stays on one shard if its rows times the table's shards are at most this. The pool then has about as many
 #: ids.
 ID_POOL_IDS_MAX: Final = 32_768
-#: Threads that write batches or convert files, all statements together.
+#: The threads of each pool that writes batches or converts files. docs/architecture/scheduler.md lists the pools.
 WRITE_THREADS_MAX: Final = 4
 #: How long a write waits for a primary that is expected, because routing is stale or the shard is being opened.
 WRITE_RETRY_TIMEOUT_S: Final = 60.0

@@ -5,6 +5,16 @@ Each scarce thing, such as the compute threads, is a :class:`Lane` with some pla
 - A free place goes to the waiting user who holds the fewest, and among those to the one who has used the least time.
 - A user who holds nothing may take a spare place, so that one user's long work never makes another wait.
 
+For example, Ann has six slow scans for the two compute threads. Two of them run, and four wait. Bob's first scan starts
+at once on a spare place. His second one waits, and competes with Ann's for the next free place.
+
+A piece of work is a :class:`Turn`:
+
+    queued ──► running ──► released
+                ▲   │
+                │   ▼
+                paused
+
 Use all of this on the event loop, unless a docstring says otherwise.
 """
 
@@ -13,6 +23,7 @@ from __future__ import annotations
 import bisect
 import contextlib
 import itertools
+import weakref
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Callable
 from contextvars import ContextVar
@@ -33,20 +44,6 @@ SCHEDULED_USERS_MAX: Final = 20_000
 CURRENT_USER: Final = ContextVar("current_user", default="")
 
 
-class Usage(NamedTuple):
-    """What one user has of one lane, and has had since the node started."""
-
-    lane: str
-    user: str
-    running: int
-    waiting: int
-    started: int
-    deferred: int
-    abandoned: int
-    waited_s: float
-    last_deferral: str
-
-
 class Account:
     """The turns and the counters of one user in one lane."""
 
@@ -61,10 +58,22 @@ class Account:
         self.waited_s = 0.0
         self.last_deferral = ""
 
+    @property
+    def waiting(self) -> int:
+        return len(self.queued) + len(self.paused)
+
     def count_deferral(self, message: str) -> None:
         """Count a request whose sender is told to try again."""
         self.deferred += 1
         self.last_deferral = message
+
+
+class Usage(NamedTuple):
+    """A row of ``sys.scheduler``."""
+
+    lane: str
+    user: str
+    account: Account
 
 
 class Turn:
@@ -73,7 +82,9 @@ class Turn:
     __slots__ = ("account", "is_running", "number", "on_start", "places", "since")
 
     def __init__(self, account: Account, number: int, places: int) -> None:
-        self.account, self.number, self.places = account, number, places
+        self.account = account
+        self.number = number
+        self.places = places
         self.since = trio.current_time()
         self.is_running = False
         self.on_start: Callable[[], None] | None = None
@@ -82,20 +93,26 @@ class Turn:
 class Lane:
     """Shares some places among users. Up to ``spares`` further users get a turn each although the places are taken.
 
-    ``may_overtake`` returns False while a user's new work must not begin before their paused work has ended.
+    ``may_overtake`` returns False while a user's new work must not begin before their paused work has ended. Unless
+    ``is_by_user``, all work counts as that of the node, and so runs in the order of its arrival.
     """
 
-    def __init__(self, places: int, *, spares: int = 0, may_overtake: Callable[[], bool] = lambda: True) -> None:
+    def __init__(
+        self, places: int, *, spares: int = 0, may_overtake: Callable[[], bool] = lambda: True, is_by_user: bool = True
+    ) -> None:
         self.places = places
         #: The places that are held, and the number of turns that wait. Any thread may read these.
         self.held = self.waiting = 0
         self.accounts: dict[str, Account] = {}
-        self._spares, self._may_overtake = spares, may_overtake
+        self._spares = spares
+        self._may_overtake = may_overtake
+        self._is_by_user = is_by_user
         self._turns: dict[object, Turn] = {}
         #: The running turns that may have several places.
         self._large: set[Turn] = set()
         self._waiting_accounts: dict[Account, None] = {}
-        self._running_users = self._paused = 0
+        self._running_accounts: set[Account] = set()
+        self._paused = 0
         self._numbers = itertools.count()
         #: No user's time counts as less than this, so that none can save up time by being idle.
         self._floor_s = 0.0
@@ -117,18 +134,18 @@ class Lane:
 
     def open_account(self) -> Account:
         """Return the account of the current user."""
-        if (account := self.accounts.get(user := CURRENT_USER.get())) is None:
+        user = CURRENT_USER.get() if self._is_by_user else ""
+        if user not in self.accounts:
             if len(self.accounts) >= SCHEDULED_USERS_MAX:
-                self.accounts = {
-                    name: kept for name, kept in self.accounts.items() if kept.running or kept in self._waiting_accounts
-                }
-            account = self.accounts[user] = Account()
-        return account
+                self.accounts = {name: kept for name, kept in self.accounts.items() if kept.running or kept.waiting}
+            self.accounts[user] = Account()
+        return self.accounts[user]
 
     def try_acquire(self, holder: object, places: int = 1) -> bool:
         """Start a turn of the current user and return True, or return False if it would have to wait."""
         account = self.open_account()
-        if not self._has_spare(account) and (self.waiting or self.held + places > self.places):
+        has_room = not self.waiting and self.held + places <= self.places
+        if not (has_room or self._has_spare(account)):
             return False
         account.started += 1
         self._start(self._add_turn(holder, account, places))
@@ -167,7 +184,8 @@ class Lane:
     @contextlib.asynccontextmanager
     async def hold(self) -> AsyncIterator[None]:
         """Hold a place during the ``with`` block."""
-        await self.acquire_on_behalf_of(holder := object())
+        holder = object()
+        await self.acquire_on_behalf_of(holder)
         try:
             yield
         finally:
@@ -224,7 +242,7 @@ class Lane:
         return turn
 
     def _has_spare(self, account: Account) -> bool:
-        return not account.running and self._running_users <= self._spares
+        return not account.running and len(self._running_accounts) <= self._spares
 
     def _dispatch(self) -> None:
         """Start turns while the next one fits. Smaller ones do not pass it, so a large one is not starved."""
@@ -233,20 +251,21 @@ class Lane:
             turn = self._choose_turn(account)
             if self.held + turn.places > self.places and not self._has_spare(account):
                 return
-            account.started += turn in account.queued
+            if turn in account.queued:
+                account.started += 1
             self._end_wait(turn)
             self._start(turn)
 
     def _choose_turn(self, account: Account) -> Turn:
         """Return a user's next turn. New work, which is mostly short, alternates with the oldest long work."""
-        if account.paused and (
-            not account.queued
-            or trio.current_time() >= account.paused[0].since + limits.TURN_S
-            or len(account.paused) >= PAUSED_TURNS_PER_USER_MAX
-            or not self._may_overtake()
-        ):
+        if account.paused and not (account.queued and self._may_pass_paused(account)):
             return account.paused[0]
         return next(iter(account.queued))
+
+    def _may_pass_paused(self, account: Account) -> bool:
+        is_oldest_due = trio.current_time() >= account.paused[0].since + limits.TURN_S
+        # New work may turn out to be long too, and each paused turn keeps a thread and its memory.
+        return not is_oldest_due and len(account.paused) < PAUSED_TURNS_PER_USER_MAX and self._may_overtake()
 
     def _begin_wait(self, turn: Turn, on_start: Callable[[], None]) -> None:
         turn.on_start = on_start
@@ -255,7 +274,8 @@ class Lane:
         self._dispatch()
 
     def _end_wait(self, turn: Turn) -> None:
-        account, now = turn.account, trio.current_time()
+        account = turn.account
+        now = trio.current_time()
         if turn in account.queued:
             del account.queued[turn]
         else:
@@ -265,32 +285,36 @@ class Lane:
         account.waited_s += now - turn.since
         turn.since = now
         del self._waiting_accounts[account]
-        if account.queued or account.paused:
+        if account.waiting:
             self._waiting_accounts[account] = None  # Among equals, the user is now the last.
 
     def _start(self, turn: Turn) -> None:
         account = turn.account
         self._floor_s = max(self._floor_s, account.used_s)
-        self._running_users += not account.running
+        self._running_accounts.add(account)
         account.running += 1
         account.places += turn.places
         self.held += turn.places
         if turn.places > 1:
             self._large.add(turn)
         turn.is_running = True
-        on_start, turn.on_start = turn.on_start, None
+        on_start = turn.on_start
+        turn.on_start = None
         if on_start is not None:
             on_start()
 
     def _stop(self, turn: Turn) -> None:
-        account, now = turn.account, trio.current_time()
+        account = turn.account
+        now = trio.current_time()
         account.running -= 1
-        self._running_users -= not account.running
+        if not account.running:
+            self._running_accounts.remove(account)
         account.places -= turn.places
         self.held -= turn.places
         account.used_s += turn.places * min(now - turn.since, TURN_CHARGED_S_MAX)
         self._large.discard(turn)
-        turn.is_running, turn.since = False, now
+        turn.is_running = False
+        turn.since = now
 
 
 class Scheduler:
@@ -306,18 +330,21 @@ class Scheduler:
 
     def list_usage(self) -> list[Usage]:
         """Return an entry for each lane and each user who has used it. Any thread may call this."""
+        pools = [(name, reference()) for name, reference in _THREAD_POOLS.copy().items()]
         return [
-            Usage(
-                lane=name,
-                user=user,
-                running=account.running,
-                waiting=len(account.queued) + len(account.paused),
-                started=account.started,
-                deferred=account.deferred,
-                abandoned=account.abandoned,
-                waited_s=account.waited_s,
-                last_deferral=account.last_deferral,
-            )
-            for name, lane in self._lanes.copy().items()
+            Usage(name, user, account)
+            for name, lane in [*self._lanes.copy().items(), *pools]
+            if lane is not None
             for user, account in lane.accounts.copy().items()
         ]
+
+
+#: Threads belong to the process, so their pools are shown without a scheduler being passed to every service.
+_THREAD_POOLS: Final[dict[str, weakref.ref[Lane]]] = {}
+
+
+def limit_threads(name: str, count: int) -> trio.CapacityLimiter:
+    """Return the limiter of a new pool of threads, which is a lane that serves in the order of arrival."""
+    lane = Lane(count, is_by_user=False)
+    _THREAD_POOLS[name] = weakref.ref(lane)
+    return lane.limiter

@@ -8,7 +8,7 @@ import pytest
 import trio
 import trio.testing
 
-from cratepy.resources.scheduler import CURRENT_USER, Lane
+from cratepy.resources.scheduler import CURRENT_USER, Lane, Scheduler, limit_threads
 from tests.named_limits import limits
 
 
@@ -101,3 +101,25 @@ def test_random_steps_lose_no_place_and_leave_nobody_waiting_in_an_idle_lane(see
             assert bool(lane.held) == bool(names)
 
     simulate(main)
+
+
+def test_a_pool_of_threads_serves_in_the_order_of_arrival_and_is_shown() -> None:
+    pool = limit_threads("example", 1)
+    served = []
+
+    async def ask(user: str) -> None:
+        CURRENT_USER.set(user)
+        await trio.to_thread.run_sync(served.append, user, limiter=pool)
+
+    async def main() -> None:
+        await pool.acquire_on_behalf_of("first")
+        async with trio.open_nursery() as nursery:
+            for user in ("ann", "ann", "bob"):
+                nursery.start_soon(ask, user)
+                await trio.testing.wait_all_tasks_blocked()
+            (usage,) = [usage for usage in Scheduler().list_usage() if usage.lane == "example"]
+            assert (usage.user, usage.account.running, usage.account.waiting) == ("", 1, 3)
+            pool.release_on_behalf_of("first")
+
+    trio.run(main)
+    assert served == ["ann", "ann", "bob"]

@@ -11,6 +11,7 @@ from cratepy.model.catalog.catalog_objects import Receiver
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import ReceiverTestPlan
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.resources.scheduler import limit_threads
 
 
 class ReceiverTests:
@@ -18,7 +19,7 @@ class ReceiverTests:
 
     def __init__(self, outside: ExternalAccessPolicy) -> None:
         self._outside = outside
-        self._threads = trio.CapacityLimiter(limits.RECEIVER_REQUESTS_MAX)
+        self._threads = limit_threads("receiver tests", limits.RECEIVER_REQUESTS_MAX)
 
     async def run(self, plan: ReceiverTestPlan, state: ClusterState, *, now_ms: int) -> Result:
         """Send a receiver an alert with the authority of its owner, as a rule would. Raises CrateError."""

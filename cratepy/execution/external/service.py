@@ -21,6 +21,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import ExternalScan, Item
 from cratepy.model.settings.access_paths import AccessPath, run_path
 from cratepy.outbound.access_policy import ExternalAccessPolicy
+from cratepy.resources.scheduler import limit_threads
 
 if TYPE_CHECKING:
     from cratepy.execution.external.foreign import ForeignDatabases
@@ -42,7 +43,7 @@ class ExternalData:
         self._foreign: ForeignDatabases | None = None
         self._outside = outside
         self._engine = engine
-        self._threads = trio.CapacityLimiter(EXTERNAL_THREADS_MAX)
+        self._threads = limit_threads("external reads", EXTERNAL_THREADS_MAX)
         #: The most recently inferred file schemas, used when statements are recompiled and for the columns of views.
         self.described: dict[FileCall, FileTable] = {}
 

@@ -20,13 +20,13 @@ def _scheduler(view: SystemView) -> Iterator[Row]:
                 "node": {"id": local.node_id, "name": None if local.node is None else local.node.name},
                 "lane": usage.lane,
                 "username": usage.user or None,
-                "running": usage.running,
-                "waiting": usage.waiting,
-                "started_count": usage.started,
-                "deferred_count": usage.deferred,
-                "abandoned_count": usage.abandoned,
-                "waited_seconds": usage.waited_s,
-                "last_deferral": usage.last_deferral or None,
+                "running": usage.account.running,
+                "waiting": usage.account.waiting,
+                "started_count": usage.account.started,
+                "deferred_count": usage.account.deferred,
+                "abandoned_count": usage.account.abandoned,
+                "waited_seconds": usage.account.waited_s,
+                "last_deferral": usage.account.last_deferral or None,
             }
 
 

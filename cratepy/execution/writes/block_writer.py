@@ -61,6 +61,7 @@ from cratepy.model.cluster.routing import IdGenerator
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, take_path
+from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.clock import Clock
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.rows.ids import IdArray, ids_at
@@ -128,7 +129,7 @@ class BlockWriter:
         self._ids = IdGenerator(clock)
         self._id_pools = IdPools(self._ids)
         self._row_turns = RowTurns(self._ids)
-        self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
+        self._threads = limit_threads("write preparation", limits.WRITE_THREADS_MAX)
 
     # --- building ----------------------------------------------------------------------------------------------------
 

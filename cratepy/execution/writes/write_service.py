@@ -56,6 +56,7 @@ from cratepy.model.plan.plans import (
     StatementContext,
     UpdatePlan,
 )
+from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.clock import Clock
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing
@@ -104,10 +105,10 @@ class WriteService:
         self._store = store
         self._transport = cluster.transport
         self._show_everywhere = show_everywhere
-        self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
+        self._threads = limit_threads("refreshing", limits.WRITE_THREADS_MAX)
         #: OPTIMIZE rewrites whole shards, so it runs on one at a time, with its own limiter so as not to delay
         #: refreshes.
-        self._optimizing = trio.CapacityLimiter(1)
+        self._optimizing = limit_threads("optimizing", 1)
         layouts = LayoutCache()
         self._primary = PrimaryWriter(store=store, durability=durability)
         self._remote = RemoteWrites(cluster=cluster, store=store, primary=self._primary, clock=clock)

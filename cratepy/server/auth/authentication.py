@@ -30,6 +30,7 @@ from cratepy.model.catalog.roles import Role, find_role_id
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.postgres.scram import ScramServer
 from cratepy.resources.caches import Cache, CacheName
+from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.clock import Clock
 from cratepy.server.auth.host_based import DEFAULT_RULES, Client, Rule
 from cratepy.server.auth.refused_logins import RefusedLogins
@@ -97,8 +98,8 @@ class Authenticator:
         self._verified_passwords: Cache[bytes, str] = Cache(CacheName.PASSWORDS, PROVEN_PASSWORDS_MAX)
         self._key = secrets.token_bytes(32)
         #: Logins have their own thread limits, so that they cannot delay statements.
-        self._checks = trio.CapacityLimiter(PASSWORD_CHECKS_MAX)
-        self._lookups = trio.CapacityLimiter(RESOLVER_LOOKUPS_MAX)
+        self._checks = limit_threads("password checks", PASSWORD_CHECKS_MAX)
+        self._lookups = limit_threads("login lookups", RESOLVER_LOOKUPS_MAX)
 
     async def select_method(self, client: Client) -> str:
         """Return the authentication method of the first rule that matches the client.

@@ -10,6 +10,7 @@ import logging
 import trio
 
 from cratepy.errors import ColdUnavailable, ShardFailed
+from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.background import Pause, Task, TaskSupervisor
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.storage.chunks.column_cache import ColumnCache
@@ -19,7 +20,8 @@ logger = logging.getLogger(__name__)
 
 async def build_requested_indexes(tasks: TaskSupervisor, indexes: ColumnCache) -> None:
     """Build the indexes that are queued in the cache, until cancelled."""
-    token, own_thread = trio.lowlevel.current_trio_token(), trio.CapacityLimiter(1)
+    token = trio.lowlevel.current_trio_token()
+    own_thread = limit_threads("column indexes", 1)
     requested = trio.Event()
 
     def wake() -> None:

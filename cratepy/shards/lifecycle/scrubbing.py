@@ -17,6 +17,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import ShardFailed, StaleRouting
+from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.background import Pause, Task, TaskSupervisor
 from cratepy.runtime.clock import Clock
 from cratepy.shards.lifecycle.refresh import describe_shard
@@ -63,7 +64,7 @@ class Scrubber:
     def __init__(self, *, tasks: TaskSupervisor, store: ShardStore, clock: Clock) -> None:
         self._tasks = tasks
         self._clock = clock
-        self._thread = trio.CapacityLimiter(1)
+        self._thread = limit_threads("scrubbing", 1)
         self._queue = ScrubQueue()
         store.on_opened(lambda shard: self._queue.add(shard, clock.monotonic()))
         for shard in store.shards():

@@ -21,7 +21,7 @@ import trio
 from cratepy import limits
 from cratepy.resources import machine
 from cratepy.resources.memory import LEDGER, MEDIUM_PRESSURE
-from cratepy.resources.scheduler import Lane, Scheduler
+from cratepy.resources.scheduler import Lane, Scheduler, limit_threads
 from cratepy.runtime.loop_priority import give_way
 from cratepy.runtime.tasks import run_in_thread
 
@@ -47,7 +47,8 @@ class _Computation:
 
     def __init__(self, lane: Lane) -> None:
         self._lane = lane
-        self._loop, self._now = trio.lowlevel.current_trio_token(), trio.lowlevel.current_clock().current_time
+        self._loop = trio.lowlevel.current_trio_token()
+        self._now = trio.lowlevel.current_clock().current_time
         self._since = 0.0
         self._is_abandoned = False
 
@@ -121,11 +122,11 @@ class Workers:
         )
         #: The number of callers that are computing or waiting for a compute thread, apart from background tasks.
         self._urgent = 0
-        self._files = trio.CapacityLimiter(file_threads)
+        self._files = limit_threads("files", file_threads)
         #: The threads that wait for a repository, and the event loop, which is known from the first computation on.
         self._waiting_threads = 0
         self._loop: trio.lowlevel.TrioToken | None = None
-        self._openers = trio.CapacityLimiter(limits.SHARD_OPENERS_MAX)
+        self._openers = limit_threads("opening copies", limits.SHARD_OPENERS_MAX)
 
     async def compute(self, function: Callable[[*_Args], _R], *args: *_Args) -> _R:
         """Run a function on a compute thread.

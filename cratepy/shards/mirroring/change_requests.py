@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 import pyarrow as pa
-import trio
 
 from cratepy import limits
 from cratepy.errors import (
@@ -25,6 +24,7 @@ from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, Resize
 from cratepy.model.catalog.rewrites import apply_rewrite
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ShardCopy
+from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 from cratepy.shards.primary.local_primary import may_decide_writes, primary_nowait
@@ -86,7 +86,7 @@ class ChangeRequests:
         self._cluster = cluster
         self._store = store
         self._copies = SearchableCopies(cluster=cluster, store=store)
-        self._threads = trio.CapacityLimiter(limits.MIRROR_PAGES_IN_FLIGHT)
+        self._threads = limit_threads("published changes", limits.MIRROR_PAGES_IN_FLIGHT)
 
     def register(self) -> None:
         """Register the request handler that serves the changed rows of local primaries to other nodes."""

@@ -58,7 +58,7 @@ class LocalMirrors:
         self._report_requested = trio.Event()
         self._services = MirrorServices(
             fetch=fetch,
-            writer=PrimaryWriter(store=store, durability=durability),
+            writer=PrimaryWriter(store=store, durability=durability, name="mirror"),
             wait_visible_on_replicas=wait_visible_on_replicas,
             request_report=lambda: self._report_requested.set(),
             may_stage=lambda: lowest_protocol_level(cluster) >= Capability.STAGED_SUBSCRIPTIONS,

@@ -28,6 +28,7 @@ from cratepy.errors import (
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.series_rows import SeriesRows
+from cratepy.resources.scheduler import limit_threads
 from cratepy.resources.work_budget import run_if_warm
 from cratepy.runtime.future import OnDone
 from cratepy.runtime.tasks import run_in_thread
@@ -50,15 +51,15 @@ _OPERATIONS: Final = {"insert": "INSERT", "index": "UPDATE", "delete": "DELETE"}
 class PrimaryWriter:
     """Writes to the primaries on this node."""
 
-    def __init__(self, *, store: ShardStore, durability: Durability) -> None:
+    def __init__(self, *, store: ShardStore, durability: Durability, name: str = "primary") -> None:
         self._store = store
         self._durability = durability
-        self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
+        self._threads = limit_threads(f"{name} writes", limits.WRITE_THREADS_MAX)
         self._unchecked_writes = 0
         self._unchecked_bytes = 0
         #: For each kind of write, the last table definition found to have no block against it.
         self._unblocked: dict[str, TableDefinition] = {}
-        self._build_limiter = trio.CapacityLimiter(1)
+        self._build_limiter = limit_threads(f"{name} builds", 1)
         #: The allocation ids of the shard copies of which a small write is building a segment.
         self._building: set[str] = set()
 

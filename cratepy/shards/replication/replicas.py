@@ -22,6 +22,7 @@ from cratepy.errors import CrateError, RequestTimeout, StaleRouting, UnknownSeri
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import full_definition
 from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.resources.scheduler import limit_threads
 from cratepy.resources.work_budget import run_if_warm
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.future import Future
@@ -112,7 +113,7 @@ class ReplicaHost:
         self._readers = readers
         self._durability = durability
         self._clock = clock
-        self._threads = trio.CapacityLimiter(REPLICA_THREADS_MAX)
+        self._threads = limit_threads("replica writes", REPLICA_THREADS_MAX)
         #: A lock for each shard whose replica is handling a message.
         self._locks: dict[tuple[str, int], trio.Lock] = {}
         self._incoming: dict[tuple[str, int], tuple[str, IncomingCopy]] = {}

@@ -3,6 +3,9 @@
 A request takes places in the scheduler's lane ``writes`` by its size, so a few large ones run at a time, or hundreds of
 small ones. The others wait. A sender does not say how long it will wait, so the node learns that from those that hang
 up. From then on it defers at once each request that would wait for more than a part of that time.
+
+That part is the senders' *patience*. For example, suppose it is 4 s, a user's queue starts two requests a second, and
+twenty are in it. One more would wait for over 10 s, so it is deferred before its body is read.
 """
 
 from __future__ import annotations
@@ -62,13 +65,14 @@ class _Patience:
     def __init__(self, *, users_min: int = 1) -> None:
         self._users_min = users_min
         self._departures: deque[_Departure] = deque(maxlen=INGEST_DEPARTURES)
-        self._wait_s, self._until = math.inf, -math.inf
+        self._wait_s = math.inf
+        self._until = -math.inf
 
     def add(self, departure: _Departure) -> None:
         last = self._departures
         last.append(departure)
         if len(last) == last.maxlen and len({gone.account_id for gone in last}) >= self._users_min:
-            timeout_s = sorted(gone.waited_s for gone in last)[len(last) // 2]
+            timeout_s = sorted(gone.waited_s for gone in last)[len(last) // 2]  # The median.
             self._wait_s = max(timeout_s * INGEST_PATIENCE_SHARE, INGEST_PATIENCE_S_MIN)
             self._until = last[0].at + INGEST_PATIENCE_KEPT_S
 
@@ -91,7 +95,8 @@ class Admission:
     """Makes the current user's requests wait for places in ``lane``, or defers them."""
 
     def __init__(self, lane: Lane, decoders: Lane) -> None:
-        self.lane, self._decoders = lane, decoders
+        self.lane = lane
+        self._decoders = decoders
         self._senders: WeakKeyDictionary[Account, _Senders] = WeakKeyDictionary()
         #: If each sender is a user of its own, none of them gives up often enough to learn from.
         self._shared_patience = _Patience(users_min=INGEST_DEPARTURES // 2)
@@ -124,22 +129,26 @@ class Admission:
             if was_delayed:
                 self.note_departure(arrival.delay_s)
             raise TooManyRequests("The node is busy, and the sender has closed its connection. Try again later.")
-        if (account := self.lane.open_account()).queued or arrival.delay_s:
+        account = self.lane.open_account()
+        if account.queued or arrival.delay_s:
             senders = self._find_senders(account)
-            wait_s = arrival.delay_s + (self._predict_wait_s(account, senders) if account.queued else 0)
+            wait_s = arrival.delay_s + self._predict_wait_s(account, senders)
             if wait_s > min(self._read_patience_s(senders) * INGEST_PREDICTED_SHARE, limits.INGEST_WAIT_S):
                 raise _overloaded()
 
     async def wait_admitted(self, holder: object, request: Request, *, delay_s: float) -> None:
         """Wait for places that are not free now. Raises TooManyRequests. The caller must release them in any case."""
-        account, arrived = self.lane.open_account(), trio.current_time()
+        account = self.lane.open_account()
+        arrived = trio.current_time()
         senders = self._find_senders(account)
         if not self.lane.waiting:
-            self._moved_at, self._stall_rounds = arrived, 1
+            self._moved_at = arrived
+            self._stall_rounds = 1
         if not account.queued:
             senders.starts.clear()
             senders.starts.append(arrived)
-        has_started, check_s = trio.Event(), INGEST_STALL_S
+        has_started = trio.Event()
+        check_s = INGEST_STALL_S
         self.lane.enqueue(holder, has_started.set, self.count_places(request))
         while not has_started.is_set():
             with trio.move_on_after(min(check_s, self._read_patience_s(senders))):
@@ -167,7 +176,8 @@ class Admission:
     def note_end(self, holder: object) -> None:
         """Note that a request which had started has been served."""
         if self.lane.waiting:
-            self._moved_at, self._stall_rounds = trio.current_time(), 1
+            self._moved_at = trio.current_time()
+            self._stall_rounds = 1
             self._find_senders(self.lane.open_account()).run_s = self.lane.measure_turn_s(holder)
 
     def note_departure(self, waited_s: float) -> None:
@@ -196,9 +206,11 @@ class Admission:
     def _predict_wait_s(self, account: Account, senders: _Senders) -> float:
         """Return how long a user's queue will last. Unless senders have given up, a slow start is no evidence."""
         starts = senders.starts
-        if len(starts) < INGEST_PACE_SAMPLES and self._read_patience_s(senders) == math.inf:
+        lacks_evidence = len(starts) < INGEST_PACE_SAMPLES and self._read_patience_s(senders) == math.inf
+        if not account.queued or lacks_evidence:
             return 0.0
-        return (len(account.queued) + 1) * (trio.current_time() - starts[0]) / len(starts)
+        seconds_per_request = (trio.current_time() - starts[0]) / len(starts)
+        return (len(account.queued) + 1) * seconds_per_request
 
     def _pass_stalled(self) -> None:
         """Make room if the running requests seem to wait for something else, such as a shard that is unavailable."""
@@ -206,7 +218,8 @@ class Admission:
         if now >= self._moved_at + INGEST_STALL_S and not self._decoders.held:
             for _ in range(self._stall_rounds):
                 self.lane.shrink_running()
-            self._moved_at, self._stall_rounds = now, min(8 * self._stall_rounds, self.lane.places)
+            self._moved_at = now
+            self._stall_rounds = min(8 * self._stall_rounds, self.lane.places)
 
 
 def _overloaded() -> TooManyRequests:

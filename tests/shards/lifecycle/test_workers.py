@@ -24,7 +24,11 @@ def test_short_work_passes_endless_work_which_still_ends_when_it_is_cancelled(us
     workers = Workers(compute_threads=2)
 
     def count_turns():
-        return sum(usage.running + usage.waiting for usage in workers.scheduler.list_usage())
+        return sum(
+            account.running + account.waiting
+            for lane, _, account in workers.scheduler.list_usage()
+            if lane == "compute"
+        )
 
     async def main():
         with trio.fail_after(60):

@@ -59,6 +59,7 @@ from cratepy.model.plan.plans import CopyFromPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.log_reader.context import is_log_table
+from cratepy.resources.scheduler import limit_threads
 from cratepy.types.data_types import BIGINT, OBJECT, TEXT, UNDEFINED, DataType, is_undetermined
 
 _T = TypeVar("_T")
@@ -80,7 +81,7 @@ class CopyFromExecutor:
         self._outside = outside
         self._cluster = cluster
         self._blocks = blocks
-        self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
+        self._threads = limit_threads("copy from", limits.WRITE_THREADS_MAX)
         self._running: dict[str, CopyProgress] = {}
 
     def progress(self, job_id: str) -> CopyProgress | None:

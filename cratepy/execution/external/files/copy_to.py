@@ -40,6 +40,7 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.http.replies import JsonLines
 from cratepy.protocols.postgres.copy_output import LineOutput
+from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime import portability
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.types.arrow import from_arrow
@@ -59,7 +60,7 @@ class CopyToExecutor:
         self._outside = outside
         self._cluster = cluster
         self._run_query = run_query
-        self._threads = trio.CapacityLimiter(limits.WRITE_THREADS_MAX)
+        self._threads = limit_threads("copy to", limits.WRITE_THREADS_MAX)
 
     async def copy_to(self, plan: CopyToPlan, context: StatementContext) -> Result:
         """Export the query's rows to a local directory or a bucket.
