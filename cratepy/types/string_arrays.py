@@ -29,3 +29,14 @@ def string_offsets(texts: pa.Array) -> np.ndarray:
 def take_strings(texts: pa.Array, rows: np.ndarray, is_valid: np.ndarray | None = None) -> pa.Array:
     """Return the strings at ``rows``, with NULL where ``is_valid`` is false."""
     return texts.take(from_numpy(np.ascontiguousarray(rows, np.int32), pa.int32(), is_valid))
+
+
+def take_string_views(array: pa.Array, live: np.ndarray) -> pa.Array:
+    """Return the rows ``live`` of a ``string_view`` array without copying the string data."""
+    validity, views, *data = array.buffers()
+    chosen = np.frombuffer(views, dtype="V16", count=len(array), offset=16 * array.offset).take(live)
+    if array.null_count:
+        validity = array.is_valid().take(pa.array(live)).buffers()[1]
+    else:
+        validity = None
+    return pa.Array.from_buffers(pa.string_view(), len(live), [validity, pa.py_buffer(chosen), *data])

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final, Protocol
+from typing import Any, Final, Protocol
 
 import pyarrow as pa
 
@@ -58,9 +58,6 @@ SERIES_ROWS_MAX: Final = 100_000
 SET_ROWS_MAX: Final = 5_000_000
 #: ``FIRST_ROWS(call, n)`` stands for the first n rows of a set-returning call. It exists only inside of the engine.
 FIRST_ROWS: Final = "_first_rows"
-
-if TYPE_CHECKING:
-    from cratepy.functions.promql.labels import Labels
 
 
 class FoundRows(Protocol):
@@ -129,17 +126,15 @@ class FragmentInput:
     #: Set if the rows already satisfy a part of their scan's filter: the scan with the rest of it, and with these
     #: columns. See :func:`with_remaining_scans`.
     remaining_scan: Scan | None = None
-    #: What a scan for a list of PromQL has found in place of rows.
-    label_sets: Sequence[Labels] = ()
-    #: The further rows that a selector of PromQL has found series by series.
-    known_runs: Sequence[FoundRows] = ()
+    #: Rows in a form of their own, such as the series of a selector of PromQL.
+    found: FoundRows | None = None
 
     @property
     def row_count(self) -> int:
         """Return the total number of rows: in memory, not yet read, and in external files."""
         here = sum(batch.num_rows for partition in self.partitions for batch in partition)
-        if self.known_runs:
-            here += sum([part.row_count for part in self.known_runs])
+        if self.found is not None:
+            here += self.found.row_count
         return here + sum(part.row_count for part in self.unread) + (self.files.row_count if self.files else 0)
 
 

@@ -6,37 +6,35 @@ of ``net_errors{host="a"}``.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import numpy as np
 import pyarrow as pa
 from msgspec.structs import replace
 
-from cratepy.execution.promql.sample_rows import NumberedRuns, Runs, as_column, keep_runs_with_values
+from cratepy.execution.promql.input_rows import NumberedRuns, as_column
 from cratepy.functions.promql import labels as label_sets
-from cratepy.functions.promql.labels import NAME, Labels
+from cratepy.functions.promql.labels import NAME
 from cratepy.functions.promql.series import Context
 from cratepy.model.plan.relations import SeriesInput
+from cratepy.storage.series.runs import keep_runs_with_values
 
 
-def split_fields(
-    given: SeriesInput, parts: Sequence[Runs], tag_rows: np.ndarray, tags: Labels, context: Context
-) -> NumberedRuns:
-    """Return the runs of each field with the input that reads it. ``tag_rows`` has the row of ``tags`` for each run."""
+def split_fields(given: SeriesInput, stored: NumberedRuns, context: Context) -> NumberedRuns:
+    """Return the runs of each field with the input that reads it, given the stored series with their tags."""
+    tags = stored.labels
     field_inputs = [replace(given, fields=(field,)) for field in given.fields]
     field_count = len(field_inputs)
     field_parts = []
     # A series is a set of tags and a field, so ``row of tags * field_count + index of the field`` identifies it.
     series_ids: list[np.ndarray] = [np.zeros(0, np.int64)]
     first_run = 0
-    for runs in parts:
+    for runs, _ in stored.parts:
         context.check()
         for field_index, field_input in enumerate(field_inputs):
             # A host that never reports errors has no series net_errors.
             field_runs, run_indexes = keep_runs_with_values(runs, as_column(field_input.fields[0].expression))
             if len(run_indexes):
                 field_parts.append((field_runs, field_input))
-                series_ids.append(tag_rows[first_run + run_indexes] * field_count + field_index)
+                series_ids.append(stored.series[first_run + run_indexes] * field_count + field_index)
         first_run += len(runs.starts)
     used_ids, series = np.unique(np.concatenate(series_ids), return_inverse=True)
     context.reserve(sum(column.nbytes for column in tags.columns.values()) * len(used_ids) // tags.count)

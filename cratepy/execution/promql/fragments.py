@@ -1,11 +1,11 @@
 """Replaces the PromQL operators of a fragment with their results, before the other operators run.
 
-A scan directly below such an operator stays a list of unread blocks, from which the series are read. Any other input is
+A scan directly below such an operator is answered by storage's reader of series. Any other input is
 computed first, by the usual executors::
 
     Sort                                      Sort
     └ SeriesEvaluation of rate(a[5m])    →    └ the rows of that result
-      ├ Scan of prometheus.samples            stays in its blocks
+      ├ Scan of prometheus.samples            becomes runs of unread samples
       └ Project of a view                     is computed into batches first
 """
 
@@ -16,7 +16,7 @@ import dataclasses
 import itertools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, cast
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import numpy as np
 import pyarrow as pa
@@ -27,20 +27,12 @@ from cratepy.errors import CircuitBreaking
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.local_operators import OperatorResult, run_operators
-from cratepy.execution.promql.sample_rows import (
-    ComputedRows,
-    InputRows,
-    KnownRuns,
-    Omission,
-    SelectedRows,
-    StoredRows,
-    as_column,
-)
+from cratepy.execution.promql.input_rows import InputRows, Omission, as_column, list_row_expressions
 from cratepy.execution.promql.turns import EvaluationTurn, TurnTaken
-from cratepy.execution.scan.block_rows import BlockRows
-from cratepy.execution.scan.programs import bind_fragment, leaves
+from cratepy.execution.scan.programs import leaves
 from cratepy.execution.scan.reduction import reduce_scans
 from cratepy.execution.scan.sources import LocalSources, local_shards, read_leaf
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import Phase, StatementContext
 from cratepy.model.plan.relations import (
@@ -57,7 +49,7 @@ from cratepy.model.plan.relations import (
     output_columns,
     with_children,
 )
-from cratepy.model.plan.walk import column_ids, identity_items, map_items, operators, unused_ids
+from cratepy.model.plan.walk import column_ids, identity_items, map_items, unused_ids
 from cratepy.resources.work_budget import is_on_event_loop, spend_work
 from cratepy.shards.lifecycle.workers import Workers, offer_thread
 from cratepy.types.memory_checks import reserve
@@ -86,24 +78,15 @@ def read_series_leaf(
 
     The shards of a table with samples are refreshed first, unless they just were.
     """
-    from cratepy.execution.promql.selector_scans import read_selected_rows
+    from cratepy.execution.promql.selectors import bind_selectors
 
-    if not isinstance(leaf, Scan):
-        return read_leaf(leaf, phase, context, sources)
-    for operator in operators(phase.relation):
-        if not isinstance(operator, SeriesEvaluation):
-            continue
-        for number, (child, given) in enumerate(zip(operator.children, operator.inputs, strict=False)):
-            if not _has_leaf(child, leaf):
-                continue
-            shards = list(local_shards(leaf, phase, sources))
-            refresh_stale_shards(shards)
-            # The matchers can choose the rows of a table of samples, but not those below a view's expressions.
-            if child is leaf and _reads_columns(given) and not leaf.matches:
-                program = bind_fragment(phase.relation).lone_scans[id(leaf)]
-                selected = read_selected_rows(operator, number, program, shards, context, _check_progress)
-                if selected is not None:
-                    return selected
+    selectors = derive(phase.relation, bind_selectors)
+    if isinstance(leaf, Scan) and id(leaf) in selectors:
+        shards = local_shards(leaf, phase, sources)
+        refresh_stale_shards(shards)
+        selector = selectors[id(leaf)]
+        if selector is not None and (selected := selector.read(shards, context, _check_progress)) is not None:
+            return selected
     return read_leaf(leaf, phase, context, sources)
 
 
@@ -123,28 +106,12 @@ def refresh_stale_shards(shards: Iterable[Shard]) -> None:
         shard.refresh_if_older(PROMQL_STALENESS_S)
 
 
-def _has_leaf(relation: Relation, leaf: Scan) -> bool:
-    if isinstance(relation, Scan):
-        return relation is leaf
-    return any(candidate is leaf for candidate in leaves(relation))
-
-
 def _check_progress() -> None:
     """Announce one step of an evaluation. On a thread, let others have a turn, and raise Cancelled if the caller is."""
     spend_work(_STEP_NS)
     if not is_on_event_loop():
         offer_thread()
         trio.from_thread.check_cancelled()
-
-
-def _list_row_expressions(given: SeriesInput) -> list[Expression]:
-    """Return the expressions of an input that are needed for each row, and not only for each series."""
-    is_stale = () if given.is_stale is None else (given.is_stale,)
-    return [given.time, *given.keys, *is_stale, *(item.expression for item in given.fields)]
-
-
-def _reads_columns(given: SeriesInput) -> bool:
-    return all(isinstance(expression, Column) for expression in _list_row_expressions(given))
 
 
 class SeriesFragment:
@@ -171,7 +138,7 @@ class SeriesFragment:
                 child_inputs = [next(remaining) for _ in leaves(child)]
                 omission = omissions.get(number)
                 if omission is not None and omission.is_whole_input:
-                    all_rows.append(InputRows(given, (), {}))
+                    all_rows.append(InputRows(given))
                     continue
                 rows = _find_stored_rows(child, child_inputs, given)
                 if rows is None:
@@ -210,7 +177,7 @@ class SeriesFragment:
             for number, (child, given) in enumerate(zip(below, relation.inputs, strict=True)):
                 omission = omissions.get(number)
                 if omission is not None and omission.is_whole_input:
-                    all_rows.append(InputRows(given, (), {}))
+                    all_rows.append(InputRows(given))
                 else:
                     rows = await self._prepare_rows(child.relation, child.inputs, given)
                     all_rows.append(_omit_metrics(rows, omission))
@@ -218,13 +185,12 @@ class SeriesFragment:
         return Fragment(ExchangeInput(0, relation.columns), [FragmentInput(relation.columns, [batches])])
 
     async def _prepare_rows(self, child: Relation, inputs: Sequence[FragmentInput], given: SeriesInput) -> InputRows:
-        """Return the rows of one input, as blocks if they can be read as they are stored."""
+        """Return the rows of one input, as runs if they can be read as they are stored."""
         if (stored := _find_stored_rows(child, inputs, given)) is not None:
             return stored
         child, given = _compute_row_expressions(child, given)
         batches = await self._run(child, inputs)
-        parts = [SelectedRows(ComputedRows(batch), None, batch.num_rows) for batch in batches if batch.num_rows]
-        return InputRows(given, parts, {})
+        return InputRows(given, batches=[batch for batch in batches if batch.num_rows])
 
     async def _run(self, relation: Relation, inputs: Sequence[FragmentInput]) -> list[pa.RecordBatch]:
         """Return all rows of a relation without PromQL."""
@@ -320,26 +286,14 @@ def _find_stored_rows(child: Relation, inputs: Sequence[FragmentInput], given: S
     """Return the rows of one input if they can be read as they are stored, and None if they have to be computed."""
     if isinstance(child, Values) and not child.rows:
         # The planner has found that no row can match.
-        return InputRows(given, (), {})
-    if not isinstance(child, Scan) or child.filter is not None or not _reads_columns(given) or inputs[0].partitions:
-        return None
-    blocks = [rows for rows in inputs[0].unread if isinstance(rows, BlockRows)]
-    if len(blocks) < len(inputs[0].unread):
-        return None
-    sources = {column.id: column.source for column in child.columns}
-    parts = [SelectedRows(StoredRows(rows.block, sources), rows.positions, rows.row_count) for rows in blocks]
-    parts = [part for part in parts if part.row_count]
-    known_runs = cast("Sequence[KnownRuns]", inputs[0].known_runs)  # Only `read_selected_rows` fills this field.
-    if given.layout:
-        # These runs are of stored series, whose names and labels have yet to be computed and tested.
-        parts += [SelectedRows(known.runs.rows, known.runs.positions, known.row_count) for known in known_runs]
-        known_runs = ()
-    return InputRows(given, parts, sources, listed=inputs[0].label_sets, known_runs=known_runs)
+        return InputRows(given)
+    found = inputs[0].found if isinstance(child, Scan) else None
+    return found if isinstance(found, InputRows) else None
 
 
 def _compute_row_expressions(child: Relation, given: SeriesInput) -> tuple[Relation, SeriesInput]:
     """Return a projection that computes what an input needs for each row, and the input that reads its columns."""
-    plain_columns = [expression for expression in _list_row_expressions(given) if isinstance(expression, Column)]
+    plain_columns = [expression for expression in list_row_expressions(given) if isinstance(expression, Column)]
     used = column_ids(given.name, given.labels, *plain_columns)
     items = [item for item in identity_items(output_columns(child)) if item.id in used]
     ids = unused_ids(child)

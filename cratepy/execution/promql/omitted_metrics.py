@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import cache
 
-from cratepy.execution.promql.sample_rows import Omission
+from cratepy.execution.promql.input_rows import Omission
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.promql.matchers import select_values
 from cratepy.functions.promql.otlp_names import list_series_names

@@ -20,13 +20,9 @@ import pyarrow as pa
 from cratepy.errors import ParsingError
 from cratepy.functions.promql import otlp_names
 from cratepy.functions.promql.matchers import list_accepted, matches_missing_label, select_values
-from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher
 from cratepy.resources.work_budget import spend_work
-from cratepy.storage.read.series_selection import FindOptions, ListLabels, Options, ValueTest
-from cratepy.storage.segment.blocks import Layout
-from cratepy.storage.segment.series_directory import STRING
-from cratepy.types.data_types import TEXT
+from cratepy.storage.series.selectors import FindOptions, ListKeys, Options, ValueTest
 
 #: The rough time in nanoseconds for naming a metric.
 _METRIC_NS: Final = 10_000
@@ -75,7 +71,7 @@ def list_label_objects(sources: Sources) -> list[str]:
 
 
 def _find_options(
-    matcher: LabelMatcher, objects: Sequence[str], make_test: MakeTest, list_labels: ListLabels, layout: Layout
+    matcher: LabelMatcher, objects: Sequence[str], make_test: MakeTest, list_keys: ListKeys
 ) -> Options | None:
     """Return tests of which a series passes one if it can have a matching label, or None if the keys are not known.
 
@@ -83,12 +79,10 @@ def _find_options(
     """
     tests = []
     for source in objects:
-        if (entries := list_labels(source)) is None:
+        if (has_strings := list_keys(source)) is None:
             return None
-        keys = sorted(key for key in entries if matcher.name in otlp_names.list_labels_of(key))
-        are_strings = all(
-            entries[key].type == STRING and layout.types.get(subcolumn_path(source, key), TEXT) == TEXT for key in keys
-        )
+        keys = sorted(key for key in has_strings if matcher.name in otlp_names.list_labels_of(key))
+        are_strings = all(has_strings[key] for key in keys)
         is_job = keys == [otlp_names.SERVICE, otlp_names.NAMESPACE]
         if are_strings and len(keys) == 1:
             # For k8s_pod="a", the only key is "k8s.pod", and its string is the label.

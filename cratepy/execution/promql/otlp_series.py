@@ -30,19 +30,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from cratepy.execution.promql.sample_rows import (
-    DerivedRows,
-    InputRows,
-    Runs,
-    SampleRows,
-    SelectedRows,
-    as_column,
-    encode_values,
-    find_runs,
-    keep_runs_with_values,
-    read_array,
-    read_values,
-)
+from cratepy.execution.promql.input_rows import InputRows, as_column
 from cratepy.functions.promql import otlp_names
 from cratepy.functions.promql.arrays import expand_runs, owners_of, to_offsets
 from cratepy.functions.promql.matchers import list_accepted, select_values
@@ -52,6 +40,8 @@ from cratepy.model.plan.promql import NAME_LABEL, Selector
 from cratepy.model.plan.relations import Item, SeriesInput
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.resources.work_budget import spend_bytes, spend_work
+from cratepy.storage.series.runs import Runs, keep_runs_with_values
+from cratepy.storage.series.sample_rows import DerivedRows, SampleRows, encode_values, read_array, read_values
 from cratepy.types.data_types import BOOLEAN, DOUBLE, TypeKind
 
 #: The label sets that a process keeps, so that it need not read them again.
@@ -129,9 +119,10 @@ class OtlpSeries:
         self._label_sets = label_sets
         self._columns = {field.name: as_column(field.expression) for field in given.fields}
         self._keys = list(map(as_column, given.keys))
+        sources = {} if input_rows.columns is None else input_rows.columns.sources
         #: Two queries give a stored series the same labels if they agree in this.
         self._signature = (
-            *(input_rows.sources.get(self._columns[name].id) for name in _IDENTITY if name in self._columns),
+            *(sources.get(self._columns[name].id) for name in _IDENTITY if name in self._columns),
             *given.promoted,
         )
         name_matchers = [matcher for matcher in selector.matchers if matcher.name == NAME_LABEL]
@@ -147,15 +138,14 @@ class OtlpSeries:
         #: The lists that were read last. Each bucket of a histogram asks for the same ones.
         self._last_table: _ItemTable | None = None
 
-    def split(self, *, needs_only_names: bool) -> Iterator[SeriesRuns]:
+    def split(self, parts: Sequence[Runs], *, needs_only_names: bool) -> Iterator[SeriesRuns]:
         """Yield at least the runs of the series that match, or with ``needs_only_names`` of one with each name."""
         needs_targets = self._accepts(otlp_names.TARGET_INFO)
-        for part in self._input.parts:
+        for part in parts:
             # A row of any metric gives a sample of target_info, so none can be ruled out for that.
-            selected = part if needs_targets else self._keep_matching_metrics(part)
-            if not selected.row_count:
+            runs = part if needs_targets or part.known is not None else self._keep_matching_metrics(part)
+            if not len(runs.starts):
                 continue
-            runs = find_runs(selected.rows, selected.positions, selected.row_count, self._keys)
             if needs_only_names:
                 runs = self._keep_each_name(runs, needs_targets=needs_targets)
             spend_work(_PART_NS + _RUN_NS * len(runs.starts))
@@ -169,19 +159,13 @@ class OtlpSeries:
             for kind in sorted(set(kinds) - {""}):
                 yield from self._split_kind(kind, *_keep(runs, series, [found == kind for found in kinds]))
 
-    def _keep_matching_metrics(self, part: SelectedRows) -> SelectedRows:
-        """Return the rows whose metric can have a name that the selector wants."""
-        codes, code_of_metric = part.rows.texts(self._columns["metric"], part.positions)
+    def _keep_matching_metrics(self, runs: Runs) -> Runs:
+        """Return the runs whose metric can have a name that the selector wants."""
+        codes, code_of_metric = runs.rows.texts(self._columns["metric"], runs.first_positions)
         spend_work(_RUN_NS * len(code_of_metric))
-        wanted = [code for metric, code in code_of_metric.items() if self._may_match(metric or "")]
-        if not wanted:
-            return SelectedRows(part.rows, part.positions, 0)
-        if len(wanted) == len(code_of_metric):
-            return part
         is_wanted: np.ndarray = np.zeros(len(code_of_metric), np.bool_)
-        is_wanted[wanted] = True
-        kept = is_wanted[codes].nonzero()[0]
-        return SelectedRows(part.rows, kept if part.positions is None else part.positions[kept], len(kept))
+        is_wanted[[code for metric, code in code_of_metric.items() if self._may_match(metric or "")]] = True
+        return runs.take(is_wanted[codes].nonzero()[0])
 
     def _keep_each_name(self, runs: Runs, *, needs_targets: bool) -> Runs:
         """Return one of the runs that give the same names, and with ``needs_targets`` one of each resource."""
@@ -289,6 +273,7 @@ class OtlpSeries:
         if not series:
             return
         columns = _LISTS[kind]
+        runs = runs.with_listed_positions()
         lengths, bounds = self._read_lists(runs.rows, columns.bounds, runs.all_positions)
         counts = _count_items(self._read_array(runs.rows, columns.values, runs.all_positions, pa.list_(pa.float64())))
         # The bounds of a series change when its program is configured anew, as from [1, 5] to [1, 2, 5]. A new run
@@ -395,8 +380,10 @@ class OtlpSeries:
             is_stale = _IS_STALE
             computed[_IS_STALE.id] = partial(self._read_markers, runs.rows)
         given = msgspec.structs.replace(self._input.given, fields=tuple(items), is_stale=is_stale)
-        derived = Runs(DerivedRows(runs.rows, computed), runs.all_positions, runs.starts, runs.lengths)
-        return SeriesRuns(derived, given, label_numbers)
+        if computed:
+            positions = runs.with_listed_positions().positions
+            runs = Runs(DerivedRows(runs.rows, computed), positions, runs.starts, runs.lengths)
+        return SeriesRuns(runs, given, label_numbers)
 
     def _read_markers(self, rows: SampleRows, positions: np.ndarray) -> pa.Array:
         """Return which points have the flag that they have no recorded value."""

@@ -28,10 +28,10 @@ from cratepy.functions.promql.labels import NAME, Labels
 from cratepy.functions.promql.series import Context, Samples, filter_samples
 from cratepy.model.plan.promql import MATRIX, type_of
 from cratepy.model.plan.relations import ARRAYS, OutputColumn, SeriesEvaluation
-from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.arrow import arrow_schema, arrow_type
 from cratepy.types.data_types import BIGINT, TEXT, TIMESTAMPTZ, array_of
 from cratepy.types.fixed_width import from_numpy
+from cratepy.types.string_arrays import take_string_views
 
 #: The memory of a value in a result.
 _POINT_BYTES: Final = 64
@@ -129,7 +129,12 @@ def _build_points(samples: Samples) -> list[pa.Array]:
     labels = print_label_sets(label_sets.drop(samples.labels, (NAME,)))
     is_float = None if samples.histograms is None else samples.histograms.slots < 0
     times = from_numpy(samples.times, arrow_type(TIMESTAMPTZ))
-    return [take_rows(names, rows), take_rows(labels, rows), times, from_numpy(samples.values, pa.float64(), is_float)]
+    return [
+        take_string_views(names, rows),
+        take_string_views(labels, rows),
+        times,
+        from_numpy(samples.values, pa.float64(), is_float),
+    ]
 
 
 def _to_lists(samples: Samples, items: pa.Array) -> pa.Array:

@@ -1,7 +1,5 @@
-"""Turns the rows that were scanned for a selector into chunks of whole series.
+"""Reads the samples of a selector's runs, as chunks of whole series, so that a long query needs little memory.
 
-A first pass reads only the keys of the rows. The matchers are then tested once for each label set, and the times and
-values of the series that are left are read chunk by chunk, so that a long query needs little memory.
 For example, ``up{job="api"}`` over 10,000 series with 1,000 samples each is never held as ten million samples.
 """
 
@@ -12,37 +10,22 @@ from collections.abc import Iterator, Sequence
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
 
 from cratepy import limits
-from cratepy.execution.promql.field_series import split_fields
-from cratepy.execution.promql.otlp_series import LabelSet, OtlpSeries
-from cratepy.execution.promql.sample_rows import (
-    InputRows,
-    NumberedRuns,
-    Positions,
-    SampleRows,
-    as_column,
-    find_runs,
-    read_array,
-)
-from cratepy.execution.promql.series_labels import number_known_series, number_series
+from cratepy.execution.promql.input_rows import InputRows, as_column
+from cratepy.execution.promql.matching_series import find_series
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import expand_runs, to_offsets
 from cratepy.functions.promql.labels import Labels
-from cratepy.functions.promql.matchers import match_labels
 from cratepy.functions.promql.replicas import group_replicas
 from cratepy.functions.promql.series import STALE, Context, Samples, merge_samples, samples_from_rows
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.promql import NAME_LABEL, Selector
-from cratepy.model.plan.relations import METRIC_FIELDS, OTLP_POINTS, SeriesInput
-from cratepy.resources.work_budget import spend_work
-from cratepy.types.fixed_width import unpack_booleans
+from cratepy.model.plan.promql import Selector
+from cratepy.model.plan.relations import SeriesInput
+from cratepy.storage.series.sample_rows import Positions, SampleRows, read_array
 
-#: The memory of a sample while a chunk is put together, and of a series while its labels are.
-_SAMPLE_BYTES, _SERIES_BYTES = 48, 600
-#: The memory of a run, and the time in nanoseconds for comparing the key of a row.
-_RUN_BYTES, _KEY_NS = 40, 4
+#: The memory of a sample while a chunk is put together.
+_SAMPLE_BYTES = 48
 #: Runs of this many samples on average are copied as slices, which is then faster than an index for each sample.
 _SLICED_RUN_ROWS_MIN = 80
 
@@ -62,18 +45,11 @@ class SelectedSeries:
         """With ``needs_only_names``, a series may be left out if another has its name."""
         self._context = context
         self._replica_labels = selector.replica_labels
-        numbered: list[tuple[InputRows, NumberedRuns]] = []
-        for rows in inputs:
-            if rows.known_runs:
-                known = number_known_series(rows.given, rows.sources, rows.known_runs, statement, context)
-                numbered.append((rows, known))
-            if rows.parts and rows.given.layout == OTLP_POINTS:
-                numbered.append((rows, _number_points(rows, selector, context, needs_only_names=needs_only_names)))
-            elif rows.parts:
-                numbered.append((rows, _number_runs(rows, statement, context)))
-        self._parts = [part for _, runs in numbered for part in runs.parts]
+        found = find_series(selector, inputs, statement, context, needs_only_names=needs_only_names)
+        self._parts = found.parts
+        self.labels = found.labels
         # These are for the runs of all parts: the row of ``labels`` or -1, and the length.
-        self._series, self.labels = _unite_series(numbered, selector)
+        self._series = found.series
         self._lengths = np.concatenate([runs.lengths for runs, _ in self._parts] or [np.zeros(0, np.int64)])
         #: The index of each part's first run, followed by the number of runs.
         self._offsets = [0, *itertools.accumulate([len(runs.starts) for runs, _ in self._parts])]
@@ -117,10 +93,7 @@ class SelectedSeries:
         for part in used:
             runs, given = self._parts[part]
             in_part = slice(ends[part], ends[part + 1])
-            positions = runs.positions
-            if in_part.stop - in_part.start < len(runs.starts):
-                rows = expand_runs(runs.starts[wanted[in_part] - self._offsets[part]], lengths[in_part])
-                positions = rows if positions is None else positions[rows]
+            positions = runs.take(wanted[in_part] - self._offsets[part]).positions
             if len(given.fields) == 1:
                 floats.append(_read_floats(runs.rows, positions, given))
             else:
@@ -133,63 +106,6 @@ class SelectedSeries:
         return merge_samples(
             [*([_arrange(labels, series[is_float], lengths[is_float], floats)] if floats else []), *others]
         )
-
-
-def _unite_series(numbered: Sequence[tuple[InputRows, NumberedRuns]], selector: Selector) -> tuple[np.ndarray, Labels]:
-    """Return the distinct label sets that match a selector, preceded by the row among them of each run, or -1."""
-    if len(numbered) == 1:
-        input_rows, runs = numbered[0]
-        if input_rows.known_runs and not input_rows.omitted:
-            # Heads and directories have decided all matchers, and have all the rows.
-            return runs.series, runs.labels
-    labels = label_sets.concat([runs.labels for _, runs in numbered] or [Labels(0, {})])
-    is_kept = match_labels(labels, selector.matchers)
-    numbers: list[np.ndarray] = [np.zeros(0, np.int64)]
-    first = 0
-    for input_rows, runs in numbered:
-        if input_rows.omitted:
-            is_omitted = pc.is_in(runs.labels.column(NAME_LABEL), pa.array(input_rows.omitted, pa.string()))
-            is_kept[first : first + runs.labels.count] &= ~unpack_booleans(is_omitted)
-        numbers.append(runs.series + first)
-        first += runs.labels.count
-    kept = is_kept.nonzero()[0]
-    labels = label_sets.take(labels, kept)
-    ids, firsts = label_sets.group(labels)
-    renumbered = np.full(len(is_kept), -1)
-    renumbered[kept] = ids
-    return renumbered[np.concatenate(numbers)], label_sets.take(labels, firsts)
-
-
-def _number_runs(input_rows: InputRows, statement: StatementContext, context: Context) -> NumberedRuns:
-    """Return the runs of an input that has rows, with their series."""
-    keys, parts = list(map(as_column, input_rows.given.keys)), []
-    for rows, positions, count in input_rows.parts:
-        context.check()
-        spend_work(_KEY_NS * count)
-        parts.append(runs := find_runs(rows, positions, count, keys))
-        context.reserve((0 if runs.positions is None else runs.positions.nbytes) + _RUN_BYTES * len(runs.starts))
-    series, labels = number_series(input_rows.given, parts, statement, context)
-    if input_rows.given.layout == METRIC_FIELDS:
-        return split_fields(input_rows.given, parts, series, labels, context)
-    return NumberedRuns([(runs, input_rows.given) for runs in parts], series, labels)
-
-
-def _number_points(
-    input_rows: InputRows, selector: Selector, context: Context, *, needs_only_names: bool
-) -> NumberedRuns:
-    found: list[LabelSet] = []
-    parts = []
-    numbers = []
-    known = 0
-    for runs, given, run_numbers in OtlpSeries(input_rows, selector, found).split(needs_only_names=needs_only_names):
-        context.check()
-        numbers += run_numbers
-        parts.append((runs, given))
-        position_bytes = 0 if runs.positions is None else runs.positions.nbytes
-        context.reserve(position_bytes + _RUN_BYTES * len(run_numbers) + _SERIES_BYTES * (len(found) - known))
-        known = len(found)
-    labels = label_sets.from_dicts(found, lambda size: (context.check(), context.reserve(size)))
-    return NumberedRuns(parts, np.array(numbers, np.int64), labels)
 
 
 def _read_times(rows: SampleRows, positions: Positions, given: SeriesInput) -> np.ndarray:

@@ -5,25 +5,16 @@ For example, runs with the keys ``7 9 7`` get the numbers ``0 1 0``, and only th
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from itertools import accumulate, pairwise
 from typing import Any, Final, NamedTuple
 
-import msgspec
 import numpy as np
 import pyarrow as pa
 import xxhash
 
 from cratepy import limits
-from cratepy.errors import PromqlEvaluationError
-from cratepy.execution.promql.sample_rows import (
-    KnownRuns,
-    NumberedRuns,
-    Runs,
-    SampleRows,
-    as_column,
-    read_array,
-    read_values,
-)
+from cratepy.execution.promql.input_rows import NumberedRuns, as_column
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.labels import FEW_SERIES, NAME, Labels
@@ -33,18 +24,15 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import SeriesInput
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.resources.work_budget import run_to_fill_cache, spend_work
-from cratepy.storage.segment.label_sets import parse_labels, split_labels, to_label_text
+from cratepy.storage.series.label_texts import split_label_objects, split_label_texts
+from cratepy.storage.series.runs import Runs
+from cratepy.storage.series.sample_rows import SampleRows, read_array, read_values
+from cratepy.storage.series.selectors import SeriesColumns
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import BIGINT, TEXT, TypeKind
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
-from cratepy.types.string_arrays import take_strings
 
-#: The label sets that are split at once, which bounds the intermediate arrays.
-_SLICE_SERIES: Final = 65_536
-#: The memory that a series takes in a column and in its copies, even if it lacks that label.
-_CELL_BYTES: Final = 8
-#: Rough times in nanoseconds for splitting a byte of JSON, and for evaluating an expression for a series.
-_BYTE_NS: Final = 10
+#: The rough time in nanoseconds for evaluating an expression for a series.
 _EXPRESSION_NS: Final = 20_000
 
 #: Rows, and the positions among them of one row of each of some series.
@@ -63,11 +51,7 @@ class _Numbering(NamedTuple):
 
 
 def number_known_series(
-    given: SeriesInput,
-    sources: Mapping[int, str],
-    parts: Sequence[KnownRuns],
-    statement: StatementContext,
-    context: Context,
+    given: SeriesInput, columns: SeriesColumns, parts: Sequence[Runs], statement: StatementContext, context: Context
 ) -> NumberedRuns:
     """Return runs with their series, whose labels are distinct.
 
@@ -79,13 +63,15 @@ def number_known_series(
     is_one_chunk = sum([part.row_count for part in parts]) <= limits.PROMQL_CHUNK_VALUES
     if is_one_chunk:
         parts = parts[::-1]  # The labels of a series are read from its first part, which is cheapest for a head.
-    columns = tuple([sources[as_column(part).id] for part in (given.name, given.labels, *given.keys)])
-    key = (columns, is_one_chunk, *[(part.origin, xxhash.xxh3_128_digest(part.series.tobytes())) for part in parts])
-    version = [part.types for part in parts]
+    known = [runs.known for runs in parts if runs.known is not None]
+    origins = tuple([(runs.rows.origin, len(runs.starts)) for runs in parts])
+    digest = xxhash.xxh3_128_digest(b"".join([series.numbers.tobytes() for series in known]))
+    key = (columns.name_source, columns.labels_source, columns.series_sources, is_one_chunk, origins, digest)
+    version = [series.types for series in known]
     numbering: _Numbering | None = label_sets.SELECTIONS.get(key, version)
     if numbering is None:
         # Finding the labels is work that the next execution is spared.
-        series, labels = run_to_fill_cache(number_series, given, [part.runs for part in parts], statement, context)
+        series, labels = run_to_fill_cache(_number_once_in_each_origin, given, parts, statement, context)
         if is_one_chunk:
             rows, labels = label_sets.sort_distinct(labels)
         else:
@@ -94,7 +80,33 @@ def number_known_series(
         numbering = _Numbering(rows[series], Labels(labels.count, labels.columns, labels.is_sorted, identity=object()))
         size = numbering.series.nbytes + label_sets.count_bytes(labels) + _PART_BYTES * (len(parts) + 2)
         label_sets.SELECTIONS.put(key, numbering, version, size=size)
-    return NumberedRuns([(part.runs, given) for part in parts], numbering.series, numbering.labels)
+    return NumberedRuns([(runs, given) for runs in parts], numbering.series, numbering.labels)
+
+
+def _number_once_in_each_origin(
+    given: SeriesInput, parts: Sequence[Runs], statement: StatementContext, context: Context
+) -> tuple[np.ndarray, Labels]:
+    """Do what :func:`number_series` does for known runs, but read a series in only one of the blocks of a segment."""
+    origins = label_sets.number_keys([runs.rows.origin for runs in parts])
+    if origins[-1] == len(parts) - 1:
+        return number_series(given, parts, statement, context)
+    run_counts = [len(runs.starts) for runs in parts]
+    numbers = np.concatenate([runs.known.numbers for runs in parts if runs.known is not None])
+    codes = _encode(from_numpy(numbers * len(parts) + origins.repeat(run_counts), pa.int64()))
+    is_first = _mark_firsts(codes)
+    examples = []
+    for runs, (first, end) in zip(parts, pairwise([0, *accumulate(run_counts)]), strict=True):
+        if len(indexes := is_first[first:end].nonzero()[0]):
+            examples.append(runs.take(indexes))
+    series, labels = number_series(given, examples, statement, context)
+    return series[codes], labels
+
+
+def _mark_firsts(codes: np.ndarray) -> np.ndarray:
+    """Return a mask of the first occurrence of each code, if the codes count from 0 as they first occur."""
+    is_first: np.ndarray = np.ones(len(codes), np.bool_)
+    np.greater(codes[1:], np.maximum.accumulate(codes)[:-1], out=is_first[1:])
+    return is_first
 
 
 def number_series(
@@ -109,17 +121,16 @@ def number_series(
     for index, key in enumerate(given.keys):
         codes = _encode_key(as_column(key), rows)
         numbers = codes if not index else _encode(from_numpy(numbers * len(codes) + codes, pa.int64()))
-    is_first: np.ndarray = np.ones(len(numbers), np.bool_)
-    np.greater(numbers[1:], np.maximum.accumulate(numbers)[:-1], out=is_first[1:])
+    is_first = _mark_firsts(numbers)
     firsts, start = [], 0
     for part_rows, positions in rows:
         if len(new := positions[is_first[start : start + len(positions)]]):
             firsts.append((part_rows, new))
         start += len(positions)
     if isinstance(given.labels, Column) and given.labels.type.kind in (TypeKind.OBJECT, TypeKind.TEXT):
-        labels = _split_texts(_read_strings(given.labels, firsts), context)
+        labels = split_label_texts(_read_strings(given.labels, firsts), context)
     else:
-        labels = _from_objects(_evaluate(given.labels, firsts, statement, context), context)
+        labels = split_label_objects(_evaluate(given.labels, firsts, statement, context), context)
     if isinstance(given.name, Column) and given.name.type == TEXT:
         names = _read_strings(given.name, firsts)
         if names.type != pa.string():
@@ -169,48 +180,3 @@ def _evaluate(
         values = zip(*(read_values(part_rows, column, positions) for column in columns.values()), strict=True)
         found += [evaluate_expression(expression, dict(zip(columns, row, strict=True)), statement) for row in values]
     return found
-
-
-def _from_objects(objects: Sequence[Any], context: Context) -> Labels:
-    """Return the label sets of objects, or of their JSON texts."""
-    try:
-        sets = [{name: to_label_text(value) for name, value in parse_labels(labels).items()} for labels in objects]
-    except (msgspec.DecodeError, RecursionError):
-        raise _invalid_labels() from None
-    return label_sets.from_dicts(sets, lambda size: (context.check(), context.reserve(size)))
-
-
-def _split_texts(texts: pa.Array, context: Context) -> Labels:
-    """Return the label sets of JSON texts."""
-    size = texts.get_total_buffer_size()
-    context.reserve(2 * size)
-    spend_work(_BYTE_NS * size)
-    if len(texts) <= FEW_SERIES:
-        return _from_objects(texts.to_pylist(), context)
-    parts = []
-    for start in range(0, len(texts), _SLICE_SERIES):
-        some_texts = texts.slice(start, _SLICE_SERIES)
-        columns: dict[str, pa.Array] = {}
-        try:
-            found = split_labels(pa.concat_arrays([some_texts]).cast(pa.string()))
-        except (msgspec.DecodeError, RecursionError):
-            raise _invalid_labels() from None
-        for name in sorted(found):
-            context.check()
-            context.reserve(_CELL_BYTES * len(texts) * (len(columns) + 1))
-            columns[name] = _fill_in(found[name].rows, found[name].values, len(some_texts))
-        parts.append(Labels(len(some_texts), columns))
-    return label_sets.concat(parts)
-
-
-def _fill_in(rows: np.ndarray, values: pa.Array, count: int) -> pa.Array:
-    """Return ``count`` strings that have the values at some rows, and are empty elsewhere."""
-    if len(rows) == count:
-        return values
-    places: np.ndarray = np.full(count, len(rows), np.int32)
-    places[rows] = np.arange(len(rows))
-    return take_strings(pa.concat_arrays([values, pa.array([""], pa.string())]), places)
-
-
-def _invalid_labels() -> PromqlEvaluationError:
-    return PromqlEvaluationError("The labels of a series must be an object, or a text with its JSON")

@@ -32,10 +32,9 @@ from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.promql.evaluation import Evaluator, to_vector
-from cratepy.execution.promql.label_lists import reduce_to_listed
+from cratepy.execution.promql.input_rows import InputRows
 from cratepy.execution.promql.parts import Part, QueryTimes, list_parts, make_steps
 from cratepy.execution.promql.results import build_label_batches, build_result_batches, cast_batch
-from cratepy.execution.promql.sample_rows import InputRows
 from cratepy.execution.promql.samples import SelectedSeries
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.promql import exchange, series
@@ -43,6 +42,7 @@ from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import Mask
 from cratepy.functions.promql.durations import compute_duration
 from cratepy.functions.promql.labels import Labels
+from cratepy.functions.promql.listed_labels import reduce_to_listed
 from cratepy.functions.promql.matchers import matches_empty_string
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
 from cratepy.model.plan.expressions import Column, Expression
@@ -115,17 +115,18 @@ def _estimate_work(operator: SeriesEvaluation, inputs: Sequence[InputRows], time
     """Return about how many nanoseconds the runs of heads and directories will cost, before any of them is read.
 
     A query that is too large for the event loop then leaves it at once, and not when its result is nearly complete.
-    The estimate is rather too low than too high. Scanned rows do not count, because the matchers may still reject them.
+    The estimate is rather too low than too high. Other rows do not count, because the matchers may still reject them.
     """
     work_ns = 0
     for part, steps in list_parts(operator.expression, times.steps, times):
-        found = [known for rows in inputs if rows.given.selector == part.selector.number for known in rows.known_runs]
+        parts = [runs for rows in inputs if rows.given.selector == part.selector.number for runs in rows.parts]
+        found = [runs for runs in parts if runs.known is not None]
         # A series can have a run in each block and in the head, so only the largest of those counts.
-        series_count = max([len(known.series) for known in found], default=0)
+        series_count = max([len(runs.starts) for runs in found], default=0)
         # Each value of rate(a[5m]) is returned, but not each value below sum(rate(a[5m])).
         is_returned = part.top is operator.expression
         cell_ns = _CELL_NS + _RESULT_NS if is_returned else _CELL_NS
-        sample_count = sum([known.row_count for known in found])
+        sample_count = sum([runs.row_count for runs in found])
         work_ns += _PART_NS + _SAMPLE_NS * sample_count + cell_ns * series_count * steps.count
     return work_ns
 
@@ -139,8 +140,12 @@ def _list_label_sets(
     # This is so for /api/v1/label/__name__/values, unless it has a matcher such as job="api".
     needs_only_names = {operator.listed_label, *(matcher.name for matcher in selector.matchers)} == {NAME_LABEL}
     in_rows = SelectedSeries(selector, inputs, statement, context, needs_only_names=needs_only_names).labels
-    found = [reduce_to_listed(in_rows, operator), *(labels for rows in inputs for labels in rows.listed)]
-    return reduce_to_listed(label_sets.concat([labels for labels in found if labels.count] or found), operator)
+    found = [_reduce_to_listed(in_rows, operator), *(labels for rows in inputs for labels in rows.listed)]
+    return _reduce_to_listed(label_sets.concat([labels for labels in found if labels.count] or found), operator)
+
+
+def _reduce_to_listed(labels: Labels, operator: SeriesEvaluation) -> Labels:
+    return reduce_to_listed(labels, listed_label=operator.listed_label, lists_names=operator.lists_names)
 
 
 def run_second_stage(
@@ -152,7 +157,7 @@ def run_second_stage(
     supply = _ReceivedSamples(batches, operator.spreads, times, context)
     if operator.output == LABEL_SETS:
         labels = exchange.from_batches(supply.results.get(0, ()), 1).labels
-        return build_label_batches(reduce_to_listed(labels, operator), operator.columns, context)
+        return build_label_batches(_reduce_to_listed(labels, operator), operator.columns, context)
     return _evaluate(operator, Evaluator(times, supply, context), times, context)
 
 
@@ -218,7 +223,7 @@ class _ScannedSamples:
 
     def read_chunks(self, part: Part, steps: Steps) -> Iterator[tuple[Samples, None]]:
         inputs = [rows for rows in self._inputs if rows.given.selector == part.selector.number]
-        if any(rows.parts or rows.known_runs for rows in inputs):
+        if any(rows.has_rows for rows in inputs):
             selected = SelectedSeries(part.selector, inputs, self._statement, self._context)
             for samples in selected.read_chunks(steps.count):
                 yield samples, None
@@ -239,7 +244,7 @@ def _run_first_stage(
 ) -> Iterator[pa.RecordBatch]:
     """Yield what this node can compute of each part, and the samples for the steps that it cannot."""
     evaluator = Evaluator(times, _ScannedSamples((), statement, context), context)
-    found = {rows.given.selector for rows in inputs if rows.parts or rows.known_runs}
+    found = {rows.given.selector for rows in inputs if rows.has_rows}
     for part, steps in list_parts(operator.expression, times.steps, times):
         if part.selector.number not in found:
             continue

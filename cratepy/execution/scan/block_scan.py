@@ -63,7 +63,7 @@ class BlockScan:
         self._listed: dict[int, Sequence[BlockRows]] = {}
         #: The shards whose files are in a repository.
         self._cold_shards = _list_cold_shards(shards)
-        self._has_conditions = bool(request.program.conditions or request.matchers)
+        self._has_conditions = bool(request.program.conditions)
 
     @property
     def is_filtered(self) -> bool:
@@ -78,7 +78,7 @@ class BlockScan:
         """Ask the indexes that have not been asked yet, and return the rows that are left, in scan order."""
         blocks = self.list_blocks()
         if blocks and (not self.is_filtered or self.request.text_matches):
-            # A condition is decided for the scan only if it is in every block. The bits of matchers do not count.
+            # A condition is decided for the scan only if it is in every block.
             decided_in_blocks = find_decided(blocks) & self.program.all_conditions
             selection: Blocks = Selection(blocks, self.decided | decided_in_blocks)
             selection = self.notes.ask(self._indexes.of_scans, selection, enough=self.program.all_conditions)
@@ -194,7 +194,7 @@ class BlockScan:
         # Time slices would fetch whole columns, and the notes and the reducer belong to the real scan.
         settings = close_paths(self.context.settings, AccessPath.TIME_SLICES)
         context = replace(self.context, settings=settings, path_notes={}, is_profiled=False)
-        BlockScan(self.request.copy_conditions(context), [shard]).list_shard(0)
+        BlockScan(ScanRequest(self.program, context), [shard]).list_shard(0)
 
     def _expect_reads(self, blocks: Sequence[BlockRows]) -> None:
         """Say which cold blocks and columns are left to read, so that they are fetched together."""

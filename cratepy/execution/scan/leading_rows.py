@@ -41,12 +41,10 @@ from cratepy.execution.scan.cutoffs import (
     can_rank_blocks,
     has_bounds,
 )
-from cratepy.execution.scan.group_keys import ColumnValue
 from cratepy.execution.scan.indexes.comparisons import Comparisons, plan_comparisons
 from cratepy.execution.scan.indexes.term_tests import plan_term_tests
 from cratepy.execution.scan.indexes.text_index import find_match_conditions
 from cratepy.execution.scan.programs import ScanProgram
-from cratepy.execution.scan.series_groups import RowPerGroup, TimeOrder, keep_group_rows
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window, conjuncts
 from cratepy.model.plan.relations import Aggregation, Filter, Item, Limit, Sort, WindowCalculation
@@ -57,7 +55,9 @@ from cratepy.plan_analysis.time_buckets import as_time_bucket
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.chunks.dictionary_codes import Codes
-from cratepy.storage.read.series_selection import SegmentSeries
+from cratepy.storage.series.group_keys import ColumnValue
+from cratepy.storage.series.series_groups import RowPerGroup, TimeOrder, keep_group_rows
+from cratepy.storage.series.series_selection import SegmentSeries
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TypeKind
 from cratepy.types.fixed_width import from_numpy, view_numbers

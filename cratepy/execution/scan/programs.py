@@ -160,11 +160,6 @@ class FragmentProgram:
         return self.scans[id(self.relation if type(self.relation) is Scan else leaf)]
 
     @cached_property
-    def lone_scans(self) -> dict[int, ScanProgram]:
-        """The programs of the scans without the operators above them, as the selectors of PromQL read them."""
-        return {key: ScanProgram(scan.plan, scan.plan) for key, scan in self.scans.items()}
-
-    @cached_property
     def size(self) -> int:
         """Return the number of the fragment's operators, expressions and listed values."""
         lists = (part.value for part in self._parts if type(part) is Literal and type(part.value) is list)

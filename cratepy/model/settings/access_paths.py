@@ -75,7 +75,7 @@ class AccessPath(StrEnum):
     )
     PLAN_TEMPLATES = (
         "plan_templates", _BOTH,
-        "server.session.plan_templates, sql.parse.literal_slots, sql.plan.generic_plans",
+        "statements.session.plan_templates, sql.parse.literal_slots, sql.plan.generic_plans",
         "A query that differs from known ones only in the literals of its conditions, an INSERT of a few rows that "
         "differs only in their values, or a statement that differs only in its comments",
         "Each text is compiled.",
@@ -160,7 +160,7 @@ class AccessPath(StrEnum):
         "The engine tests every row of the blocks.",
     )
     SERIES_DIRECTORIES = (
-        "series_directories", _READS, "execution.scan.indexes.series_directories, storage.read.series_selection",
+        "series_directories", _READS, "execution.scan.indexes.series_directories, storage.series.series_selection",
         "Conditions on columns that are constant in a series, and PromQL's matchers, in sorted segments",
         "The later indexes or the engine test the rows of all series.",
     )
@@ -181,7 +181,7 @@ class AccessPath(StrEnum):
     )
     LEADING_ROWS = (
         "leading_rows", _READS,
-        "execution.scan.leading_rows, execution.scan.series_groups, execution.scan.late_materialization, "
+        "execution.scan.leading_rows, storage.series.series_groups, execution.scan.late_materialization, "
         "execution.scan.top_k, execution.distributed.partition_rounds",
         "The first rows in an order, overall or in each group: ORDER BY with LIMIT, also by `_score` or by time "
         "bucket, `min`, `max`, `min_by`, `max_by` and DISTINCT ON. Also any one row of each group of series, for "

@@ -17,8 +17,8 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.resources.caches import Cache, CacheName
-from cratepy.types import lazy_compute as pc
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
+from cratepy.types.string_arrays import take_string_views
 
 #: Indexes of blocks that wait to be built: each takes milliseconds.
 CACHE_ORDERS_MAX: Final = 2_048
@@ -143,14 +143,3 @@ def _take_lists(array: pa.Array, positions: np.ndarray) -> pa.Array:
     elements = take_rows(array.values, np.repeat(starts - taken[:-1], lengths) + np.arange(taken[-1]))
     is_null = array.is_null().take(positions) if array.null_count else None
     return pa.ListArray.from_arrays(pa.array(taken, pa.int32()), elements, array.type, mask=is_null)
-
-
-def take_string_views(array: pa.Array, live: np.ndarray) -> pa.Array:
-    """Return the rows ``live`` of a ``string_view`` array without copying the string data."""
-    validity, views, *data = array.buffers()
-    chosen = np.frombuffer(views, dtype="V16", count=len(array), offset=16 * array.offset).take(live)
-    if array.null_count:
-        validity = pc.take(array.is_valid(), pa.array(live)).buffers()[1]
-    else:
-        validity = None
-    return pa.Array.from_buffers(pa.string_view(), len(live), [validity, pa.py_buffer(chosen), *data])

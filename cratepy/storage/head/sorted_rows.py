@@ -94,12 +94,13 @@ class SortedRows:
     def held_bytes(self) -> int:
         return self.rows.nbytes + self.starts.nbytes + self.series.nbytes
 
-    def locate(self, numbers: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Return the first position and the number of rows of the series with these numbers, which may be 0."""
-        # With another type, NumPy would convert all series before it searches them.
-        wanted: np.ndarray = numbers.astype(np.int32, copy=False)
-        starts = self.starts[self.series.searchsorted(wanted)].astype(np.int64)
-        return starts, self.starts[self.series.searchsorted(wanted, side="right")] - starts
+    def find_starts(self, numbers: np.ndarray) -> np.ndarray:
+        """Return the position of the first row of each series, or of the next series if it has no rows here.
+
+        The numbers must be int32. With another type, NumPy would convert all series before it searches them.
+        """
+        starts: np.ndarray = self.starts[self.series.searchsorted(numbers)]
+        return starts
 
     def read_numbers(self, source: str, positions: np.ndarray) -> tuple[np.ndarray, np.ndarray | None] | None:
         """Return a point column of numbers, times or booleans at some positions, as stored, and a mask of the values

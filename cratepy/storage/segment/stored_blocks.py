@@ -16,7 +16,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import ShardFailed
-from cratepy.storage.chunks.column_cache import VIEW_BYTES, ColumnCache, take_rows, take_string_views
+from cratepy.storage.chunks.column_cache import VIEW_BYTES, ColumnCache, take_rows
 from cratepy.storage.chunks.decoding import chunk_reader, decode, decode_views, read_dictionary_array
 from cratepy.storage.chunks.dictionary_arrays import expand, is_dictionary
 from cratepy.storage.chunks.dictionary_codes import Codes, has_codes, read_codes
@@ -32,7 +32,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, stored_type
 from cratepy.types.data_types import DataType
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, to_numpy
-from cratepy.types.string_arrays import take_strings
+from cratepy.types.string_arrays import take_string_views, take_strings
 from cratepy.types.utf8 import escape_invalid_utf8, holds_text, is_utf8
 
 #: If fewer than one row in this many is selected, strings are copied, because building views would read all of them.

@@ -8,7 +8,8 @@ import re
 
 import pytest
 
-from cratepy.execution.promql import samples, series_reader
+from cratepy.execution.promql import samples
+from cratepy.storage.series import head_runs
 from tests import effort
 from tests.execution.scan.test_series_filters import connect
 from tests.named_limits import limits
@@ -120,8 +121,8 @@ def test_lists_have_the_series_with_a_live_row_in_their_period(tmp_path, table, 
 def test_selectors_read_from_a_head_what_a_plain_scan_reads(tmp_path, monkeypatch, table, seed):
     chance, (definition, rows, deleted, texts) = random.Random(seed), _TABLES[table]
     monkeypatch.setattr(limits, "HEAD_RANGE_ROWS_MAX", 400)
-    heads, make_samples = [], series_reader.HeadSamples
-    monkeypatch.setattr(series_reader, "HeadSamples", lambda *given: heads.append(1) or make_samples(*given))
+    heads, make_samples = [], head_runs.HeadSamples
+    monkeypatch.setattr(head_runs, "HeadSamples", lambda *given: heads.append(1) or make_samples(*given))
 
     async def compare(run):
         await run(f"REFRESH TABLE {table}")
@@ -160,7 +161,7 @@ def test_ten_times_the_series_give_a_list_or_a_selector_no_more_rows(tmp_path, m
     (definition, rows, _, _), counts, select = _TABLES[table], [], samples.SelectedSeries.__init__
 
     def count_rows(self, selector, inputs, *args, **kwargs):
-        counts.append(sum(count for one in inputs for _, _, count in one.parts))
+        counts.append(sum(one.row_count for one in inputs))
         select(self, selector, inputs, *args, **kwargs)
 
     async def script(node):

@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 
-from cratepy.execution.promql.selector_scans import _make_value_test
+from cratepy.execution.promql.selectors import _make_value_test
 from cratepy.model.plan.promql import LabelMatcher
 
 _VALUES = ["".join(letters) for length in range(1, 4) for letters in product("abc", repeat=length)]

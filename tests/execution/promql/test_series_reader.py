@@ -18,10 +18,11 @@ import pytest
 
 from cratepy.errors import MissingPrivilege
 from cratepy.execution.multi_step import collect_rows
-from cratepy.execution.promql import samples, series_labels, series_reader
+from cratepy.execution.promql import series_labels
 from cratepy.resources.caches import COUNTERS, CacheName
 from cratepy.statements.session.session import Session
 from cratepy.storage.head.series_head import SeriesHead
+from cratepy.storage.series import head_runs, reader
 from tests import effort
 from tests.named_limits import limits
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
@@ -143,13 +144,14 @@ class _Table:
 def test_repeated_selectors_follow_every_change(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PROMQL_CHUNK_VALUES", (500_000, 40)[seed % 2])
     read_rows: Counter[str] = Counter()
-    describe_runs = series_reader._describe_runs
+    select_series = reader.SeriesReader.select_series
 
-    def count_rows(rows: Any, *arguments: Any) -> Any:
-        read_rows[type(rows).__name__] += 1
-        return describe_runs(rows, *arguments)
+    def count_rows(self: reader.SeriesReader) -> Any:
+        found = select_series(self)
+        read_rows.update(type(runs.rows).__name__ for runs in found if runs.known is not None)
+        return found
 
-    monkeypatch.setattr(series_reader, "_describe_runs", count_rows)
+    monkeypatch.setattr(reader.SeriesReader, "select_series", count_rows)
 
     async def script(node: LocalNode) -> None:
         table = _Table(node, random.Random(seed))
@@ -176,14 +178,14 @@ def test_a_repeated_query_scans_no_block_reads_no_label_and_keeps_no_head(
         monkeypatch.setattr(module, name, lambda *arguments: (calls.update([name]), function(*arguments))[1])
 
     watch(series_labels, "number_series")
-    watch(samples, "find_runs")
-    find_series = series_reader.find_series
+    watch(reader, "find_runs")
+    find_series = head_runs.find_series
 
     def remember_head(head: SeriesHead, *arguments: Any) -> Any:
         held_times.append(weakref.ref(head.times))
         return find_series(head, *arguments)
 
-    monkeypatch.setattr(series_reader, "find_series", remember_head)
+    monkeypatch.setattr(head_runs, "find_series", remember_head)
 
     async def script(node: LocalNode) -> None:
         table = _Table(node, random.Random(1))

@@ -42,13 +42,14 @@ class Mutant:
         return compile(source.replace(self.original, self.faulty), str(self.path), "exec")
 
 
-_SELECTION: Final = "storage/read/series_selection.py"
+_SELECTION: Final = "storage/series/series_selection.py"
 _FILTERS: Final = "storage/segment/block_filters.py"
 _WORDS: Final = "storage/segment/word_filters.py"
 _TERM_SEARCH: Final = "storage/read/term_search.py"
 _COLUMN_INDEX: Final = "storage/read/column_index.py"
 _DIRECTORIES: Final = "execution/scan/indexes/series_directories.py"
 _DICTIONARIES: Final = "execution/scan/indexes/dictionary_filters.py"
+_PLAIN_ROWS: Final = "storage/series/plain_rows.py"
 _RANGE_TESTS: Final = "execution/scan/indexes/range_tests.py"
 
 _SELECTION_TESTS: Final = "tests/storage/read/test_series_selection.py"
@@ -107,9 +108,9 @@ MUTANTS: Final = (
            "if exact is None or exact.range.values:", "if exact is None:", _INDEX_TESTS),
     Mutant("a reducer gets segments with undecided conditions", _DIRECTORIES,
            "series) == all_conditions", "series) <= all_conditions", _INDEX_TESTS),
-    Mutant("the options of a dictionary's condition all have to hold", _DICTIONARIES,
+    Mutant("the options of a dictionary's condition all have to hold", _PLAIN_ROWS,
            "reduce(np.logical_or, option_masks)", "reduce(np.logical_and, option_masks)", _INDEX_TESTS),
-    Mutant("an interval of codes has one code too many", _DICTIONARIES,
+    Mutant("an interval of codes has one code too many", _PLAIN_ROWS,
            "<= len(interval) - 1", "<= len(interval)", _INDEX_TESTS),
     Mutant("NULL passes a condition on a dictionary", _DICTIONARIES,
            "truths.fill_null(False)", "truths.fill_null(True)", _INDEX_TESTS),
@@ -129,7 +130,7 @@ MUTANTS: Final = (
            "if block.selection is not None:", "if False:", _INDEX_TESTS),
     Mutant("a number is looked up as a string of an object", "execution/scan/member_ranges.py",
            " and not _MAY_BE_NO_STRING(value)", "", _MEMBER_TESTS),
-    Mutant("a pattern's prefix includes an optional character", "execution/promql/selector_scans.py",
+    Mutant("a pattern's prefix includes an optional character", "execution/promql/selectors.py",
            r"(?![*?{(\\])", r"(?![*{(\\])", _SELECTOR_TESTS),
 )
 # fmt: on

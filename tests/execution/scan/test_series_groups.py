@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from cratepy.execution.promql import samples
-from cratepy.execution.scan.group_keys import NO_GROUP, combine_codes
+from cratepy.storage.series.group_keys import NO_GROUP, combine_codes
 from tests.simulation.nodes.scripts import LocalNode, fetch, run_local_script
 
 

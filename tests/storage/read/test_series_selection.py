@@ -10,7 +10,7 @@ from typing import Final
 import pytest
 
 from cratepy.storage.operations import ColumnRange
-from cratepy.storage.read.series_selection import SegmentSeries
+from cratepy.storage.series.series_selection import SegmentSeries
 from cratepy.storage.shard import Shard
 from tests.named_limits import limits
 from tests.storage.segment.test_series_directory import merge

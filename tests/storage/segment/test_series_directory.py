@@ -13,11 +13,11 @@ import pyarrow as pa
 import pytest
 
 from cratepy.storage.operations import WriteBatch
-from cratepy.storage.read import series_selection
-from cratepy.storage.read.series_selection import SegmentSeries
 from cratepy.storage.segment.label_sets import list_label_names, split_labels
 from cratepy.storage.segment.segment import DIRECTORY, Segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.storage.series import series_selection
+from cratepy.storage.series.series_selection import SegmentSeries
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMPTZ, Field, object_of
 from tests import effort

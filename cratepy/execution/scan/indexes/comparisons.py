@@ -9,13 +9,12 @@ If many rows pass, the engine filters faster because it uses all threads, and th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from enum import IntEnum, auto
 from operator import itemgetter
 from typing import Any, Final
 
 import msgspec
-import numpy as np
 from msgspec.structs import replace
 
 from cratepy import limits
@@ -166,28 +165,7 @@ def compare_values(request: ScanRequest, given: Blocks) -> Blocks | Declined | N
     kept = comparisons.select_if_few_pass(given.parts, request.find_limit(decided))
     if kept is not None:
         return Selection(kept, decided)
-    if request.account_for_block is not None and request.is_filter_decided(decided):
-        # PromQL reads its series on this thread in any case, so it gains nothing from the engine's threads.
-        return Selection(_select_many(comparisons, given.parts, request.account_for_block), decided)
     return _TOO_MANY_ROWS
-
-
-def _select_many(
-    comparisons: Comparisons, blocks: Sequence[BlockRows], account_for_block: Callable[[int], None]
-) -> list[BlockRows]:
-    """Return the rows that pass, however many they are, in as little memory as their positions can take."""
-    kept = []
-    for rows in blocks:
-        selected = comparisons.select(rows)
-        position_bytes = 0
-        if selected.positions is None or selected.row_count == rows.row_count:
-            kept.append(rows)
-        elif selected.row_count:
-            positions: np.ndarray = selected.positions.astype(np.uint16)
-            position_bytes = positions.nbytes
-            kept.append(rows.with_positions(positions))
-        account_for_block(position_bytes)
-    return kept
 
 
 def plan_comparisons(request: ScanRequest, blocks: Sequence[BlockRows]) -> Comparisons | None:

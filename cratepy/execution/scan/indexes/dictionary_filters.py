@@ -12,9 +12,8 @@ codes, and no string of a row is decoded. A scan does this at two moments:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
-from functools import partial, reduce
-from itertools import islice
+from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -35,30 +34,26 @@ from cratepy.execution.scan.indexes.range_tests import (
 )
 from cratepy.execution.scan.indexes.series_conditions import list_series_conditions
 from cratepy.execution.scan.pre_execution import PreExecution, only_column
-from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.plan.expressions import Call, Column, Expression, InList, Literal
 from cratepy.model.plan.walk import conjunction, has_columns, subexpressions
 from cratepy.model.settings.access_paths import Declined, pays
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
-from cratepy.storage.read.series_selection import SeriesCondition, ValueTest
 from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.series.plain_rows import mask_codes, mask_condition
+from cratepy.storage.series.selectors import SeriesCondition
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import TEXT, DataType, TypeKind
+from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.fixed_width import unpack_booleans
 
 #: The share of the rows that pass is judged from about this many blocks.
 _SAMPLE_BLOCKS: Final = 3
-#: The most intervals of passing codes that are tested by comparison, which is twenty times as fast as a table lookup.
-_INTERVALS_MAX: Final = 8
 #: The least condition cost for which filtering here pays. If the columns fit in the cache, the engine evaluates simpler
 #: conditions faster, because it uses all threads.
 _COST_MIN: Final = 5
 _COMPARISON_COSTS: Final = {TypeKind.TEXT: 3, TypeKind.REAL: 2, TypeKind.DOUBLE: 2}
 _COMPARISONS: Final = frozenset(f"op_{symbol}" for symbol in ("=", "<>", "<", "<=", ">", ">="))
 _CONNECTIVES: Final = frozenset({"op_and", "op_or", "op_not", "op_isnull"})
-#: The memory of a cache entry beyond its data.
-_ENTRY_BYTES: Final = 512
 
 #: Maps a block's index to a mask of its rows that pass, or to None if all pass.
 RowTest = Callable[[int], np.ndarray | None]
@@ -71,8 +66,6 @@ class _OrderedConditions(msgspec.Struct, frozen=True):
     ordered: Sequence[SeriesCondition]
     #: The mask of those on keys.
     on_keys: int
-    #: The mask of those that read only what the caller knows to be constant in a series.
-    on_series: int
 
 
 class _ColumnConditions(msgspec.Struct):
@@ -94,7 +87,7 @@ def choose_conditions(request: ScanRequest, given: Segments) -> Segments | None:
     decided_elsewhere = 0
     for rows in given.parts:
         decided_elsewhere |= rows.decided
-    if not decided_elsewhere and not request.series_sources:
+    if not decided_elsewhere:
         return None
     if all([rows.live.segment.has_directory for rows in given.parts]):  # noqa: C419 - it is faster
         return None
@@ -102,7 +95,7 @@ def choose_conditions(request: ScanRequest, given: Segments) -> Segments | None:
     pending = 0
     key_sources = set()
     for condition in conditions.ordered:
-        if condition.bits & (decided_elsewhere | conditions.on_series):
+        if condition.bits & decided_elsewhere:
             pending |= condition.bits
             if condition.bits & conditions.on_keys:
                 key_sources.update([test.source for test in condition.tests])
@@ -134,33 +127,19 @@ def decide_pending_conditions(request: ScanRequest, given: Blocks) -> Blocks | N
 def _order_conditions(request: ScanRequest, layout: Layout) -> _OrderedConditions:
     """Sort the scan's conditions for the blocks without a directory. All shards of a table have the same keys."""
     on_columns, on_keys = list[SeriesCondition](), list[SeriesCondition]()
-    key_conditions = series_conditions = 0
+    key_conditions = 0
     for condition in list_series_conditions(request):
-        if not condition.options:
-            continue  # It has tests only for a directory.
         if _reads_key(condition, layout):
             on_keys.append(condition)
             key_conditions |= condition.bits
         else:
             on_columns.append(condition)
-        if request.series_sources and _names_series(request, condition, layout):
-            series_conditions |= condition.bits
-    return _OrderedConditions([*on_columns, *on_keys], key_conditions, series_conditions)
-
-
-def _names_series(request: ScanRequest, condition: SeriesCondition, layout: Layout) -> bool:
-    """Return True if a condition reads only columns that the caller knows to be constant in a series, or their keys."""
-    for test in condition.tests:
-        subcolumn = layout.subcolumns.get(test.source)
-        column = test.source if subcolumn is None else subcolumn.base
-        if column not in request.series_sources:
-            return False
-    return True
+    return _OrderedConditions([*on_columns, *on_keys], key_conditions)
 
 
 def _reads_key(condition: SeriesCondition, layout: Layout) -> bool:
     """Return True if a condition reads a key of an object."""
-    return any(test.label or test.source in layout.subcolumns for test in condition.tests)
+    return any(test.source in layout.subcolumns for test in condition.tests)
 
 
 def _test_block(request: ScanRequest, rows: BlockRows, conditions: Sequence[SeriesCondition]) -> BlockRows:
@@ -175,7 +154,7 @@ def _test_block(request: ScanRequest, rows: BlockRows, conditions: Sequence[Seri
             positions = _find_listed_values(request, block, positions, exact.range)
         else:
             # `host LIKE 'db%'` is evaluated. If that fails, the condition stays in the filter.
-            mask = _mask_condition(block, positions, condition)
+            mask = mask_condition(block, positions, condition)
             if mask is None:
                 continue
             positions = mask.nonzero()[0].astype(np.uint16) if positions is None else positions[mask]
@@ -199,48 +178,6 @@ def _find_listed_values(
             kept: np.ndarray = positions[unpack_booleans(is_listed)]
             return kept
     return narrow_positions(block, positions, wanted, request.context)
-
-
-def _mask_condition(block: LiveBlock, positions: np.ndarray | None, condition: SeriesCondition) -> np.ndarray | None:
-    """Return a mask of the rows at ``positions`` (all if None) that satisfy a condition, or None if that is unknown."""
-    option_masks = []
-    for tests in condition.options:
-        test_masks = []
-        for test in tests:
-            mask = _mask_test(block, positions, test)
-            if mask is None:
-                return None
-            test_masks.append(mask)
-        option_masks.append(reduce(np.logical_and, test_masks))
-    passes: np.ndarray = reduce(np.logical_or, option_masks)
-    return passes
-
-
-def _mask_test(block: LiveBlock, positions: np.ndarray | None, test: ValueTest) -> np.ndarray | None:
-    """Return a mask of the rows at ``positions`` (all if None) that pass a test, or None if that is unknown."""
-    source = test.source
-    if test.label is not None:
-        source = subcolumn_path(test.source, test.label)
-        if block.layout.types.get(source) != TEXT:
-            return None  # A matcher tests a label's text, and this key holds numbers or is not declared.
-    if positions is not None and block.should_extract(source, positions):
-        # A few objects are left, and the key is taken from only those.
-        return test.evaluate(block.extract(source, positions))
-    codes = block.codes(source)
-    if codes is None or codes.dictionary is None:
-        # The column has no dictionary, so each row counts as a value.
-        return test.evaluate(block.column(source, positions))
-
-    values = codes.dictionary
-    if test.name is None:
-        passes = test.evaluate(values)
-    else:
-        passes = block.compute_cached(source, test.name, lambda: (test.evaluate(values), len(values) + _ENTRY_BYTES))
-    if passes is None:
-        return None
-    row_codes = codes.numbers if positions is None else codes.numbers[positions]
-    mask = _mask_codes(passes, row_codes)
-    return np.ones(len(row_codes), bool) if mask is None else mask
 
 
 # --- when many rows are left -----------------------------------------------------------------------------------------
@@ -311,7 +248,7 @@ def mask_by_codes(dictionary: ScanDictionary, passes: np.ndarray, block_index: i
 
     ``passes`` has a flag for each value of the scan's dictionary.
     """
-    return _mask_codes(dictionary.remap(passes, block_index), dictionary.codes[block_index].numbers)
+    return mask_codes(dictionary.remap(passes, block_index), dictionary.codes[block_index].numbers)
 
 
 def _mask_bounds(blocks: Sequence[BlockRows], bounds: ColumnRange, block_index: int) -> np.ndarray | None:
@@ -356,34 +293,3 @@ def _estimate_cost(condition: Expression) -> int:
             # IN, LIKE and any other function are worth a dictionary by themselves.
             cost += _COST_MIN
     return cost
-
-
-# --- from values to rows ---------------------------------------------------------------------------------------------
-
-
-def _mask_codes(passes: np.ndarray, row_codes: np.ndarray) -> np.ndarray | None:
-    """Return a mask of the rows whose code passes, or None if every code does. ``passes`` has a flag for each code."""
-    intervals = list(islice(_find_true_intervals(passes.tobytes()), _INTERVALS_MAX + 1))
-    if intervals == [range(len(passes))]:
-        return None
-    if len(intervals) > _INTERVALS_MAX:
-        return passes.take(row_codes)
-    mask = None
-    for interval in intervals:
-        if len(interval) == 1:
-            is_inside = row_codes == interval.start
-        else:
-            # Codes are unsigned. One below the start wraps around to a large number, so this tests both ends.
-            is_inside = row_codes - row_codes.dtype.type(interval.start) <= len(interval) - 1
-        mask = is_inside if mask is None else np.logical_or(mask, is_inside, out=mask)
-    return np.zeros(len(row_codes), bool) if mask is None else mask
-
-
-def _find_true_intervals(flags: bytes) -> Iterator[range]:
-    """Yield the indexes of each run of true flags. For 0, 1, 1, 0, 1, these are ``range(1, 3)`` and ``range(4, 5)``."""
-    flags += b"\0"
-    start = flags.find(1)
-    while start >= 0:
-        end = flags.find(0, start)
-        yield range(start, end)
-        start = flags.find(1, end)

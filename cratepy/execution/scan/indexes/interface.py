@@ -27,14 +27,13 @@ from cratepy.execution.scan.pre_execution import PreExecution
 from cratepy.execution.scan.programs import ScanProgram
 from cratepy.execution.scan.pruning import FilterBounds
 from cratepy.functions.evaluate import limit_end
-from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Limit
 from cratepy.model.settings.access_paths import AccessPath, Declined
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.operations import ColumnRange
-from cratepy.storage.read.series_selection import FindOptions, SegmentSeries, SeriesCondition, ValueTest
 from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.series.series_selection import SegmentSeries
 
 if TYPE_CHECKING:
     from cratepy.storage.text.matches import Matches
@@ -46,8 +45,6 @@ _NO_POSITIONS: Final[Mapping[int, np.ndarray | None]] = {}
 #: Drops rows that the statement does not need, such as all but one of each series for DISTINCT. It gets the segments
 #: of one shard in which the directory of series has decided every condition.
 Reducer = Callable[[Sequence[SegmentSeries]], None]
-#: A condition of a PromQL selector: the test of one label, or a function that finds the tests for each directory.
-Matcher = ValueTest | FindOptions
 
 
 class ScanRequest:
@@ -55,82 +52,28 @@ class ScanRequest:
 
     __slots__ = (
         "_remembered",
-        "account_for_block",
         "bounds",
         "context",
-        "matchers",
         "program",
         "reducer",
         "searched_source",
-        "series_sources",
         "text_matches",
     )
 
     def __init__(
-        self,
-        program: ScanProgram,
-        context: StatementContext,
-        *,
-        bounds: FilterBounds | None = None,
-        matchers: Sequence[Matcher] = (),
-        series_sources: frozenset[str] = frozenset(),
-        reducer: Reducer | None = None,
-        text_matches: Sequence[Matches] = (),
-        account_for_block: Callable[[int], None] | None = None,
+        self, program: ScanProgram, context: StatementContext, *, text_matches: Sequence[Matches] = ()
     ) -> None:
         #: The scan's plan. Bit ``1 << i`` of a mask stands for ``program.conditions[i]``.
         self.program = program
         self.context = context
-        #: The ranges of values that the filter allows, with the parameters of this execution. A caller that has
-        #: computed them already passes them.
-        self.bounds = bounds or FilterBounds(program, context)
-        #: Conditions beyond the filter, whose bits follow those of the filter. The caller tests those that stay
-        #: undecided, so an index may ignore them.
-        self.matchers = self._number_matchers(matchers) if matchers else ()
-        #: The columns that the caller knows to be constant in a series, such as a metric's name and its labels.
-        self.series_sources = series_sources
-        self.reducer = reducer
+        #: The ranges of values that the filter allows, with the parameters of this execution.
+        self.bounds = FilterBounds(program, context)
+        self.reducer: Reducer | None = None
         #: For each shard, the result of the scan's full-text search. It is empty if there is no search.
         self.text_matches = text_matches
-        #: A caller that cannot leave conditions to the engine sets this. Comparisons are then applied however many
-        #: rows pass. It is called after each such block with the bytes of the kept positions, and may raise an error.
-        self.account_for_block = account_for_block
         #: The column of which the statement needs only one end, as in ``GROUP BY minute ORDER BY minute LIMIT 5``.
         self.searched_source: str | None = None
         self._remembered: dict[Callable[..., Any], Any] = {}
-
-    def _number_matchers(self, matchers: Sequence[Matcher]) -> list[SeriesCondition]:
-        """Give each matcher the next free bit, and leave out those that the filter implies."""
-        conditions: list[SeriesCondition] = []
-        for matcher in matchers:
-            bit = 1 << (len(self.program.conditions) + len(conditions))
-            if not isinstance(matcher, ValueTest):
-                conditions.append(SeriesCondition(bit, options=(), find_options=matcher))
-            elif not self._is_implied(matcher):
-                conditions.append(SeriesCondition(bit, options=((matcher,),)))
-        return conditions
-
-    def _is_implied(self, test: ValueTest) -> bool:
-        """Return True if the filter lists values for the test's column, and all of them pass the test.
-
-        The planner turns ``{pod="a"}`` into ``labels['pod'] = 'a'``, so the matcher itself adds nothing.
-        """
-        source = test.source if test.label is None else subcolumn_path(test.source, test.label)
-        exact = self.bounds.exact.get(source)
-        if exact is None or not exact.range.values or test.values is None:
-            return False
-        return exact.range.values <= test.values
-
-    @property
-    def matcher_conditions(self) -> int:
-        """The mask of all matchers."""
-        return ((1 << len(self.matchers)) - 1) << len(self.program.conditions)
-
-    def copy_conditions(self, context: StatementContext) -> ScanRequest:
-        """Return a request with the same conditions and no reducer, which another thread may use."""
-        copy = ScanRequest(self.program, context, series_sources=self.series_sources)
-        copy.matchers = self.matchers
-        return copy
 
     def is_filter_decided(self, decided: int) -> bool:
         """Return True if a mask has all conditions of the filter."""

@@ -28,9 +28,10 @@ from cratepy.execution.scan.programs import ScanProgram
 from cratepy.model.plan.expressions import Expression, operands
 from cratepy.model.plan.relations import ScanColumn
 from cratepy.model.plan.walk import column_ids, conjunction
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.resources.work_budget import leave_event_loop, spend_work
-from cratepy.storage.read.series_selection import SeriesCondition, ValueTest
 from cratepy.storage.rows.cells import cast_stored_column
+from cratepy.storage.series.selectors import Options, SeriesCondition, ValueTest
 from cratepy.types.arrow import arrow_type, is_text, stored_type
 
 #: Rough times in nanoseconds for evaluating a condition, and for each of its values.
@@ -57,7 +58,7 @@ class _SplitCondition(msgspec.Struct, frozen=True):
 
 
 def list_series_conditions(request: ScanRequest, *, time_source: str | None = None) -> Sequence[SeriesCondition]:
-    """Return the conditions of the filter that consist of tests of single columns, followed by the matchers.
+    """Return the conditions of the filter that consist of tests of single columns.
 
     A caller that knows the column of time names it. It varies within a series, so building its tests would be wasted.
     """
@@ -80,7 +81,24 @@ def _build_conditions(request: ScanRequest, time_source: str | None) -> Sequence
             if not bit & listed and split.options[0][0].column.source != time_source:
                 options = [[_make_test(request, split, part, execution) for part in parts] for parts in split.options]
                 conditions.append(SeriesCondition(bit, options))
-    return [*conditions, *request.matchers]
+    return conditions
+
+
+def list_row_filters(request: ScanRequest, indexes: Sequence[int]) -> list[Options] | None:
+    """Return the conditions with these indexes as tests for directories and blocks, or None if one is not."""
+    splits = request.program.analyze(_split_row_conditions)
+    if request.context.calls_user_functions or not splits.keys() >= set(indexes):
+        return None
+    execution = Execution(request.context)
+    listed = {exact.conditions: exact.range.values for exact in request.bounds.exact.values()}
+    filters: list[Options] = []
+    for index in indexes:
+        split = splits[index]
+        options = [[_make_test(request, split, part, execution) for part in parts] for parts in split.options]
+        if (values := listed.get(1 << index)) and len(options) == len(options[0]) == 1:
+            options = [[msgspec.structs.replace(options[0][0], values=values)]]
+        filters.append(options)
+    return filters
 
 
 def _make_test(request: ScanRequest, split: _SplitCondition, part: _ColumnCondition, execution: Execution) -> ValueTest:
@@ -96,8 +114,17 @@ def _make_test(request: ScanRequest, split: _SplitCondition, part: _ColumnCondit
 
 
 def _split_conditions(program: ScanProgram) -> list[_SplitCondition]:
-    """Return the conditions of the filter that are an OR of ANDs of conditions on single columns."""
-    columns = {column.id: column for column in program.plan.columns if _may_name_series(column)}
+    return _split_filter(program, {column.id: column for column in program.plan.columns if _may_name_series(column)})
+
+
+def _split_row_conditions(program: ScanProgram) -> dict[int, _SplitCondition]:
+    columns = {column.id: column for column in program.plan.columns if not column.source.startswith("_")}
+    splits = _split_filter(program, columns)
+    return {split.index: split for split in splits if not is_volatile(program.conditions[split.index])}
+
+
+def _split_filter(program: ScanProgram, columns: Mapping[int, ScanColumn]) -> list[_SplitCondition]:
+    """Return the conditions of the filter that are an OR of ANDs of conditions on single ones of these columns."""
     found = []
     for index, condition in enumerate(program.conditions):
         # `host = 'a' OR host LIKE 'b%'` reads one column, so it stays one test.

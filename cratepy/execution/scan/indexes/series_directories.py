@@ -1,8 +1,8 @@
 """Decides conditions on columns that are constant in a series, by the directories of series of sorted segments.
 
 ``host LIKE 'db%'`` is evaluated once for each host of a segment. The directory then says where the rows of the series
-that pass are (:mod:`cratepy.storage.read.series_selection`). It also knows the first and the last time of those rows in
-each block, so it skips blocks by time, and decides a range of time that covers all rows that it keeps.
+that pass are (:mod:`cratepy.storage.series.series_selection`). It also knows the first and the last time of those rows
+in each block, so it skips blocks by time, and decides a range of time that covers all rows that it keeps.
 
 A segment without a directory, such as the write buffer, is left as it is.
 """
@@ -19,9 +19,9 @@ from cratepy.execution.scan.programs import ScanProgram
 from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import Declined, pays
 from cratepy.storage.operations import ColumnRange
-from cratepy.storage.read.series_selection import SegmentSeries
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.series_directory import SeriesDirectory
+from cratepy.storage.series.series_selection import SegmentSeries
 
 _TOO_MANY_SERIES: Final = Declined("too many series pass the conditions")
 
@@ -41,7 +41,7 @@ def _choose_in_directories(request: ScanRequest, given: Segments) -> Segments | 
     selected = _select_series(request, given.parts)
     if request.reducer is not None:
         # A reducer may drop a row in favour of another only if it knows that the other one passes.
-        all_conditions = request.program.all_conditions | request.matcher_conditions
+        all_conditions = request.program.all_conditions
         request.reducer(
             [
                 series
@@ -66,7 +66,7 @@ def _choose_in_directories(request: ScanRequest, given: Segments) -> Segments | 
 
 def _may_help(request: ScanRequest, directory: SeriesDirectory, layout: Layout) -> bool:
     """Return True if a directory may know a column of the conditions."""
-    if request.matchers or request.reducer or request.series_sources:
+    if request.reducer:
         return True
     for source in request.program.analyze(_list_filtered_sources):  # noqa: SIM110 - it is faster
         if directory.is_constant(source, layout):
@@ -96,8 +96,6 @@ def _select_series(request: ScanRequest, segments: Sequence[SegmentRows]) -> dic
 
 def _is_selective(request: ScanRequest, series: SegmentSeries) -> bool:
     """Return True if listing the rows of the selected series is better than leaving the filter to the engine."""
-    if request.series_sources:
-        return True  # The caller reads series, and has no engine to leave them to.
     share = 1 if series.series is None else len(series.series) / series.directory.series_count
     expected_rows = share * series.live.segment.rows
     is_few = share <= limits.ROW_SELECTION_SHARE_MAX or expected_rows <= limits.SMALL_FRAGMENT_ROWS_MAX

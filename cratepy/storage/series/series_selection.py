@@ -24,7 +24,6 @@ from typing import Any, Final
 
 import msgspec
 import numpy as np
-import pyarrow as pa
 from pyroaring import BitMap
 
 from cratepy import limits
@@ -34,12 +33,12 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.series_directory import (
     NO_NUMBERS,
-    ColumnEntry,
     DirectoryColumn,
     SeriesDirectory,
     Stretches,
     expand_ranges,
 )
+from cratepy.storage.series.selectors import Options, SeriesCondition, ValueTest
 
 #: The remaining series are tested by their codes, if several posting lists hold more than one series in this many.
 _CODED_SHARE: Final = 8
@@ -61,48 +60,8 @@ _STRETCH_BYTES: Final = 16
 _POSITIONS: Final[np.ndarray] = np.arange(2**16)
 _POSITIONS.setflags(write=False)
 
-#: Returns a mask of the values that pass, or None if it cannot tell. They are as stored or as executed, or NULL.
-Evaluate = Callable[[pa.Array], np.ndarray | None]
 #: The ascending stored positions of some rows of a block, a function that lists them, or None for all its rows.
 _LazyPositions = np.ndarray | Callable[[], np.ndarray] | None
-
-
-class ValueTest(msgspec.Struct, frozen=True, kw_only=True):
-    """A condition on one column or sub-column."""
-
-    source: str
-    evaluate: Evaluate
-    #: If set, ``source`` is an object column, and the text of this label is tested.
-    label: str | None = None
-    #: If set, exactly these values pass, and NULL does not.
-    values: frozenset[Any] | None = None
-    #: No value outside these inclusive bounds passes.
-    minimum: Any = None
-    maximum: Any = None
-    #: If set, tests with this name always give the same results, so those are cached.
-    name: Hashable = None
-
-
-#: An OR of ANDs: ``a OR (b AND c)`` is ``[[a], [b, c]]``.
-Options = Sequence[Sequence[ValueTest]]
-#: Returns the labels that the series of a directory or a head have in an object column, or None if they are unknown.
-ListLabels = Callable[[str], Mapping[str, ColumnEntry] | None]
-#: Returns the options of a condition for series with those labels, or None if they cannot decide it.
-FindOptions = Callable[[ListLabels, Layout], Options | None]
-
-
-class SeriesCondition(msgspec.Struct, frozen=True):
-    """Holds if all tests of one of the ``options`` do. ``bits`` are the caller's name for it in a mask."""
-
-    bits: int
-    options: Options
-    #: If set, the condition has no options of its own, because they depend on the keys that a directory has.
-    find_options: FindOptions | None = None
-
-    @property
-    def tests(self) -> list[ValueTest]:
-        """The tests of all options."""
-        return [test for tests in self.options for test in tests]
 
 
 class LocatedRows(msgspec.Struct, frozen=True):
@@ -204,9 +163,6 @@ class SegmentSeries:
         usable = []
         cache_names = []
         for condition in conditions:
-            if condition.find_options is not None:
-                options = condition.find_options(self.directory.list_labels, self.layout)
-                condition = SeriesCondition(condition.bits, options or ())
             tests = condition.tests
             if tests and all(map(self._has_column, tests)):
                 usable.append(condition)

@@ -1,4 +1,4 @@
-"""Says which series of a segment belong to one group, for :mod:`cratepy.execution.scan.series_groups`.
+"""Says which series of a segment belong to one group, for :mod:`cratepy.storage.series.series_groups`.
 
 A *group key* has one part or several. For ``SELECT DISTINCT metric, labels['pod']`` they are two columns::
 
@@ -22,8 +22,8 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.resources.work_budget import spend_bytes
-from cratepy.storage.read.series_selection import SegmentSeries
 from cratepy.storage.segment.series_directory import DirectoryColumn, Stretches
+from cratepy.storage.series.series_selection import SegmentSeries
 from cratepy.types import lazy_compute as pc
 
 #: The code and the group of a stretch whose rows are all needed, because none of them can stand for the others.

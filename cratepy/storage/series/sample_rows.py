@@ -1,30 +1,20 @@
-"""Reads the columns of rows that are samples, from a block of a shard or from a batch, and finds their series.
-
-Only the keys of the series are read for every row. A name and labels are computed from one row of each series.
-For example, rows with the keys ``7 7 7 9 9`` are two *runs*, and only the labels of rows 0 and 3 are read.
-"""
+"""Reads the columns of rows that are samples, only when they are needed, and only at the positions that are."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from collections.abc import Callable, Hashable, Mapping
+from typing import Any, Protocol
 
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.promql.arrays import expand_runs, to_offsets
-from cratepy.functions.promql.labels import Labels
-from cratepy.model.plan.expressions import Column, Expression
-from cratepy.model.plan.relations import SeriesInput
+from cratepy.model.plan.expressions import Column
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import BIGINT, DataType
+from cratepy.types.data_types import BIGINT
 from cratepy.types.fixed_width import is_fixed_width, to_numpy
-
-#: Rows whose series changes more often than once in this many are sorted by series.
-_RUN_ROWS_MIN: Final = 8
 
 #: Positions of rows, or None for all rows.
 Positions = np.ndarray | None
@@ -69,6 +59,11 @@ class StoredRows:
     @property
     def origin(self) -> Hashable:
         return self.block.live.segment.key
+
+    @property
+    def first_row(self) -> int:
+        """The number of the block's first row in its segment."""
+        return self.block.live.segment.starts[self.block.index]
 
     def array(self, column: Column, positions: Positions) -> pa.Array:
         return self.block.column(self.sources[column.id], positions)
@@ -188,46 +183,6 @@ class DerivedRows:
         return encode_texts(self.array(column, positions))
 
 
-class SelectedRows(NamedTuple):
-    """The rows of a block or a batch that a scan has selected."""
-
-    rows: SampleRows
-    positions: Positions
-    row_count: int
-
-
-@dataclass(frozen=True, slots=True)
-class Omission:
-    """The metrics that an input leaves to the tables of other schemas."""
-
-    metrics: frozenset[str]
-    #: True if the input supplies no other metric either, so that none of its rows is read.
-    is_whole_input: bool
-
-
-@dataclass(frozen=True, slots=True)
-class InputRows:
-    """The rows of one input. Its expressions other than the name and the labels are columns."""
-
-    given: SeriesInput
-    #: No part is empty.
-    parts: Sequence[SelectedRows]
-    #: The names of stored columns by their ids.
-    sources: Mapping[int, str]
-    #: The metrics that other schemas supply instead.
-    omitted: frozenset[str] = frozenset()
-    #: What the scan for a list has found in place of rows.
-    listed: Sequence[Labels] = ()
-    #: The further rows, whose series are known to satisfy the selector.
-    known_runs: Sequence[KnownRuns] = ()
-
-
-def as_column(expression: Expression) -> Column:
-    """Return an expression of an input that is known to be a column."""
-    assert isinstance(expression, Column)
-    return expression
-
-
 def _read_flags(rows: SampleRows, column: Column, positions: Positions) -> np.ndarray | None:
     flags = read_array(rows, column, positions)
     return flags.fill_null(False).to_numpy(zero_copy_only=False) if flags.true_count else None
@@ -246,92 +201,6 @@ def encode_values(values: pa.Array) -> np.ndarray:
     plain = values.cast(pa.large_string()) if values.type == pa.string_view() else values
     codes: np.ndarray = plain.dictionary_encode(null_encoding="encode").indices.to_numpy()
     return codes
-
-
-@dataclass(slots=True)
-class Runs:
-    """Selected rows, arranged in runs that each belong to one series. The rows of a series keep their order."""
-
-    rows: SampleRows
-    positions: Positions
-    #: Where each run starts in ``positions``, and how long it is.
-    starts: np.ndarray
-    lengths: np.ndarray
-
-    @property
-    def first_positions(self) -> np.ndarray:
-        """The position of the first row of each run."""
-        return self.starts if self.positions is None else self.positions[self.starts]
-
-    @property
-    def all_positions(self) -> np.ndarray:
-        """The positions of all rows, even if none is left out."""
-        return np.arange(self.lengths.sum()) if self.positions is None else self.positions
-
-    def take(self, indexes: np.ndarray) -> Runs:
-        """Return the runs with these ascending indexes."""
-        if len(indexes) == len(self.starts):
-            return self
-        rows, lengths = expand_runs(self.starts[indexes], self.lengths[indexes]), self.lengths[indexes]
-        positions = rows if self.positions is None else self.positions[rows]
-        return Runs(self.rows, positions, to_offsets(lengths)[:-1], lengths)
-
-
-class KnownRuns(NamedTuple):
-    """Runs whose series a head or a directory has named."""
-
-    runs: Runs
-    #: Stands for the head or the segment, without keeping it in memory. A number in it always has the same labels.
-    origin: Hashable
-    #: The number of each run's series there.
-    series: np.ndarray
-    #: The types of the table's columns, by which the labels are read.
-    types: Mapping[str, DataType]
-
-    @property
-    def row_count(self) -> int:
-        return int(self.runs.lengths.sum())
-
-
-@dataclass(frozen=True, slots=True)
-class NumberedRuns:
-    """The runs of one input with their series. Each part has runs, and says how their samples are read."""
-
-    parts: Sequence[tuple[Runs, SeriesInput]]
-    #: For the runs of all parts, the row of ``labels``.
-    series: np.ndarray
-    labels: Labels
-
-
-def keep_runs_with_values(runs: Runs, column: Column) -> tuple[Runs, np.ndarray]:
-    """Return the runs in which a column of numbers is not always NULL, and their indexes."""
-    is_valid = runs.rows.numbers(column, runs.positions)[1] if runs.rows.may_be_null(column) else None
-    if is_valid is None:
-        return runs, np.arange(len(runs.starts))
-    indexes = np.logical_or.reduceat(is_valid, runs.starts).nonzero()[0]
-    return runs.take(indexes), indexes
-
-
-def find_runs(rows: SampleRows, positions: Positions, count: int, keys: Sequence[Column]) -> Runs:
-    """Arrange ``count`` rows by their keys. Rows that are sorted by series, as after a merge, stay as they are."""
-    codes = [rows.codes(key, positions) for key in keys]
-    bounds = _find_bounds(codes, count)
-    if len(bounds) > 2 + count // _RUN_ROWS_MIN:
-        order = np.argsort(codes[0], kind="stable") if len(codes) == 1 else np.lexsort(codes)
-        bounds = _find_bounds([key_codes[order] for key_codes in codes], count)
-        positions = order if positions is None else positions[order]
-    if positions is not None:
-        positions = positions.astype(np.uint16 if isinstance(rows, StoredRows) else np.int64, copy=False)
-    return Runs(rows, positions, bounds[:-1], bounds[1:] - bounds[:-1])
-
-
-def _find_bounds(codes: Sequence[np.ndarray], count: int) -> np.ndarray:
-    """Return the indexes at which any of the codes changes, with 0 and ``count``."""
-    changes: np.ndarray = np.zeros(count + 1, np.bool_)
-    changes[0] = changes[-1] = True
-    for key_codes in codes:
-        changes[1:-1] |= key_codes[1:] != key_codes[:-1]
-    return changes.nonzero()[0]
 
 
 def read_values(rows: SampleRows, column: Column, positions: np.ndarray) -> list[Any]:

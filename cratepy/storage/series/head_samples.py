@@ -8,12 +8,12 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.execution.promql.sample_rows import Positions, encode_texts, encode_values
 from cratepy.model.plan.expressions import Column
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.head.growing_columns import GrowingTable, NumberColumn
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.rows.cells import cast_stored_column
+from cratepy.storage.series.sample_rows import Positions, encode_texts, encode_values
 from cratepy.types.arrow import arrow_type
 from cratepy.types.fixed_width import to_numpy
 

@@ -6,7 +6,7 @@ A test is evaluated for the distinct values, and the series are found by their c
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import numpy as np
@@ -16,26 +16,23 @@ from cratepy.resources.work_budget import spend_work
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.series_codes import find_codes
 from cratepy.storage.head.series_head import SeriesHead
-from cratepy.storage.read.series_selection import Options, ValueTest
-from cratepy.storage.segment.directory_pages import Page
-from cratepy.storage.segment.series_directory import JSON_TEXT, NO_NUMBERS, STRING, ColumnEntry
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.series_directory import NO_NUMBERS
+from cratepy.storage.series.selectors import Options, ValueTest, is_read_as_text
 
 #: The tested columns and labels of a head whose codes the refreshes extend. Queries extend those of any further ones.
 HEAD_CODED_LABELS_MAX: Final = 12
 #: The rough time in nanoseconds for a test, and the memory of a cache entry.
 _TEST_NS: Final = 10_000
 _ENTRY_BYTES: Final = 1_024
-#: The labels of a head have types, but no pages.
-_STRING_LABEL: Final = ColumnEntry(STRING, Page(0, 0, 0))
-_JSON_LABEL: Final = ColumnEntry(JSON_TEXT, Page(0, 0, 0))
 
 
-def list_labels(head: SeriesHead, source: str) -> Mapping[str, ColumnEntry] | None:
-    """Return the labels of an object column with their types, as a directory does, or None if they are unknown."""
+def list_keys(head: SeriesHead, layout: Layout, source: str) -> dict[str, bool] | None:
+    """Return the keys of an object column, each with whether its values are strings, or None if they are unknown."""
     labels = head.labels.find_labels(source, head.series_count)
     if labels is None:
         return None
-    return {name: _JSON_LABEL if name in labels.json_names else _STRING_LABEL for name in labels.names}
+    return {key: key not in labels.json_names and is_read_as_text(source, key, layout) for key in labels.names}
 
 
 def narrow_series(head: SeriesHead, numbers: np.ndarray, options: Options, cache: ColumnCache) -> np.ndarray:

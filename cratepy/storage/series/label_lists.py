@@ -1,13 +1,7 @@
 """Collects the answer to a list of series, of label names or of one label's values, without reading samples.
 
-Like every result of ``promql_series``, an answer consists of label sets::
-
-    /api/v1/series             {__name__="up", pod="a"}  {__name__="up", pod="b"}
-    /api/v1/label/pod/values   {pod="a"}  {pod="b"}
-    /api/v1/labels             {__name__="1", pod="1"}
-
 A table of remote write stores its labels as they are listed. Each item of the list is a group of series, and
-:mod:`cratepy.execution.scan.series_groups` finds the groups that are certain to have a row. Their labels come from the
+:mod:`cratepy.storage.series.series_groups` finds the groups that are certain to have a row. Their labels come from the
 directory, so that row is not even read. The uncertain stretches are read like the blocks without a directory.
 """
 
@@ -21,17 +15,13 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from cratepy.execution.scan.block_rows import BlockRows
-from cratepy.execution.scan.group_keys import Members, ValueGroups
-from cratepy.execution.scan.series_groups import choose_stretches, choose_with_sample
 from cratepy.functions.promql import labels as label_sets
-from cratepy.functions.promql.labels import EMPTY, NAME, Labels
+from cratepy.functions.promql.labels import NAME, Labels
+from cratepy.functions.promql.listed_labels import from_names, from_values, has_values, reduce_to_listed
 from cratepy.model.catalog.full_text import subcolumn_path
-from cratepy.model.plan.relations import SeriesEvaluation
 from cratepy.resources.memory import Promise
 from cratepy.resources.work_budget import spend_bytes, spend_work
 from cratepy.storage.read.scanning import LiveBlock
-from cratepy.storage.read.series_selection import SegmentSeries
 from cratepy.storage.segment.label_sets import list_label_names
 from cratepy.storage.segment.series_directory import (
     NO_STRETCHES,
@@ -40,10 +30,14 @@ from cratepy.storage.segment.series_directory import (
     SeriesDirectory,
     Stretches,
 )
+from cratepy.storage.series.group_keys import Members, ValueGroups
+from cratepy.storage.series.sample_rows import Positions
+from cratepy.storage.series.selectors import SeriesColumns
+from cratepy.storage.series.series_groups import choose_stretches, choose_with_sample
+from cratepy.storage.series.series_selection import SegmentSeries
 from cratepy.types.data_types import TEXT
 from cratepy.types.fixed_width import from_numpy, unpack_booleans
 from cratepy.types.memory_checks import reserve
-from cratepy.types.string_arrays import string_offsets
 
 _NO_STRINGS: Final = pa.array([], pa.string())
 #: The JSON texts that are split at once, which bounds the intermediate arrays.
@@ -63,33 +57,6 @@ _BYTE_NS: Final = 10
 _CODE_NS: Final = 4
 
 
-def reduce_to_listed(labels: Labels, operator: SeriesEvaluation) -> Labels:
-    """Return the distinct label sets, or what the operator lists of them: one label, or one set with all names."""
-    if operator.lists_names:
-        return _from_names([name for name, column in labels.columns.items() if _has_values(column)])
-    if operator.listed_label is not None:
-        return _from_values(operator.listed_label, labels.column(operator.listed_label).unique())
-    _, first_rows = label_sets.group(labels)
-    return labels if len(first_rows) == labels.count else label_sets.take(labels, first_rows)
-
-
-def _has_values(strings: pa.Array) -> bool:
-    """Return True if one of some strings, none of which is NULL, is not empty."""
-    if not len(strings):
-        return False
-    offsets = string_offsets(strings if strings.type == _NO_STRINGS.type else strings.cast(pa.string()))
-    return bool(offsets[0] != offsets[-1])
-
-
-def _from_names(names: Sequence[str]) -> Labels:
-    return Labels(min(len(names), 1), dict.fromkeys(sorted(names), pa.array(["1"], pa.string())))
-
-
-def _from_values(name: str, values: pa.Array) -> Labels:
-    values = values.filter(pc.not_equal(values, EMPTY))
-    return Labels(len(values), {name: values})
-
-
 class _StoredLabels(msgspec.Struct, frozen=True):
     """The labels in one directory. The name of the metric has a column of its own, but counts as one of them."""
 
@@ -107,24 +74,34 @@ class _StoredLabels(msgspec.Struct, frozen=True):
 
 
 class LabelLister:
-    """Collects what an operator lists from one table. ``name`` and ``labels`` are the sources of its columns."""
+    """Collects from one table the values of a label, the names of all labels, or else the label sets of the series."""
 
-    def __init__(self, operator: SeriesEvaluation, *, name: str, labels: str, check: Callable[[], None]) -> None:
-        self._operator = operator
-        self._name_source = name
-        self._labels_source = labels
+    def __init__(
+        self,
+        columns: SeriesColumns,
+        check: Callable[[], None],
+        *,
+        listed_label: str | None = None,
+        lists_names: bool = False,
+    ) -> None:
+        assert columns.name_source is not None
+        assert columns.labels_source is not None
+        self._listed_label = listed_label
+        self._lists_names = lists_names
+        self._name_source = columns.name_source
+        self._labels_source = columns.labels_source
         self._check = check
-        #: What has been found so far. Only the one that the operator lists is used.
+        #: What has been found so far. Only the one that is listed is used.
         self._names: set[str] = set()
         self._values: list[pa.Array] = [_NO_STRINGS]
         self._series = Labels(0, {})
 
     def finish(self) -> Labels:
         """Return all that was found."""
-        if self._operator.listed_label is not None:
-            return _from_values(self._operator.listed_label, self._join_values())
-        if self._operator.lists_names:
-            return _from_names(sorted(self._names))
+        if self._listed_label is not None:
+            return from_values(self._listed_label, self._join_values())
+        if self._lists_names:
+            return from_names(sorted(self._names))
         return self._series
 
     def _add_values(self, values: pa.Array) -> None:
@@ -152,9 +129,9 @@ class LabelLister:
             if entries is None or metrics is None:
                 continue
             labels = _StoredLabels(segment.directory, entries, metrics)
-            if self._operator.listed_label is not None:
-                uncertain = self._list_values(segment, labels.open(self._operator.listed_label))
-            elif self._operator.lists_names:
+            if self._listed_label is not None:
+                uncertain = self._list_values(segment, labels.open(self._listed_label))
+            elif self._lists_names:
                 uncertain = self._list_names(segment, labels)
             else:
                 uncertain = self._list_series(segment, labels)
@@ -216,33 +193,31 @@ class LabelLister:
             work_bytes = _COPIES * sum(values.nbytes for part in parts for values in part.columns.values())
             reserve("a PromQL query", 0, work_bytes=work_bytes)  # This also adds up copies too small for a promise.
             with Promise("a PromQL query", work_bytes):
-                self._series = reduce_to_listed(label_sets.concat(parts), self._operator)
+                self._series = reduce_to_listed(label_sets.concat(parts))
         return choice.uncertain_stretches
 
     # --- blocks ------------------------------------------------------------------------------------------------------
 
-    def list_block(self, rows: BlockRows) -> bool:
+    def list_block(self, block: LiveBlock, positions: Positions) -> bool:
         """List the names or the values in some rows, and return True. Return False if their series have to be found."""
         self._check()
-        block = rows.block
-        label = self._operator.listed_label
+        label = self._listed_label
         if label is not None:
             source = self._name_source if label == NAME else subcolumn_path(self._labels_source, label)
             if block.layout.types.get(source) != TEXT:
                 # For example, the label is not declared, or is declared as a number and has to be printed.
                 return False
-            self._add_values(_read_distinct(block, source, rows.positions))
+            self._add_values(_read_distinct(block, source, positions))
             return True
-        if self._operator.lists_names:
-            if NAME not in self._names and _has_values(_read_distinct(block, self._name_source, rows.positions)):
+        if self._lists_names:
+            if NAME not in self._names and has_values(_read_distinct(block, self._name_source, positions)):
                 self._names.add(NAME)
-            self._names |= self._read_names(rows)
+            self._names |= self._read_names(block, positions)
             return True
         return False
 
-    def _read_names(self, rows: BlockRows) -> frozenset[str]:
+    def _read_names(self, block: LiveBlock, positions: Positions) -> frozenset[str]:
         """Return the label names in some rows. The result may have other names too, if those are known already."""
-        block = rows.block
         source = self._labels_source
 
         def read(positions: np.ndarray | None) -> tuple[frozenset[str], int]:
@@ -256,12 +231,12 @@ class LabelLister:
                 names.update(list_label_names(some_texts))
             return frozenset(names - {NAME}), _ENTRY_BYTES * (len(names) + 1)
 
-        if rows.positions is None or rows.row_count > _SLICE_TEXTS or block.find_cached(source, "names") is not None:
+        if positions is None or len(positions) > _SLICE_TEXTS or block.find_cached(source, "names") is not None:
             names_of_block = block.compute_cached(source, "names", lambda: read(None))
             # If the whole block has no new name, its selected rows have none either.
-            if rows.positions is None or names_of_block <= self._names:
+            if positions is None or names_of_block <= self._names:
                 return names_of_block
-        names_of_rows, _ = read(rows.positions)
+        names_of_rows, _ = read(positions)
         return names_of_rows
 
 

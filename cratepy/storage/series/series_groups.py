@@ -16,7 +16,7 @@ stretch is either *certain* to have a live row in the scan's period, or has to b
     host b      o--o-------------------o      uncertain, because the period fits into a gap: kept whole
 
 :func:`choose_stretches` applies this rule within a segment, and :func:`keep_group_rows` also between the segments of a
-shard. :mod:`cratepy.execution.scan.group_keys` says what the groups are.
+shard. :mod:`cratepy.storage.series.group_keys` says what the groups are.
 """
 
 from __future__ import annotations
@@ -29,7 +29,9 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.execution.scan.group_keys import (
+from cratepy.resources.work_budget import spend_bytes, spend_work
+from cratepy.storage.segment.series_directory import NO_NUMBERS, NO_STRETCHES, Stretches, expand_ranges
+from cratepy.storage.series.group_keys import (
     NO_GROUP,
     ColumnValue,
     KeyGroups,
@@ -38,9 +40,7 @@ from cratepy.execution.scan.group_keys import (
     PostingGroups,
     ValueGroups,
 )
-from cratepy.resources.work_budget import spend_bytes, spend_work
-from cratepy.storage.read.series_selection import SegmentSeries
-from cratepy.storage.segment.series_directory import NO_NUMBERS, NO_STRETCHES, Stretches, expand_ranges
+from cratepy.storage.series.series_selection import SegmentSeries
 from cratepy.types.fixed_width import view_numbers
 
 #: A lower rank is better. This one is better than no other.

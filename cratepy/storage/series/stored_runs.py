@@ -1,0 +1,149 @@
+"""Goes from a segment's directory straight to the runs of a selector's series.
+
+The directory knows the *stretch* of each series in each block, so no key is read and no row is tested, except for its
+time at the ends of the period. A stretch stays adjacent if rows of it are deleted, and only becomes shorter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from itertools import pairwise
+from typing import Final
+
+import msgspec
+import numpy as np
+
+from cratepy.resources.work_budget import spend_bytes, spend_work
+from cratepy.storage.buffer.buffered_segment import SearchableSegment
+from cratepy.storage.read.scanning import LiveBlock
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.series_directory import STRING, SeriesDirectory, Stretches, expand_ranges
+from cratepy.storage.series.runs import KnownSeries, Runs, count_kept_rows, make_known_runs
+from cratepy.storage.series.sample_rows import StoredRows
+from cratepy.storage.series.selectors import SeriesCondition, SeriesSelector, is_read_as_text
+from cratepy.storage.series.series_selection import SegmentSeries
+from cratepy.types.memory_checks import reserve
+
+#: Rough times in nanoseconds: for a block, for sorting a stretch, and for listing a row and testing its time.
+_BLOCK_NS: Final = 20_000
+_STRETCH_NS: Final = 50
+_ROW_NS: Final = 10
+#: The memory of a block's cached stretches beyond their table.
+_BLOCK_BYTES: Final = 400
+
+
+class BlockStretches(msgspec.Struct, frozen=True):
+    """The stretches of the selected series in one block, in the order of their rows."""
+
+    index: int
+    stretches: Stretches
+    first_time: int
+    last_time: int
+
+
+def search_directory(live: SearchableSegment, selector: SeriesSelector, layout: Layout) -> SegmentSeries | None:
+    """Return the series that pass what a segment's directory can decide of a selector, or None if it has none."""
+    directory = live.segment.directory
+    if directory is None:
+        return None
+    series = SegmentSeries(live, directory, layout, (selector.period,))
+    if series.has_times:
+        series.select(selector.list_conditions(partial(_list_keys, directory, layout)))
+    return series
+
+
+def _list_keys(directory: SeriesDirectory, layout: Layout, source: str) -> dict[str, bool] | None:
+    entries = directory.list_labels(source)
+    if entries is None:
+        return None
+    return {key: entry.type == STRING and is_read_as_text(source, key, layout) for key, entry in entries.items()}
+
+
+def list_stretches(
+    live: SearchableSegment, selector: SeriesSelector, layout: Layout
+) -> dict[int, BlockStretches] | None:
+    """Return the stretches that may have selected times by their blocks, or None if the rows have to be tested."""
+    directory = live.segment.directory
+    time = None if directory is None else directory.find_time(layout)
+    if directory is None or time is None or time.source != selector.columns.time_source or layout.widenings:
+        return None
+    if not selector.overlaps(time.minimum, time.maximum):
+        return {}
+    for source in selector.columns.series_sources:
+        if not directory.is_constant(source, layout):
+            return None
+    conditions = selector.list_conditions(partial(_list_keys, directory, layout))
+    if selector.filters:
+        blocks, _ = _find_stretches(live, directory, layout, conditions)  # A view's conditions have no names.
+    else:
+        # The entry serves later queries too, which ask for other times.
+        name = ("stretches", *[condition.name for condition in conditions])
+        blocks = directory.file.cached(name, partial(_find_stretches, live, directory, layout, conditions))
+    if blocks is None:
+        return None
+    return {block.index: block for block in blocks if selector.overlaps(block.first_time, block.last_time)}
+
+
+def _find_stretches(
+    live: SearchableSegment, directory: SeriesDirectory, layout: Layout, conditions: Sequence[SeriesCondition]
+) -> tuple[list[BlockStretches] | None, int]:
+    """Return the stretches of the series that pass, or None if a condition is undecided, and their size in bytes."""
+    name_bytes = sum([len(str(condition.name)) for condition in conditions])
+    selection = SegmentSeries(live, directory, layout, ())
+    selection.select(conditions)
+    if selection.decided != (1 << len(conditions)) - 1:
+        return None, name_bytes
+    stretches = selection.stretches
+    if not len(stretches):
+        return [], name_bytes
+    spend_bytes(_STRETCH_NS * len(stretches))
+    stretches = stretches.take(stretches.first_rows.argsort())
+    indexes = np.searchsorted(live.segment.starts, stretches.first_rows, side="right") - 1
+    # The stretches of one block are adjacent now. These are the places at which each block's begin.
+    firsts = [0, *((indexes[1:] != indexes[:-1]).nonzero()[0] + 1).tolist()]
+    spend_bytes(_BLOCK_NS * len(firsts))
+    first_times = np.minimum.reduceat(stretches.first_times, firsts).tolist()
+    last_times = np.maximum.reduceat(stretches.last_times, firsts).tolist()
+    spans = pairwise([*firsts, len(stretches)])
+    blocks = [
+        BlockStretches(indexes.item(first), Stretches(stretches.table[:, first:end]), first_time, last_time)
+        for (first, end), first_time, last_time in zip(spans, first_times, last_times, strict=True)
+    ]
+    return blocks, name_bytes + stretches.table.nbytes + _BLOCK_BYTES * len(blocks)
+
+
+def read_stretches(block: LiveBlock, selected: BlockStretches, selector: SeriesSelector) -> Runs | None:
+    """Return a run for each of a block's stretches that has live rows in the period, or None if none has."""
+    spend_work(_BLOCK_NS)
+    stretches = selected.stretches
+    has_all_times = selector.covers(selected.first_time, selected.last_time)
+    if not has_all_times and len(stretches) > 1:
+        overlaps = (stretches.first_times <= selector.last_time) & (stretches.last_times >= selector.first_time)
+        stretches = stretches.take(overlaps)
+        if not len(stretches):
+            return None
+    rows = StoredRows(block, selector.columns.sources)
+    known = KnownSeries(stretches.series, block.layout.types)
+    lengths = stretches.lengths
+    if has_all_times and block.selection is None:
+        return Runs(rows, None, lengths.cumsum() - lengths, lengths, known, stretches)
+
+    first_positions = stretches.first_rows - rows.first_row
+    if block.selection is not None:
+        # Positions count only live rows. If the stored row 0 is deleted, the stored row 5 has the position 4.
+        ends = block.selection.searchsorted(first_positions + lengths)
+        first_positions = block.selection.searchsorted(first_positions)
+        lengths = ends - first_positions
+    positions = expand_ranges(first_positions, lengths)
+    spend_work(_ROW_NS * len(positions))
+    if not has_all_times and len(positions):
+        times, _ = rows.numbers(selector.columns.time, positions)
+        kept = selector.mask_times(times).nonzero()[0]
+        positions = positions[kept]
+        lengths = count_kept_rows(kept, lengths)
+    if not len(positions):
+        return None
+    runs = make_known_runs(rows, positions.astype(np.uint16), lengths, known)
+    reserve("a PromQL query", 0, work_bytes=runs.held_bytes)
+    return runs
