@@ -1,7 +1,11 @@
-"""Runs a phase whose program is known to be short on the event loop, without a task, a thread or a job.
+"""Runs a short phase of a query directly on the event loop, without a task, a thread or a job.
 
-This is only the way in for callers that cannot wait, such as the read callback of a socket. Whenever anything is out of
-the ordinary, including every error, the caller goes on in a task. There ``PhaseExecution.run_short`` repeats it.
+A dashboard sends ``SELECT max(usage) FROM cpu WHERE host = $1 AND ts > $2`` again and again. Its first execution runs
+on a thread, which notes in the phase's program that the work was short (``Pace.SHORT``). Starting a task would take
+about as long as that work, so the later executions run here, in the read callback of the client's socket.
+
+A callback cannot wait. If anything is out of the ordinary, including every error, these methods return None. The caller
+then starts a task, in which ``PhaseExecution.run_short`` repeats the phase. That is safe because a phase only reads.
 """
 
 from __future__ import annotations
@@ -32,7 +36,9 @@ class InlinePhases:
     """Answers the queries, and the phases of other nodes' queries, that need neither the engine nor any waiting."""
 
     def __init__(self, *, cluster: ClusterService, copies: SearchableCopies, services: NodeServices) -> None:
-        self._cluster, self._copies, self._services = cluster, copies, services
+        self._cluster = cluster
+        self._copies = copies
+        self._services = services
 
     def is_short(self, plan: QueryPlan) -> bool:
         """Return True if a query has one phase, whose latest execution was short."""
@@ -52,7 +58,7 @@ class InlinePhases:
     def run_query(self, plan: QueryPlan, context: StatementContext, rows_max: float) -> OperatorResult | None:
         """Return the complete result of a query that :meth:`is_short` accepts, or None if it needs a task.
 
-        So does a result that is too large for a caller that can encode only ``rows_max`` rows.
+        ``rows_max`` is the number of rows that the caller can encode at once. A larger result needs a task too.
         """
         if self.is_busy:
             return None
@@ -61,11 +67,19 @@ class InlinePhases:
             rounds = plan_rounds(phases, self._cluster.state, context)
         except CrateError:
             return None
-        phases = phases if rounds is None else next(iter(rounds), phases)
-        shards, missing = resolve_shards(self._copies, phases, self._services.node_id, plan.snapshots)
-        result = None if missing else self.run_phase(phases[0], shards, context, rows_max=rows_max)
-        # Further rounds need a task.
-        return result if rounds is None or (result is not None and result.count_rows() == rounds.count) else None
+        if rounds is not None:
+            # `ORDER BY ts DESC LIMIT 10` reads the newest partition first. Only that round is tried here.
+            phases = next(iter(rounds), phases)
+
+        shards, missing_shards = resolve_shards(self._copies, phases, self._services.node_id, plan.snapshots)
+        if missing_shards:
+            return None
+        result = self.run_phase(phases[0], shards, context, rows_max=rows_max)
+        if result is None:
+            return None
+        if rounds is not None and result.count_rows() != rounds.count:
+            return None  # The newest partition has fewer than the ten rows, so older ones have to be read.
+        return result
 
     def run_phase(
         self,
@@ -78,37 +92,74 @@ class InlinePhases:
     ) -> OperatorResult | None:
         """Return the complete result of a phase, or None if it needs a task.
 
-        The phase reads either the local ``shards`` or the ``received`` rows.
+        The phase either scans the local ``shards``, or merges the rows that it has ``received`` from other phases.
         """
-        services, program = self._services, _find_short_program(phase)
-        if program is None or context.is_profiled or context.is_background or is_forced(context):
+        program = _find_short_program(phase)
+        if program is None or _needs_task(context):
             return None
-        if program.reply_rows > rows_max or not all(map(is_replicated, shards.values())):
+        if program.reply_rows > rows_max:
+            return None  # The latest result was too large, so this one would probably be computed in vain.
+        if _must_wait_for_shards(phase, program, shards):
             return None
-        if program.has_series and list_stale_shards(phase.relation, shards.values()):
-            return None  # The task has them refreshed, and then comes back to the event loop.
 
-        def read() -> Sequence[FragmentInput]:
+        started_ms = self._services.clock.wall_ms()
+        result = self._try_program(phase, program, shards, received, context)
+        if result is None:
+            return None
+        row_count = result.count_rows()
+        if row_count is None:
+            return None  # The inputs were read, but an operator needs the engine.
+        if rows_max < math.inf and count_reply_rows(result, context) > rows_max:
+            return None
+
+        note_path(AccessPath.SHORT_FRAGMENTS, context)
+        operation = "merge" if received else "collect"
+        self._services.jobs.log_operation(context, operation, started_ms=started_ms, rows=row_count)
+        return result
+
+    def _try_program(
+        self,
+        phase: Phase,
+        program: FragmentProgram,
+        shards: Shards,
+        received: Sequence[FragmentInput],
+        context: StatementContext,
+    ) -> OperatorResult | None:
+        """Read the inputs and run the operators. Return None if that fails, or exceeds the event loop's work budget."""
+
+        def read_inputs() -> Sequence[FragmentInput]:
             if received:
                 return received
-            sources = services.list_sources(shards, {})
+            sources = self._services.list_sources(shards, {})
             return read_local_inputs(phase, program.leaves, context, sources, has_series=program.has_series)
 
-        started_ms = services.clock.wall_ms()
         try:
-            done = services.short_fragments.try_inline(program, read, context)
+            outcome = self._services.short_fragments.try_inline(program, read_inputs, context)
         except (CrateError, StaleRouting):
+            # The task will report the error or retry. It should not begin with another attempt on the event loop.
             program.pace = Pace.LONG
             return None
-        if done is None or (rows := done[1].count_rows()) is None:
+        if outcome is None:
             return None
-        if rows_max < math.inf and count_reply_rows(done[1], context) > rows_max:
-            return None
-        note_path(AccessPath.SHORT_FRAGMENTS, context)
-        services.jobs.log_operation(context, "merge" if received else "collect", started_ms=started_ms, rows=rows)
-        return done[1]
+        _, result = outcome
+        return result
 
 
 def _find_short_program(phase: Phase) -> FragmentProgram | None:
+    """Return the program of a phase that has run on this node before, if its latest execution was short."""
     program = find_program(phase.relation)
-    return program if program is not None and program.pace is Pace.SHORT else None
+    if program is None or program.pace is not Pace.SHORT:
+        return None
+    return program
+
+
+def _needs_task(context: StatementContext) -> bool:
+    """Return True for EXPLAIN ANALYZE, for background work, and if the session forces the paths of large inputs."""
+    return context.is_profiled or context.is_background or is_forced(context)
+
+
+def _must_wait_for_shards(phase: Phase, program: FragmentProgram, shards: Shards) -> bool:
+    """Return True if a shard may show rows that are not replicated yet, or if PromQL needs it refreshed first."""
+    if not all(map(is_replicated, shards.values())):
+        return True
+    return program.has_series and bool(list_stale_shards(phase.relation, shards.values()))
