@@ -6,6 +6,7 @@ itself. Such an operation returns a future, which the callback of the disk or th
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
 from typing import Any, Generic, TypeVar
 
@@ -69,18 +70,20 @@ class Future(Generic[T]):
         return self._value
 
 
-def after_all(count: int, done: OnDone) -> OnDone:
-    """Return a callback that calls ``done`` on its ``count``-th call, with the first error received, if any.
+class Countdown:
+    """Counts the operations that one waiter needs, such as the syncs of three shards. Any thread may use it."""
 
-    With a ``count`` of 0, ``done`` is never called.
-    """
-    first_error: BaseException | None = None
+    __slots__ = ("_count", "_errors", "_numbers")
 
-    def count_down(error: BaseException | None) -> None:
-        nonlocal count, first_error
-        count -= 1
-        first_error = first_error or error
-        if count == 0:
-            done(first_error)
+    def __init__(self, count: int) -> None:
+        self._count = count
+        #: Taking the next number is atomic, so exactly one operation is the last.
+        self._numbers = itertools.count(1)
+        self._errors: list[BaseException] = []
 
-    return count_down
+    def finish_one(self, if_last: OnDone, error: BaseException | None) -> None:
+        """Note that an operation has ended. If it was the last, call ``if_last`` with the first error, if any."""
+        if error is not None:
+            self._errors.append(error)
+        if next(self._numbers) == self._count:
+            if_last(self._errors[0] if self._errors else None)

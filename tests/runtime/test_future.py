@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 import trio
 
-from cratepy.runtime.future import Future, after_all
+from cratepy.runtime.future import Countdown, Future
 
 
 def test_listeners_are_called_once_and_in_order_before_and_after_completion() -> None:
@@ -45,7 +47,7 @@ def test_a_cancelled_wait_leaves_the_future_usable() -> None:
 def test_the_first_error_is_reported_only_after_the_last_call() -> None:
     reported: list[BaseException | None] = []
     first = ValueError()
-    done = after_all(3, reported.append)
+    done = partial(Countdown(3).finish_one, reported.append)
     done(first)
     done(KeyError())
     assert reported == []

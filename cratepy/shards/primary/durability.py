@@ -11,7 +11,6 @@ would otherwise sync after nearly every row, and take the interpreter's lock fro
 
 from __future__ import annotations
 
-import itertools
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -20,7 +19,7 @@ from typing import Final
 import trio
 
 from cratepy.errors import Condition, CrateError, OutcomeUnknown, ShardFailed
-from cratepy.runtime.future import Future, OnDone, after_all
+from cratepy.runtime.future import Countdown, Future, OnDone
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 
@@ -74,7 +73,7 @@ class Durability:
         if not others and not unreplicated:
             waiter(None)
             return
-        done = after_all(len(others) + bool(unreplicated), waiter) if others else waiter
+        done = partial(Countdown(len(others) + bool(unreplicated)).finish_one, waiter) if others else waiter
         if unreplicated:
             self._call_when_all_durable(unreplicated, done)
         for copy, position in others:
@@ -107,9 +106,9 @@ class Durability:
         else:
             # The replicas write the operation while it is being synced here. The local sync usually ends first, and
             # then need not wake the event loop.
-            count_down = _count_down(2)
-            checkpoint.when_reached(copy.last_seq_no, partial(count_down, waiter))
-            self._gather(copy, position, partial(count_down, partial(self._hand_to_loop, waiter)))
+            both = Countdown(2)
+            checkpoint.when_reached(copy.last_seq_no, partial(both.finish_one, waiter))
+            self._gather(copy, position, partial(both.finish_one, partial(self._hand_to_loop, waiter)))
 
     def _hand_to_loop(self, waiter: OnDone, failure: BaseException | None) -> None:
         """Have the event loop call a waiter. Runs on the committer's thread."""
@@ -141,7 +140,7 @@ class Durability:
 
         The event loop is woken only once, for the last position.
         """
-        note = partial(_count_down(len(written)), partial(self._hand_to_loop, waiter))
+        note = partial(Countdown(len(written)).finish_one, partial(self._hand_to_loop, waiter))
         for copy, position in written:
             self._gather(copy, position, note)
 
@@ -191,20 +190,6 @@ class _TurnEnd(trio.abc.Instrument):
             self._turns_left -= 1
             if not self._turns_left:
                 trio.lowlevel.remove_instrument(self)
-
-
-def _count_down(count: int) -> Callable[[OnDone, BaseException | None], None]:
-    """Return a function for ``count`` calls from any threads. The last passes the first failure to its callback."""
-    # The counter gives each call a distinct number.
-    numbers, failures = itertools.count(1), list[BaseException]()
-
-    def note(done: OnDone, failure: BaseException | None) -> None:
-        if failure is not None:
-            failures.append(failure)
-        if next(numbers) == count:
-            done(failures[0] if failures else None)
-
-    return note
 
 
 def _notify_all(waiters: Sequence[tuple[int, OnDone]], failure: BaseException | None) -> None:
