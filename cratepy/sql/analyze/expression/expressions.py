@@ -166,8 +166,8 @@ class ExpressionAnalyzer:
         self.sets: list[Item] = []
         self.has_aggregate = False
         self.has_window = False
-        #: The whole condition of the clause, if it has one.
-        self.condition: Node | None = None
+        #: The ids of the syntax nodes that only AND and OR separate from their WHERE or ON. NULL acts as false there.
+        self.filter_operands: set[int] = set()
         #: The values of the rows that are being compared, by the id of their syntax node.
         self.analyzed: dict[int, Expression] = {}
         #: The value of each subquery that returns a row, by the id of its syntax node.
@@ -199,7 +199,8 @@ class ExpressionAnalyzer:
 
     def analyze_condition(self, node: Node) -> Expression:
         """Analyze a WHERE, HAVING or ON condition. Raise SQLParseError unless it is boolean or untyped."""
-        self.condition = node
+        if self.clause in ("WHERE", "ON"):
+            self.filter_operands = {id(node)}
         condition = self.analyze(node)
         if condition.type.kind not in (TypeKind.BOOLEAN, TypeKind.UNDEFINED):
             raise SQLParseError(f"Expected query value to be of type `Boolean`, but got: {self.format_node(node)}")
@@ -437,6 +438,8 @@ def _refuse_unordered(a: ExpressionAnalyzer, operator: str, left: Expression, ri
 
 
 def _analyze_and_or(a: ExpressionAnalyzer, node: tree.Logic) -> Expression:
+    if id(node) in a.filter_operands:
+        a.filter_operands.update(map(id, node.operands))
     return build_balanced_tree(f"op_{node.operator}", [a.analyze_as_boolean(operand) for operand in node.operands])
 
 

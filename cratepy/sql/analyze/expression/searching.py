@@ -69,7 +69,7 @@ def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         condition, notices = _read_stored_search(a, column, text.value, fields)
     else:
         condition, notices = read_search(text.value, fields, is_record=is_record, is_stored=is_stored)
-    tests = RowTests(a, column, fields, is_filter=_is_filter(a, node))
+    tests = RowTests(a, column, fields, is_filter=id(node) in a.filter_operands)
     try:
         expression = _Translator(a, column, fields, tests).translate(condition)
     except InvalidSearch as error:
@@ -80,18 +80,6 @@ def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     if not a.context.open_views:
         a.context.notices.extend(dict.fromkeys((*notices, *tests.notices)))
     return expression
-
-
-def _is_filter(a: ExpressionAnalyzer, call: tree.Function) -> bool:
-    """Return True if only AND and OR stand between a call and its WHERE or ON, where NULL has the effect of false."""
-    pending = [a.condition] if a.clause in ("WHERE", "ON") else []
-    while pending:
-        if (node := pending.pop()) is call:
-            return True
-        if isinstance(node, tree.Logic):
-            spend_steps(len(node.operands))
-            pending += node.operands
-    return False
 
 
 def _read_stored_search(
