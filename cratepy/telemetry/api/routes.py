@@ -28,7 +28,7 @@ _PATH: Final = re.compile(
 #: Arrow imports the last one when it first converts an array of NumPy.
 _MODULES: Final = (
     "cratepy.telemetry.api.handlers",
-    "cratepy.execution.promql.selector_scans",
+    "cratepy.execution.promql.selectors",
     "cratepy.execution.promql.stages",
     "promql_parser",
     "numpy.ma",
