@@ -21,12 +21,12 @@ from cratepy import limits
 from cratepy.errors import StaleRouting
 from cratepy.model.catalog.mirrors import ChangeCursor, HashRange, LogPoint
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.routing import routing_hashes
+from cratepy.model.cluster.routing import key_array, routing_column, routing_hashes
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
-from cratepy.storage.replica.written_order import list_rows_after
+from cratepy.storage.replica.written_order import OrderedRows, list_rows_after
 from cratepy.storage.row_routing import routing_texts
 from cratepy.storage.rows.missing_values import stored_field
 from cratepy.storage.segment.blocks import ID, VERSION, Layout, conform_to_schema
@@ -146,7 +146,7 @@ class ChangeFeed:
         self._maintainer.refresh()
         try:
             for rows in list_rows_after(self._core.state.searchable, -1, (ID,), self._core.cache):
-                return rows.read().column(ID).take(pa.array(rows.positions[rows.seq_nos <= until])).to_pylist()
+                return rows.read((ID,)).column(ID).filter(pa.array(rows.seq_nos <= until)).to_pylist()
         except SegmentDamaged as error:
             raise self._core.health.fail_with(error) from error
         return []
@@ -167,9 +167,9 @@ def _updates_after(segments: Sequence[SearchableSegment], after: int, cache: Col
     """Return the (id, seq_no) of the first rows that were updated after a seq_no: all, or more than fit in a page."""
     found: list[tuple[str, int]] = []
     for rows in list_rows_after(segments, after, (ID, VERSION), cache):
-        batch = rows.read()
-        is_updated = batch.column(VERSION).to_numpy()[rows.positions] > 1
-        ids = batch.column(ID).take(pa.array(rows.positions[is_updated]))
+        batch = rows.read((ID, VERSION))
+        is_updated = batch.column(VERSION).to_numpy() > 1
+        ids = batch.column(ID).filter(pa.array(is_updated))
         found += zip(ids.to_pylist(), rows.seq_nos[is_updated].tolist(), strict=True)
         if len(found) > limits.CHANGE_PAGE_ROWS:
             break
@@ -192,38 +192,54 @@ def _rows_after(
     batches: list[pa.RecordBatch] = []
     looked_at = size = 0
     for rows in list_rows_after(segments, after, names, cache):
-        positions, seq_nos = rows.positions, rows.seq_nos
         if looked_at >= limits.CHANGE_PAGE_ROWS or size >= limits.CHANGE_PAGE_BYTES:
             return _concat_batches(batches), after
-        assert (np.diff(seq_nos, prepend=after) > 0).all(), "rows are in the order in which they were written"
-        looked_at += len(positions)
-        after = int(seq_nos[-1])
-        batch = conform_to_schema(rows.read(), schema).replace_schema_metadata(schema.metadata)
-        if wanted is not None:
-            is_wanted = find_rows_in_range(layout.definition, batch, wanted)[positions]
-            positions, seq_nos = positions[is_wanted], seq_nos[is_wanted]
-        if len(positions):
-            batches.append(_take_page(batch, positions))
+        assert (np.diff(rows.seq_nos, prepend=after) > 0).all(), "rows are in the order in which they were written"
+        looked_at += len(rows.seq_nos)
+        after = int(rows.seq_nos[-1])
+        chosen = rows if wanted is None else _select_range(rows, layout.definition, schema, wanted)
+        if len(chosen.seq_nos):
+            batch = conform_to_schema(chosen.read(names), schema).replace_schema_metadata(schema.metadata)
+            batches.append(_cut_to_page(batch))
             size += batches[-1].nbytes
-            if batches[-1].num_rows < len(positions):
-                return _concat_batches(batches), int(seq_nos[batches[-1].num_rows - 1])
+            if batches[-1].num_rows < batch.num_rows:
+                return _concat_batches(batches), int(chosen.seq_nos[batches[-1].num_rows - 1])
     return _concat_batches(batches), None
+
+
+def _select_range(rows: OrderedRows, definition: TableDefinition, schema: pa.Schema, wanted: HashRange) -> OrderedRows:
+    """Return the rows whose routing hash is in the range, having read only the columns that route them.
+
+    When a shard is split, each new shard asks for all its rows, so this work is repeated for each of them.
+    """
+    part = routing_column(definition)
+    if part is None:
+        return rows.select(find_rows_in_range(definition, rows.read((ID,)), wanted))
+    source = f"c{part.oid}"
+    if part.name in definition.primary_key and part.subcolumn is None:
+        # A key is never NULL, so the ids are not needed. Those of samples would have to be built first.
+        keys = conform_to_schema(rows.read((source, VERSION)), pa.schema([schema.field(source)])).column(0)
+        return rows.select(_find_in_range(key_array(keys, part.type), wanted))
+    batch = conform_to_schema(rows.read((source, ID)), pa.schema([schema.field(source), schema.field(ID)]))
+    return rows.select(find_rows_in_range(definition, batch, wanted))
 
 
 def find_rows_in_range(definition: TableDefinition, rows: pa.RecordBatch, wanted: HashRange) -> np.ndarray:
     """Return a mask of the rows, which must have the column ``_id``, whose routing hash is in the range."""
-    hashes: np.ndarray = routing_hashes(routing_texts(definition, rows.column(ID), rows)) % wanted.modulus
+    return _find_in_range(routing_texts(definition, rows.column(ID), rows), wanted)
+
+
+def _find_in_range(routings: pa.StringArray, wanted: HashRange) -> np.ndarray:
+    hashes: np.ndarray = routing_hashes(routings) % wanted.modulus
     is_wanted: np.ndarray = (wanted.first <= hashes) & (hashes < wanted.end)
     return is_wanted
 
 
-def _take_page(batch: pa.RecordBatch, positions: np.ndarray) -> pa.RecordBatch:
-    """Return as many of the rows at ``positions`` as fit in a page, and at least one."""
-    count = max(1, limits.CHANGE_PAGE_BYTES * batch.num_rows // batch.nbytes)
-    taken = batch.take(pa.array(positions[:count]))
-    while taken.num_rows > 1 and taken.nbytes > 2 * limits.CHANGE_PAGE_BYTES:
-        taken = taken.slice(0, taken.num_rows // 2)
-    return taken
+def _cut_to_page(batch: pa.RecordBatch) -> pa.RecordBatch:
+    """Return as many of the first rows as fit in a page, and at least one. The next page reads the others again."""
+    while batch.num_rows > 1 and batch.nbytes > 2 * limits.CHANGE_PAGE_BYTES:
+        batch = batch.slice(0, batch.num_rows // 2)
+    return batch
 
 
 def _concat_batches(batches: list[pa.RecordBatch]) -> pa.RecordBatch | None:

@@ -46,11 +46,20 @@ _ENTRY_BYTES: Final = 512
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OrderedRows:
-    """Live rows with ascending ``seq_nos``, at ``positions`` of the batch that ``read`` decodes."""
+    """Live rows with ascending ``seq_nos``. A reader that wants few of them or few columns pays only for those."""
 
-    read: Callable[[], pa.RecordBatch]
+    #: Returns the rows at some of the ``positions``, with those of the named columns that their segment stores.
+    take: Callable[[np.ndarray, Sequence[str]], pa.RecordBatch]
     positions: np.ndarray
     seq_nos: np.ndarray
+
+    def read(self, sources: Sequence[str]) -> pa.RecordBatch:
+        """Return some columns of the rows, in storage representation. There must be at least one row."""
+        return self.take(self.positions, sources)
+
+    def select(self, chosen: np.ndarray | slice) -> OrderedRows:
+        """Return the rows that a mask or a slice chooses."""
+        return OrderedRows(take=self.take, positions=self.positions[chosen], seq_nos=self.seq_nos[chosen])
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,24 +78,22 @@ def list_rows_after(
 ) -> Iterator[OrderedRows]:
     """Yield the live rows with a seq_no above ``after`` in that order, at most a block of them at a time.
 
-    A batch has those of the ``sources`` that its segment stores, in storage representation. Raises SegmentDamaged.
+    ``sources`` names all columns that will be read. Raises SegmentDamaged.
     """
     for _, group in groupby(segments, lambda live: live.buffer if isinstance(live, LiveRange) else None):
         ordinary, of_head = list[SearchableSegment](), list[Iterator[OrderedRows]]()
         for live in group:
             if isinstance(live.segment, HeadSegment):
-                of_head.append(_list_head_rows(live.segment, live.deletes, after, sources))
+                of_head.append(_list_head_rows(live.segment, live.deletes, after))
             else:
                 ordinary.append(live)
         yield from _interleave(_list_ordinary_rows(ordinary, after, sources, cache), chain.from_iterable(of_head))
 
 
-def _list_head_rows(
-    segment: HeadSegment, deletes: BitMap | None, after: int, sources: Sequence[str]
-) -> Iterator[OrderedRows]:
+def _list_head_rows(segment: HeadSegment, deletes: BitMap | None, after: int) -> Iterator[OrderedRows]:
     """Yield the live rows of a range of a head that follow a seq_no."""
     head, sorted_rows = segment.head, segment.rows_by_series
-    schema = pa.schema([segment.schema.field(source) for source in sources if source in segment.schema.names])
+    take = partial(_take_from_head, segment)
     dead = sorted_rows.rows[np.array(deletes or (), np.int64)]
     step = min(limits.SEGMENT_BLOCK_ROWS, limits.CHANGE_PAGE_ROWS)
     for first in range(sorted_rows.first, sorted_rows.end, step):
@@ -98,8 +105,20 @@ def _list_head_rows(
         if not len(rows):
             continue
         for part in halve_to_fit(rows, head.measure_rows):
-            read = partial(HeadRows(head, part).batch_of, schema)
-            yield OrderedRows(read=read, positions=np.arange(len(part)), seq_nos=head.read_seq_nos(part))
+            # What does not fit into a page would be built in vain.
+            pages = min(len(part), 1 + head.measure_rows(part) // limits.CHANGE_PAGE_BYTES)
+            for page in np.array_split(part, pages):
+                yield OrderedRows(take=take, positions=page, seq_nos=head.read_seq_nos(page))
+
+
+def _take_from_head(segment: HeadSegment, rows: np.ndarray, sources: Sequence[str]) -> pa.RecordBatch:
+    return HeadRows(segment.head, rows).batch_of(_select_fields(segment.schema, sources))
+
+
+def _select_fields(schema: pa.Schema, sources: Sequence[str]) -> pa.Schema:
+    """Return the schema of those of the ``sources`` that a schema has."""
+    stored = set(schema.names)
+    return pa.schema([schema.field(source) for source in sources if source in stored])
 
 
 def _interleave(first: Iterator[OrderedRows], second: Iterator[OrderedRows]) -> Iterator[OrderedRows]:
@@ -118,30 +137,29 @@ def _interleave(first: Iterator[OrderedRows], second: Iterator[OrderedRows]) -> 
             yield rows
             rows = next(first, None)
             continue
-        # The batch is decoded once for all its parts, and each part has only its own rows.
-        read = rows.read if isinstance(rows.read, _ReadOnce) else _ReadOnce(rows.read)
-        part = partial(_take_rows, read, rows.positions[:count])
-        yield OrderedRows(read=part, positions=np.arange(count), seq_nos=rows.seq_nos[:count])
-        rows = OrderedRows(read=read, positions=rows.positions[count:], seq_nos=rows.seq_nos[count:])
+        yield rows.select(slice(count))
+        rows = rows.select(slice(count, None))
     yield other
     yield from second
 
 
-class _ReadOnce:
-    """Calls a function that decodes a batch when it is first needed, and keeps the result."""
+class _BlockReader:
+    """Decodes a block when rows of it are first needed, and keeps the result for its other rows."""
 
-    def __init__(self, read: Callable[[], pa.RecordBatch]) -> None:
-        self._read = read
+    def __init__(self, block: StoredBlock | BufferedBlock | HeadBlock, schema: pa.Schema) -> None:
+        self._block = block
+        self._schema = schema
         self._batch: pa.RecordBatch | None = None
 
-    def __call__(self) -> pa.RecordBatch:
+    def take(self, positions: np.ndarray, sources: Sequence[str]) -> pa.RecordBatch:
         if self._batch is None:
-            self._batch = self._read()
-        return self._batch
+            self._batch = self._block.batch_of(self._schema)
+        return _take_from_batch(self._batch, positions, sources)
 
 
-def _take_rows(read: Callable[[], pa.RecordBatch], positions: np.ndarray) -> pa.RecordBatch:
-    return read().take(pa.array(positions))
+def _take_from_batch(batch: pa.RecordBatch, positions: np.ndarray, sources: Sequence[str]) -> pa.RecordBatch:
+    taken = batch.select(_select_fields(batch.schema, sources).names).take(pa.array(positions))
+    return pa.RecordBatch.from_arrays([expand(column) for column in taken.columns], taken.schema.names)
 
 
 def _list_ordinary_rows(
@@ -155,8 +173,7 @@ def _list_ordinary_rows(
         for run in segment.runs:
             if not (indexes := [index for index in run.blocks if may_match(statistics[index], newer)]):
                 continue
-            stored = set(segment.schema.names)
-            schema = pa.schema([segment.schema.field(source) for source in sources if source in stored])
+            schema = _select_fields(segment.schema, sources)
             if run.sorted_by and len(run.blocks) > 1:
                 assert isinstance(live, LiveSegment), "buffered rows are not sorted"
                 yield from _list_windows(live, run, after, schema, cache)
@@ -170,7 +187,7 @@ def _list_ordinary_rows(
                     positions = positions[seq_nos[positions].argsort()]
                 if len(positions):
                     yield OrderedRows(
-                        read=partial(block.batch_of, schema), positions=positions, seq_nos=seq_nos[positions]
+                        take=_BlockReader(block, schema).take, positions=positions, seq_nos=seq_nos[positions]
                     )
 
 
@@ -250,8 +267,6 @@ def _list_window(live: LiveSegment, window: _Window, after: int) -> Iterator[Ord
             rows = window.segment_rows[chosen]
             alive = np.flatnonzero(~np.isin(rows, np.array(live.deletes & BitMap(rows.tolist()), np.int64)))
         if len(alive):
-            yield OrderedRows(read=partial(_expand, batch), positions=alive, seq_nos=window.seq_nos[chosen[alive]])
-
-
-def _expand(batch: pa.RecordBatch) -> pa.RecordBatch:
-    return pa.RecordBatch.from_arrays([expand(column) for column in batch.columns], batch.schema.names)
+            yield OrderedRows(
+                take=partial(_take_from_batch, batch), positions=alive, seq_nos=window.seq_nos[chosen[alive]]
+            )
