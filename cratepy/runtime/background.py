@@ -91,6 +91,7 @@ class Task(Enum):
     MIRROR_COPY = "Copies rows into the shards of resizes, rewrites and subscriptions"
     MIRROR_SCHEDULE = "Starts and stops the copying for resizes, rewrites and subscriptions"
     RESIZES = "Advances resizes and rewrites to their next step"
+    SHARD_GROWTH = "Measures the load of tables with auto_shards, and chooses their numbers of shards"
     SUBSCRIPTION_SCHEDULE = "Starts and stops the work for subscriptions"
     SUBSCRIPTION_SYNC = "Keeps the tables of subscriptions in line with their publications"
 
@@ -147,6 +148,7 @@ MASTER_TASKS: Final = frozenset(
         Task.RESIZES,
         Task.RESTORE_WATCH,
         Task.RETENTION,
+        Task.SHARD_GROWTH,
         Task.SNAPSHOT_CREATION,
         Task.SUBSCRIPTION_SYNC,
         Task.VIEW_REFRESH,

@@ -8,13 +8,17 @@ A node's *weight* for a table combines its total number of shards and, more heav
 each relative to the average. A copy moves if the weights of two nodes differ by more than
 ``cluster.routing.allocation.balance.threshold``. The reverse move never qualifies afterwards, so copies do not
 oscillate.
+
+Equal numbers of shards can hide unequal work. The busy shards of tables with ``auto_shards`` are therefore spread by
+their load first, and no move for the weights may undo that.
 """
 
 from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from types import MappingProxyType
 from typing import Final
 
 import msgspec
@@ -37,12 +41,20 @@ _WEIGHTS: Final = (
 )
 #: The tolerance for floating-point error when comparing weights.
 _ROUNDING: Final = 1e-6
+#: A shard is busy from this load on, and is moved only between nodes whose loads differ by at least the gap.
+BUSY_SHARD_LOAD: Final = 0.1
+BUSY_NODE_GAP: Final = 1.0
+
+#: The writes to each shard (table uuid, number), where 1 stands for ``cluster.auto_shards.rows_per_second``.
+ShardLoads = Mapping[tuple[str, int], float]
 
 #: A predicate that returns True if a move has failed too often to be tried again.
 IsHopeless = Callable[[CopyMove], bool]
 
 
-def next_moves(state: ClusterState, is_hopeless: IsHopeless = lambda _: False) -> list[CopyMove]:
+def next_moves(
+    state: ClusterState, is_hopeless: IsHopeless = lambda _: False, loads: ShardLoads = MappingProxyType({})
+) -> list[CopyMove]:
     """Return the relocations to start now, up to the concurrency limit minus those already in progress.
 
     Copies that must leave their nodes come first, then moves that improve the balance. Moves for which ``is_hopeless``
@@ -55,9 +67,12 @@ def next_moves(state: ClusterState, is_hopeless: IsHopeless = lambda _: False) -
     capacity = _float_or_default(settings.get("cluster.routing.allocation.cluster_concurrent_rebalance"), 2) - under_way
     if capacity <= 0 or sum(1 for node in state.nodes.values() if node.is_data) < 2:
         return []
-    planner = _MovePlanner(state, is_hopeless)
+    planner = _MovePlanner(state, is_hopeless, loads)
     moves = planner.plan_forced_moves(capacity)
     if len(moves) < capacity and may_rebalance(state, settings):
+        # A copy that is being relocated would count on two nodes.
+        if not moves and not under_way and (spreading := planner.plan_spreading_move()):
+            return spreading
         moves += planner.plan_balancing_moves(capacity - len(moves), settings)
     return moves
 
@@ -138,12 +153,23 @@ class _Candidate:
 class _MovePlanner:
     """Plans relocations for one cluster state. Each chosen move is counted when the next one is chosen."""
 
-    def __init__(self, state: ClusterState, is_hopeless: IsHopeless) -> None:
+    def __init__(self, state: ClusterState, is_hopeless: IsHopeless, loads: ShardLoads) -> None:
         self._state = state
         self._is_hopeless = is_hopeless
         self._counts = shard_counts(state)
         self._deciders = Deciders(state, self._counts)
         self._chosen: set[tuple[str, int]] = set()
+        self._node_loads = dict.fromkeys(self._counts, 0.0)
+        #: The loads of the shards that may be moved for their load.
+        self._busy: dict[tuple[str, int], float] = {}
+        for (uuid, shard), load in loads.items():
+            if (table := state.tables.get(uuid)) is None:
+                continue
+            for copy in table.routing[shard].copies:
+                if copy.node_id is not None:
+                    self._node_loads[copy.node_id] += load
+            if load >= BUSY_SHARD_LOAD and table.definition.has_auto_shards:
+                self._busy[uuid, shard] = load
 
     def _build_placement(self, table: TableState) -> Placement:
         return build_placement(table, self._state, self._deciders)
@@ -182,7 +208,42 @@ class _MovePlanner:
         assert copy.node_id is not None
         self._counts[copy.node_id] -= 1
         self._counts[target] += 1
+        self._node_loads[copy.node_id] -= self._busy.get(key, 0.0)
+        self._node_loads[target] += self._busy.get(key, 0.0)
         return [move]
+
+    def plan_spreading_move(self) -> list[CopyMove]:
+        """Return at most one relocation of a busy copy from a node with much work to one with little.
+
+        The nodes must differ by half as much again as the copy's load, so that a wavering load cannot move it back.
+        """
+        by_load = sorted(self._node_loads, key=lambda node_id: (self._node_loads[node_id], node_id))
+        for (uuid, shard), load in sorted(self._busy.items(), key=lambda item: (-item[1], item[0])):
+            table = self._state.tables[uuid]
+            if table.definition.running_resize is not None:
+                continue
+            routing = table.routing[shard]
+            place = self._build_placement(table)
+            for copy in reversed(routing.copies):  # Moving a replica needs no handover.
+                if copy.node_id is None or not self._may_rebalance_copy(place, routing, copy):
+                    continue
+                target_load_max = self._node_loads[copy.node_id] - max(1.5 * load, BUSY_NODE_GAP)
+                for target in by_load:
+                    if self._node_loads[target] > target_load_max:
+                        break
+                    if _is_good_target(place, routing, copy, target):
+                        if moves := self._plan_move(table, routing, copy, target):
+                            return moves
+        return []
+
+    def _may_rebalance_copy(self, place: Placement, routing: ShardRouting, copy: ShardCopy) -> bool:
+        enabled = self._state.setting("cluster.routing.rebalance.enable") or "all"
+        is_enabled = enabled == "all" or copy.is_primary == (enabled == "primaries")
+        return is_enabled and _may_move(routing, copy) and place.deciders.may_move(copy)
+
+    def _would_crowd(self, key: tuple[str, int], *, source: str, target: str) -> bool:
+        """Return True if a busy shard would give its new node more work than its present node has."""
+        return key in self._busy and self._node_loads[target] + self._busy[key] > self._node_loads[source] + _ROUNDING
 
     def plan_balancing_moves(self, capacity: float, settings: dict[str, SettingValue]) -> list[CopyMove]:
         """Return up to ``capacity`` relocations that reduce the largest weight differences between nodes."""
@@ -236,7 +297,6 @@ class _MovePlanner:
 
         nodes = sorted(self._counts, key=lambda node_id: (weight(node_id), node_id))
         place = self._build_placement(table)
-        enabled = self._state.setting("cluster.routing.rebalance.enable") or "all"
         for source in filter(in_table.get, reversed(nodes)):
             targets = [node_id for node_id in nodes if weight(source) - weight(node_id) > least]
             if not targets:
@@ -246,13 +306,12 @@ class _MovePlanner:
                 (copy.is_primary, -routing.shard, routing, copy)
                 for routing in table.routing
                 for copy in routing.copies
-                if copy.node_id == source
-                and _may_move(routing, copy)
-                and place.deciders.may_move(copy)
-                and (enabled == "all" or copy.is_primary == (enabled == "primaries"))
+                if copy.node_id == source and self._may_rebalance_copy(place, routing, copy)
             ]
             for _, _, routing, copy in sorted(there, key=lambda candidate: candidate[:2]):
                 for target in filter(set(place.deciders.find_candidates(routing.copies, copy)).__contains__, targets):
+                    if self._would_crowd((table.definition.uuid, routing.shard), source=source, target=target):
+                        continue
                     if place.deciders.allows(target, routing.copies, copy):
                         moves = self._plan_move(table, routing, copy, target)
                         if moves:
@@ -267,6 +326,12 @@ def _may_move(routing: ShardRouting, copy: ShardCopy) -> bool:
         and routing.copies[0].state == "started"
         and not any(other.is_extra for other in routing.copies)
     )
+
+
+def _is_good_target(place: Placement, routing: ShardRouting, copy: ShardCopy, target: str) -> bool:
+    """Return True if the copy may move to the node, and would not have to leave it again for sharing a host."""
+    others = [other for other in routing.copies if other is not copy]
+    return place.deciders.allows(target, routing.copies, copy) and not place.deciders.shares_host(target, others)
 
 
 def _find_relocation_target(place: Placement, routing: ShardRouting, copy: ShardCopy) -> str | None:

@@ -48,6 +48,7 @@ from cratepy.model.catalog.table_blocks import check_replication
 from cratepy.model.cluster.commands import (
     AbortSnapshot,
     AddColumns,
+    AdjustShards,
     AdvanceMoves,
     AdvanceResize,
     AllocateDelayed,
@@ -300,6 +301,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return restores.end_restore(state, restore_id, reason)
         case BeginResize():
             return resizes.begin_resize(state, command, avoided)
+        case AdjustShards():
+            return resizes.adjust_shards(state, command, avoided)
         case BeginRewrite():
             return resizes.begin_rewrite(state, command, avoided)
         case AdvanceResize():

@@ -31,7 +31,14 @@ from cratepy.model.catalog.retention import retention_policy
 from cratepy.model.catalog.rewrites import apply_rewrite, find_disturbed_column
 from cratepy.model.catalog.schema import Partition, TableDefinition
 from cratepy.model.catalog.table_blocks import check_not_cold, is_write_protected
-from cratepy.model.cluster.commands import AdvanceResize, BeginResize, BeginRewrite, MirrorReport, StartedCopy
+from cratepy.model.cluster.commands import (
+    AdjustShards,
+    AdvanceResize,
+    BeginResize,
+    BeginRewrite,
+    MirrorReport,
+    StartedCopy,
+)
 from cratepy.model.cluster.partitions import partitions_of
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
@@ -73,6 +80,19 @@ def begin_resize(state: ClusterState, command: BeginResize, avoided: Collection[
     check_shard_limit(state, command.shards, are_hidden=True)
     resize = Resize(mirror_uuid=command.mirror_uuid, shards=command.shards, started_ms=command.started_ms)
     return _add_mirrors(state, [replace(source, resize=resize)], avoided)
+
+
+def adjust_shards(state: ClusterState, command: AdjustShards, avoided: Collection[str]) -> ClusterState:
+    """Apply the master's decision about a growing table or partition, unless that has changed meanwhile."""
+    table = state.tables.get(command.table_uuid)
+    if table is None or table.definition.version != command.version:
+        return state
+    definition = replace(table.definition, growth=command.growth)
+    choice = command.growth.choice
+    if definition.partitioned_by and choice is not None and not choice.obstacle:
+        definition = replace(definition, shards=choice.shards, routing_shards=routing_shards_of(choice.shards))
+    state = with_definitions(state, (definition,))
+    return state if command.resize is None else begin_resize(state, command.resize, avoided)
 
 
 def begin_rewrite(state: ClusterState, command: BeginRewrite, avoided: Collection[str]) -> ClusterState:

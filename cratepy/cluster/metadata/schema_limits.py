@@ -22,7 +22,7 @@ from cratepy.model.settings.cluster_settings import SHARDS_OF_SCHEMA, SHARDS_PER
 _GROWING: Final = (
     *(commands.CreateTable, commands.CreatePartitions, commands.AlterTableSettings, commands.ChangeTable),
     *(commands.RenameTable, commands.SwapTables, commands.BeginResize, commands.BeginRewrite, commands.BeginRefresh),
-    commands.BeginRestore,
+    *(commands.BeginRestore, commands.AdjustShards),
 )
 
 

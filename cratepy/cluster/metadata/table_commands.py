@@ -47,6 +47,7 @@ from cratepy.model.catalog.schema import (
     check_total_columns,
     column_paths,
 )
+from cratepy.model.catalog.shard_growth import AUTO_SHARDS, ShardGrowth
 from cratepy.model.catalog.sort_keys import SORT_KEY, parse_sort_key
 from cratepy.model.cluster.commands import (
     AddColumns,
@@ -105,6 +106,8 @@ def _check_settings(definition: TableDefinition) -> None:
     """Raise SQLParseError if the table's settings do not fit its columns, or its being a materialized view."""
     retention_policy(definition)
     refresh_interval_ms(definition)
+    if definition.materialized is not None and definition.has_auto_shards:
+        raise SQLParseError(f"A materialized view cannot have {AUTO_SHARDS}: its refreshes would wait for each resize")
     if definition.materialized is not None and str(definition.settings.get("translog.durability")).lower() == "async":
         raise SQLParseError("A materialized view cannot have translog.durability = async: a crash could lose its rows")
 
@@ -410,6 +413,8 @@ def _with_settings(definition: TableDefinition, given: dict[str, SettingValue]) 
     ``sort_key``.
     """
     settings = dict(given)
+    if "number_of_shards" in settings or not settings.get(AUTO_SHARDS, True):
+        definition = replace(definition, growth=None)
     if "number_of_replicas" in settings:
         replicas = settings.pop("number_of_replicas")
         definition = replace(definition, replicas="0-1" if replicas is None else str(replicas))
@@ -548,6 +553,7 @@ def create_partitions(state: ClusterState, command: CreatePartitions, avoided: C
             settings=definition.settings,
             partition=Partition(definition.uuid, values),
             is_staging=definition.is_staging,
+            growth=definition.growth and ShardGrowth(choice=definition.growth.choice),
         )
         for index, (values, uuid) in enumerate(new.items())
     ]

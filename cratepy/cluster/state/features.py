@@ -233,6 +233,12 @@ FEATURES: Final = (
         "users with the setting role",
         lambda state: any(user.settings.get(ROLE) is not None for user in state.roles.values()),
     ),
+    StateFeature(
+        Capability.AUTO_SHARDS,
+        "tables whose shards follow their load",
+        lambda state: any(table.definition.growth for table in state.tables.values()),
+        marks_log=False,
+    ),
     StateFeature(Capability.RETENTION_BY_SIZE, "retention by size", _limits_sizes),
     StateFeature(
         Capability.SERIES_PLACEMENT,

@@ -47,6 +47,7 @@ from cratepy.model.catalog.roles import Role
 from cratepy.model.cluster.commands import (
     AbortSnapshot,
     AddColumns,
+    AdjustShards,
     AdvanceMoves,
     AdvanceResize,
     AllocateDelayed,
@@ -416,6 +417,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | SealRows()
             | RestoreHistory()
             | BeginResize()
+            | AdjustShards()
             | BeginRewrite()
             | AdvanceResize()
             | EndVerification()

@@ -1,4 +1,4 @@
-"""Provides the system tables for resizes, publications and subscriptions."""
+"""Provides the system tables for numbers of shards, resizes, publications and subscriptions."""
 
 from __future__ import annotations
 
@@ -13,6 +13,27 @@ from cratepy.model.catalog.oids import constraint_oid, replication_oid, role_oid
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import ident_of, tables_with_shards
 from cratepy.model.cluster.publications import Publication, Subscription
+from cratepy.model.cluster.write_delays import get_write_delay_ms
+
+
+def _auto_shards(view: SystemView) -> Iterator[Row]:
+    """Yield a row for each table and partition whose shards follow its load, with the master's last choice."""
+    for table in view.state.tables.values():
+        definition = table.definition
+        if not definition.has_auto_shards or definition.is_hidden:
+            continue
+        choice = None if definition.growth is None else definition.growth.choice
+        yield {
+            "table_schema": definition.name.schema,
+            "table_name": definition.name.name,
+            "partition_ident": ident_of(definition) or "",
+            "number_of_shards": definition.shards,
+            "chosen_shards": choice.shards if choice else definition.shards,
+            "chosen_at": choice.chosen_ms if choice else None,
+            "reason": choice.reason if choice else "no load has called for another number",
+            "obstacle": choice.obstacle if choice and choice.obstacle else None,
+            "write_delay_ms": get_write_delay_ms(view.whole_state, definition.uuid),
+        }
 
 
 def _resizes(view: SystemView) -> Iterator[Row]:
@@ -149,7 +170,11 @@ def _subscription_state(view: SystemView, table: TableDefinition) -> tuple[str, 
     return ("d", f"{sum(progress.percent for progress in begun) / len(shards):.0f} % copied") if begun else ("i", None)
 
 
-SYS: Final[Mapping[str, Provider]] = {"resizes": _resizes, "subscriptions": _subscription_lags}
+SYS: Final[Mapping[str, Provider]] = {
+    "auto_shards": _auto_shards,
+    "resizes": _resizes,
+    "subscriptions": _subscription_lags,
+}
 PG_CATALOG: Final[Mapping[str, Provider]] = {
     "pg_publication": _publications,
     "pg_publication_rel": _publication_relations,

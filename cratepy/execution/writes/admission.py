@@ -12,12 +12,15 @@ import contextlib
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING
 
+import trio
+
 from cratepy import limits
 from cratepy.errors import CrateError, ShardUnavailable, StaleRouting
 from cratepy.execution.bound_statement import RowWrite, bind_statement
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.write_delays import get_write_delay_ms
 from cratepy.model.plan.authorization import authorize_plan
 from cratepy.model.plan.plans import (
     CompiledStatement,
@@ -58,6 +61,8 @@ class WriteAdmission:
         state = self._cluster.state
         if not (self._cluster.has_master and self._jobs.has_capacity) or _is_held(state, table_uuid):
             return False
+        if get_write_delay_ms(state, table_uuid):
+            return False
         try:
             _check_plan(compiled, user, state)
         except (CrateError, StaleRouting):
@@ -72,6 +77,9 @@ class WriteAdmission:
         """
         writes, state = bind_statement(compiled.plan).writes, self._cluster.state
         uuids = tuple(write.table_uuid for write in writes)
+        if delay_ms := max((get_write_delay_ms(state, uuid) for uuid in uuids), default=0):
+            await trio.sleep(delay_ms / 1000)  # The table is growing, and its resize has to catch up.
+            state = self._cluster.state
         streamed = [stream.table_uuid for stream in self._streams.get(job.context.session_id, ())]
         # The master does not wait for a node that is out of the cluster.
         for uuid in (*streamed, *(job.written_tables if job.is_bulk else ())):

@@ -19,6 +19,7 @@ from cratepy.model.catalog.materialized_views import MaterializedView, ViewSourc
 from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.names import AUDIT_LOG, RelationName
 from cratepy.model.catalog.rollups import RollupProgress
+from cratepy.model.catalog.shard_growth import AUTO_SHARDS, IdLayout, ShardGrowth
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.types.data_types import BIGINT, OBJECT, REAL, TEXT, VARCHAR, DataType, TypeKind, innermost, with_element
 
@@ -258,6 +259,20 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     cold: ColdTier | None = None
     #: True for a partition that a statement has brought back, and that the table's policy therefore leaves local.
     stays_local: bool = False
+    #: Set once the master has chosen a number of shards for a table or partition with ``auto_shards``.
+    growth: ShardGrowth | None = None
+
+    @property
+    def has_auto_shards(self) -> bool:
+        """True if the number of shards follows the load."""
+        return self.settings.get(AUTO_SHARDS) is True
+
+    @property
+    def id_layouts(self) -> tuple[IdLayout, ...]:
+        """The shards for which the ids of a partitioned table's log records are chosen, by the records' time."""
+        if self.growth is not None and self.growth.id_layouts:
+            return self.growth.id_layouts
+        return (IdLayout(0, self.shards, self.routing_shards),)
 
     @property
     def is_hidden(self) -> bool:

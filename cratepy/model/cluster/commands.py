@@ -31,6 +31,7 @@ from cratepy.model.catalog.schema import (
     ViewDefinition,
 )
 from cratepy.model.catalog.sequences import Counter, SavedSequence
+from cratepy.model.catalog.shard_growth import ShardGrowth
 from cratepy.model.cluster.publications import Publication, PublishedTables, Subscription
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.cluster.retention_progress import DumpHold, RetentionProgress
@@ -634,6 +635,18 @@ class BeginResize(msgspec.Struct, frozen=True, tag_field="$", tag="begin_resize"
     started_ms: int
 
 
+class AdjustShards(msgspec.Struct, frozen=True, tag_field="$", tag="adjust_shards", kw_only=True):
+    """Records the master's decision for a table or partition with ``auto_shards``, and perhaps begins its resize.
+
+    It is ignored unless the definition still has this version, so it never overrules a user's statement.
+    """
+
+    table_uuid: str
+    version: int
+    growth: ShardGrowth
+    resize: BeginResize | None = None
+
+
 class BeginRewrite(msgspec.Struct, frozen=True, tag_field="$", tag="begin_rewrite", kw_only=True):
     """Starts rewriting the rows of a table to another definition. ``mirror_uuid`` becomes the table's uuid.
 
@@ -888,6 +901,7 @@ Command = (
     | BeginRestore
     | EndRestore
     | BeginResize
+    | AdjustShards
     | BeginRewrite
     | AdvanceResize
     | MovePartition

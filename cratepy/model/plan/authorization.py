@@ -274,6 +274,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.RestoreHistory()
             | commands.EndVerification()
             | commands.BeginResize()
+            | commands.AdjustShards()
             | commands.BeginRewrite()
             | commands.AdvanceResize()
             | commands.ReportShardMove()

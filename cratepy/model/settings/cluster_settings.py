@@ -21,6 +21,8 @@ from cratepy.model.settings.declarations import (
 )
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, POSTGRES
 
+AUTO_SHARDS_INTERVAL: Final = "cluster.auto_shards.interval"
+AUTO_SHARDS_RATE: Final = "cluster.auto_shards.rows_per_second"
 SHARDS_PER_SCHEMA: Final = "cluster.max_shards_per_schema"
 #: The name of a schema follows.
 SHARDS_OF_SCHEMA: Final = "cluster.max_shards_of_schema."
@@ -55,6 +57,16 @@ _DECLARATIONS: Final = (
         AUDIT_SLOW_THRESHOLD, "time", "10s",
         "The duration from which the audit log keeps any statement. 0 keeps none for being slow. Only the superuser "
         "can change it, and it is always persistent.", minimum=0,
+    ),
+    _declare(
+        AUTO_SHARDS_INTERVAL, "time", "10s",
+        "How often the master measures the load of tables with auto_shards. It judges six intervals together. With 0, "
+        "no table begins to grow.", minimum=0,
+    ),
+    _declare(
+        AUTO_SHARDS_RATE, "integer", "2500",
+        "The written rows a second for each shard above which a table with auto_shards spreads to more nodes.",
+        minimum=1,
     ),
     _declare(
         "cluster.auto_shrink_voting_configuration", "boolean", "true",
@@ -273,8 +285,9 @@ _DECLARATIONS: Final = (
         "The number_of_replicas of the tables that data from agents creates.",
     ),
     _declare(
-        "ingest.number_of_shards", "integer", "0",
-        "The shards of each partition of the tables that data from agents creates. 0 means one for each data node.",
+        "ingest.number_of_shards", "integer", None,
+        "The shards of each partition of the tables that data from agents creates. 0 means one for each data node. "
+        "Unset, the tables get auto_shards.",
         minimum=0, maximum=TABLE_SHARDS_MAX,
     ),
     _declare(

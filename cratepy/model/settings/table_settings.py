@@ -21,6 +21,11 @@ _DECLARATIONS: Final = (
         minimum=0,
     ),
     _declare(
+        "auto_shards", "boolean", "false",
+        "Whether the table begins with one shard, and gains shards as its load needs them. Setting number_of_shards "
+        "turns it off.",
+    ),
+    _declare(
         "blocks.metadata", "boolean", "false",
         "Refuses changes of the table's definition.",
     ),

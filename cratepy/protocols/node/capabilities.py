@@ -100,6 +100,7 @@ class Capability(IntEnum):
     FUZZY_VALUES = 19  # Has ``_is_similar``, for a fuzzy MATCH on a column without a full-text index.
     KEY_RULES = 19  # Computes generated keys, applies the rules of keys in arrays, and adds keys with rules.
     SESSION_ROLES = 19  # Obeys the settings ``role`` and ``rollback_after_writes`` of a user.
+    AUTO_SHARDS = 20  # Answers ``shard/loads``, and keeps and obeys ``TableDefinition.growth``.
 
 
 #: The protocol level of this node.

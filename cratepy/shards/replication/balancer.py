@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from cratepy import limits
-from cratepy.cluster.allocation.balance import next_moves
+from cratepy.cluster.allocation.balance import BUSY_NODE_GAP, ShardLoads, next_moves
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import CopyMove, MoveCopies
 from cratepy.model.cluster.state import ClusterState, NodeInfo
@@ -46,6 +46,14 @@ class Balancer:
         self._full_disks: Mapping[str, str] = {}
         #: How long the last search for moves took.
         self._search_s = 0.0
+        self._loads: ShardLoads = {}
+        self._waiting = trio.CancelScope()
+
+    def set_loads(self, loads: ShardLoads) -> None:
+        """Record how busy the shards are, and search for moves again if that could call for one."""
+        self._loads = loads
+        if sum(loads.values()) >= BUSY_NODE_GAP:
+            self._waiting.cancel()
 
     async def run(self) -> None:
         """While this node is the master, start the shard relocations that each new cluster state calls for.
@@ -60,7 +68,8 @@ class Balancer:
         async def wait_for_change() -> None:
             # The search for moves reads every shard, so a large cluster searches less often.
             await trio.sleep(max(BALANCE_PAUSE_S, self._search_s / BALANCE_TIME_SHARE))
-            await self._cluster.wait_for(newer_than(state), timeout_s=float("inf"))
+            with trio.CancelScope() as self._waiting:
+                await self._cluster.wait_for(newer_than(state), timeout_s=float("inf"))
 
         try:
             await self._balance(state)
@@ -76,7 +85,7 @@ class Balancer:
         for key in [key for key in self._attempts if _is_relocation_finished(state, *key)]:
             del self._attempts[key]
         started = trio.current_time()
-        moves = await self._workers.compute(next_moves, state, self._has_exhausted_retries)
+        moves = await self._workers.compute(next_moves, state, self._has_exhausted_retries, self._loads)
         self._search_s = trio.current_time() - started
         if not moves:
             return

@@ -34,6 +34,7 @@ from cratepy.shards.replication.delayed_allocation import DelayedAllocator
 from cratepy.shards.replication.disk_reporter import DiskReporter
 from cratepy.shards.replication.found_copies import FoundCopyReporter
 from cratepy.shards.replication.group import ReplicationGroup
+from cratepy.shards.replication.growth import GrowthService
 from cratepy.shards.replication.link import ReplicaLink
 from cratepy.shards.replication.recovery_throttle import RecoveryThrottle
 from cratepy.shards.replication.replicas import RecoveryProgress, ReplicaHost
@@ -134,10 +135,15 @@ class Replicator:
     async def _run_tasks(self) -> None:
         """Run the background tasks of replication and allocation, until cancelled."""
         tasks = self._cluster.tasks
+        balancer = Balancer(cluster=self._cluster, workers=self._workers)
+        growth = GrowthService(
+            cluster=self._cluster, store=self._store, workers=self._workers, clock=self._clock, balancer=balancer
+        )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reports.run)
             nursery.start_soon(DelayedAllocator(cluster=self._cluster, clock=self._clock).run)
-            nursery.start_soon(Balancer(cluster=self._cluster, workers=self._workers).run)
+            nursery.start_soon(balancer.run)
+            nursery.start_soon(growth.run)
             nursery.start_soon(DiskReporter(cluster=self._cluster, workers=self._workers, store=self._store).run)
             nursery.start_soon(self._stale_copy_cleaner.run)
             nursery.start_soon(FoundCopyReporter(cluster=self._cluster, store=self._store, workers=self._workers).run)

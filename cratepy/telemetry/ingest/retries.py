@@ -47,7 +47,7 @@ class IdScope:
     """What the ids of a batch depend on besides its request."""
 
     user: str
-    #: The shards and the routing shards of the table's new partitions, or (1, 1) to spread the rows over all shards.
+    #: The shards and the routing shards that the ids are chosen for, or (1, 1) to spread the rows over all shards.
     layout: tuple[int, int]
     #: A unique text, for the records that cannot be recognized although others of their batch can.
     unique: str
@@ -91,8 +91,15 @@ def _find_layout(session: Session, batch: Batch) -> tuple[int, int] | None:
         return shards, routing_shards_of(shards)
     if table.primary_key:
         return None
-    is_routed_by_id = table.clustered_by in (None, "_id")
-    return (table.shards, table.routing_shards) if table.partitioned_by and is_routed_by_id else (1, 1)
+    if not table.partitioned_by or table.clustered_by not in (None, "_id"):
+        return 1, 1
+    chosen, *later = table.id_layouts
+    if later:
+        assert batch.sent is not None
+        all_times = (times for times in (batch.sent.times_ns, batch.sent.observed_ns) if times is not None)
+        time_s = max(int(times.max(initial=0)) for times in all_times) // _NS_PER_S
+        chosen = next((layout for layout in reversed(later) if layout.from_s <= time_s), chosen)
+    return chosen.shards, chosen.routing_shards
 
 
 def _count_steps(batch: Batch, scope: IdScope) -> float:

@@ -28,6 +28,7 @@ from cratepy.model.catalog.names import RelationName, check_relation_name, quote
 from cratepy.model.catalog.retention import COLD_AFTER, COLD_REPOSITORY, COLUMN, MAX_LOCAL_SIZE, MAX_SIZE, PERIOD
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
+from cratepy.model.catalog.shard_growth import AUTO_SHARDS
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.series_placement import SERIES_PLACEMENT
@@ -184,6 +185,8 @@ def create_statement(name: RelationName, template: TableTemplate, state: Cluster
         arguments = f"series_id, {quoted_name(column)}[{quote_literal(label)}], {quote_literal(str(patterns))}"
         elements.append(f"{PLACEMENT_COLUMN} INTEGER GENERATED ALWAYS AS pg_catalog.{SERIES_PLACEMENT}({arguments})")
         key, template = (*key, PLACEMENT_COLUMN), replace(template, routing=PLACEMENT_COLUMN)
+    if _gets_auto_shards(state):
+        settings[AUTO_SHARDS] = True
     if template.sort_key:
         settings["sort_key"] = ", ".join(template.sort_key)
     if key:
@@ -210,7 +213,14 @@ def _read_retention_settings(state: ClusterState) -> dict[str, SettingValue]:
 
 def count_new_shards(state: ClusterState) -> int:
     """Return the number of shards that a table for agents gets if it is created now."""
-    return int(str(_setting(state, "number_of_shards"))) or max(1, sum(node.is_data for node in state.nodes.values()))
+    if _gets_auto_shards(state):
+        return 1
+    return int(_setting(state, "number_of_shards") or max(1, sum(node.is_data for node in state.nodes.values())))
+
+
+def _gets_auto_shards(state: ClusterState) -> bool:
+    """Return True unless an operator has chosen a number of shards, or older nodes would keep a table from growing."""
+    return _setting(state, "number_of_shards") is None and state.all_nodes_have(Capability.AUTO_SHARDS)
 
 
 def session_catalog(session: Session) -> CatalogView:

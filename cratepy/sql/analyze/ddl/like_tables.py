@@ -38,6 +38,7 @@ def like_definition(
         version=1,
         is_closed=False,
         comment="",
+        growth=None,
         next_column_oid=0,
         columns=tuple(_copy_column(column, including) for column in found.visible_columns),
         part_defaults=tuple(

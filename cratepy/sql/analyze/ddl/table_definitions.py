@@ -29,6 +29,7 @@ from cratepy.model.catalog.schema import (
     TableDefinition,
     check_total_columns,
 )
+from cratepy.model.catalog.shard_growth import AUTO_SHARDS
 from cratepy.model.catalog.sort_keys import SORT_KEY, parse_sort_key
 from cratepy.model.catalog.source_keys import choose_source_key
 from cratepy.model.catalog.subcolumns import find_key_column, split_path
@@ -358,7 +359,8 @@ def _with_layout(
     """Return the definition with its numbers of shards and replicas, its column policy and its settings."""
     # By default there are two shards for each machine, and at least one for each process.
     data_nodes = [info for info in context.catalog.state.nodes.values() if info.is_data and not is_surplus(info)]
-    shards = 1 if is_temporary(definition.name.schema) else max(4, 2 * count_machines(data_nodes), len(data_nodes))
+    begins_small = is_temporary(definition.name.schema) or settings.get(AUTO_SHARDS)
+    shards = 1 if begins_small else max(4, 2 * count_machines(data_nodes), len(data_nodes))
     if node.shards is not None:
         shards = validate_shard_count(evaluate_constant(context, node.shards))
     kept = dict(settings)
