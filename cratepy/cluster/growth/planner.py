@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from cratepy.cluster.growth.loads import Load, ShardId
 from cratepy.cluster.growth.pacing import ResizePace
 from cratepy.cluster.growth.sizing import GROWTH_FACTOR_MIN, Sizing
+from cratepy.cluster.metadata.resizes import choose_routing_shards
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.shard_growth import IdLayout, ShardChoice, ShardGrowth, WriteDelay
 from cratepy.model.catalog.table_blocks import is_write_protected
@@ -88,10 +89,13 @@ class GrowthPlanner:
         before = table.growth or ShardGrowth()
         growth = replace(before, write_delay=None)
         entries = [now.state.tables[uuid].definition for uuid in loads]
+        coming_shards = {entry.uuid: (entry.running_resize or entry).shards for entry in entries}
         for entry in filter(is_growing, entries):
             resize = entry.running_resize
             if resize is None:
-                yield from self._plan_resize(now, sizing, entry, loads[entry.uuid])
+                for command in self._plan_resize(now, sizing, entry, loads[entry.uuid]):
+                    coming_shards[entry.uuid] = (command.resize or entry).shards
+                    yield command
                 continue
             pace = self._paces.setdefault(resize.mirror_uuid, ResizePace(now.now_s))
             mirror = now.state.tables[resize.mirror_uuid]
@@ -105,7 +109,7 @@ class GrowthPlanner:
         if table.partitioned_by:
             growth = replace(growth, choice=self._choose_for_new_partitions(now, sizing, table, list(loads.values())))
             if growth.choice is not None and not table.primary_key:
-                written = [entry for entry in entries if loads[entry.uuid].rows_per_s]
+                written = [(entry, coming_shards[entry.uuid]) for entry in entries if loads[entry.uuid].rows_per_s]
                 growth = replace(growth, id_layouts=_extend_id_layouts(now, table, written))
         if growth != before:
             yield AdjustShards(table_uuid=table.uuid, version=table.version, growth=growth)
@@ -185,16 +189,19 @@ def _group_by_table(now: Round) -> dict[str, dict[str, Load]]:
     return by_table
 
 
-def _extend_id_layouts(now: Round, table: TableDefinition, written: Sequence[TableDefinition]) -> tuple[IdLayout, ...]:
-    """Return the table's layouts of ids, with a further one if the partitions that are written have other shards."""
+def _extend_id_layouts(
+    now: Round, table: TableDefinition, written: Sequence[tuple[TableDefinition, int]]
+) -> tuple[IdLayout, ...]:
+    """Return the table's layouts of ids, with a further one if the partitions that are written have other shards.
+
+    Each of those is given with the number of shards that it has or is getting.
+    """
     layouts = table.id_layouts
     last = layouts[-1]
     now_s = now.wall_ms // 1000
     if not written or last.from_s > now_s:
         return layouts
-    uuids = (entry.uuid if entry.running_resize is None else entry.running_resize.mirror_uuid for entry in written)
-    targets = (now.state.tables[uuid].definition for uuid in uuids)
-    widest = max((target.shards, target.routing_shards) for target in targets)
+    widest = max((shards, choose_routing_shards(entry, shards)) for entry, shards in written)
     if widest == (last.shards, last.routing_shards):
         return layouts
     later = (*layouts[1:], IdLayout(now_s + ID_LAYOUT_LEAD_S, *widest))

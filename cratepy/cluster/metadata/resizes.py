@@ -183,12 +183,18 @@ def _add_mirrors(state: ClusterState, sources: Sequence[TableDefinition], avoide
     return replace(state, tables=tables, next_oid=state.next_oid + len(mirrors))
 
 
+def choose_routing_shards(source: TableDefinition, shards: int) -> int:
+    """Return the routing modulus that a table or partition has after a resize to this number of shards.
+
+    With the same modulus, a new shard reads only a few of the old shards; with another it must scan them all.
+    """
+    return source.routing_shards if source.routing_shards % shards == 0 else routing_shards_of(shards)
+
+
 def _build_mirror_definition(source: TableDefinition, *, oid: int) -> TableDefinition:
     """Build the definition of the hidden table that a resize copies the rows to."""
     assert source.resize is not None
     shards = source.resize.shards
-    # With the same routing modulus, a new shard reads only a few of the old shards; with another it must scan them all.
-    fits = source.routing_shards % shards == 0
     # The mirror must accept writes, and must have the rows on disk by the time the source is deleted.
     omitted = ("blocks.", "translog.durability", "retention.")
     return TableDefinition(
@@ -197,7 +203,7 @@ def _build_mirror_definition(source: TableDefinition, *, oid: int) -> TableDefin
         oid=oid,
         columns=(),
         shards=shards,
-        routing_shards=source.routing_shards if fits else routing_shards_of(shards),
+        routing_shards=choose_routing_shards(source, shards),
         replicas=source.replicas,
         partitioned_by=source.partitioned_by,
         settings={name: value for name, value in source.settings.items() if not name.startswith(omitted)},

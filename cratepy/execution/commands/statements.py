@@ -44,6 +44,7 @@ from cratepy.model.catalog.kept_conflicts import KEEP_CONFLICTS
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.retention import COLD_AFTER, COLD_REPOSITORY, MAX_LOCAL_SIZE, MAX_SIZE
 from cratepy.model.catalog.roles import Role
+from cratepy.model.catalog.shard_growth import AUTO_SHARDS
 from cratepy.model.cluster.commands import (
     AbortSnapshot,
     AddColumns,
@@ -232,6 +233,8 @@ def _check_supported_by_all_nodes(command: Command, cluster: ClusterService) -> 
     if any(_list_settings(command).get(name) is not None for name in _SIZE_SETTINGS):
         if lowest_protocol_level(cluster) < Capability.RETENTION_BY_SIZE:
             raise upgrade_needed("Limits on the size of tables")
+    if _list_settings(command).get(AUTO_SHARDS) is not None and lowest_protocol_level(cluster) < Capability.AUTO_SHARDS:
+        raise upgrade_needed(f'The setting "{AUTO_SHARDS}"')
     if isinstance(command, CreateTable):
         is_set = KEEP_CONFLICTS in command.definition.settings
     else:
