@@ -75,6 +75,7 @@ class Task(Enum):
     SHARD_REFRESH = "Refreshes shard copies"
     SHARD_SCHEDULE = "Decides which refreshes, flushes and merges are due"
     SHARD_SCRUB = "Verifies the checksums of shard copies"
+    SHARD_SUMMARIES = "Summarizes the series and the words of idle shard copies"
 
     # Replication and allocation
     BALANCER = "Relocates shards to balance the nodes"

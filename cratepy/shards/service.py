@@ -15,6 +15,7 @@ from cratepy.shards.lifecycle.indexing import build_requested_indexes
 from cratepy.shards.lifecycle.lifecycle import ShardLifecycle
 from cratepy.shards.lifecycle.refresh import Refresher
 from cratepy.shards.lifecycle.scrubbing import Scrubber
+from cratepy.shards.lifecycle.summarizing import summarize_idle_copies
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.mirroring.change_requests import ConvertRows
 from cratepy.shards.mirroring.mirror_service import MirrorService
@@ -49,7 +50,12 @@ class ShardServices:
             cluster=cluster, store=store, workers=workers, clock=clock, places=places, outside=outside
         )
         self.lifecycle = ShardLifecycle(
-            cluster=cluster, store=store, workers=workers, readers=readers, fetch=self.snapshots.fetcher.fetch
+            cluster=cluster,
+            store=store,
+            workers=workers,
+            readers=readers,
+            clock=clock,
+            fetch=self.snapshots.fetcher.fetch,
         )
         self.replicator = Replicator(
             cluster=cluster, store=store, workers=workers, readers=readers, durability=durability, clock=clock
@@ -72,6 +78,7 @@ class ShardServices:
             clock=clock,
             on_failed=self.lifecycle.on_failed,
             on_round=self.build_problems.update,
+            backlog=self.lifecycle.backlog,
         )
         self._scrubber = Scrubber(tasks=cluster.tasks, store=store, clock=clock)
         self._file_releaser = FileReleaser(tasks=cluster.tasks, store=store, clock=clock)
@@ -86,5 +93,6 @@ class ShardServices:
         nursery.start_soon(self.mirrors.run)
         nursery.start_soon(self._refresher.run)
         nursery.start_soon(self._scrubber.run)
+        nursery.start_soon(summarize_idle_copies, self._tasks, self.store)
         nursery.start_soon(self._file_releaser.run)
         nursery.start_soon(build_requested_indexes, self._tasks, self.store.column_indexes)

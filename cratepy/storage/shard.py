@@ -48,6 +48,8 @@ from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.maintenance.merger import Pause, ShardMerger, no_pause
 from cratepy.storage.maintenance.run_planning import fills_half_a_block
 from cratepy.storage.maintenance.scrub import scrub
+from cratepy.storage.maintenance.summarizing import can_summarize, load_summary, summarize
+from cratepy.storage.manifest import Manifest
 from cratepy.storage.opening import open_copy
 from cratepy.storage.operations import (
     Bounds,
@@ -68,6 +70,7 @@ from cratepy.storage.segment.cold_segments import ColdSegments
 from cratepy.storage.segment.segment import LiveSegment, Segment, verify_segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.shard_stats import measure_segments, shard_metrics, shard_stats
+from cratepy.storage.summary.summary_file import CopySummary
 from cratepy.storage.text.buffered_words import find_rows, has_searchable_lines, plan_word_test
 from cratepy.storage.text.fields import text_fields
 from cratepy.storage.text.matches import Matches
@@ -123,6 +126,7 @@ class Shard:
         )
         self.replication = ShardReplication(self._core, self._maintainer, follower)
         self.changes = ChangeFeed(self._core, self._maintainer)
+        load_summary(self._core)
 
     # --- opening and closing -----------------------------------------------------------------------------------------
 
@@ -149,11 +153,14 @@ class Shard:
         """
         self._core.release_segments()
 
-    def make_idle(self) -> bool:
+    def make_idle(self, *, is_early: bool = False) -> bool:
         """Release the copy's files and memory until it is next used, and return True. Call on a worker thread.
 
         Return False, doing nothing, if the copy needs a refresh, a flush or a merge, or if its operations are not known
         to be on all in-sync copies. Raises ShardFailed if the translog cannot be synced.
+
+        ``is_early`` means that the schedule of merges has not seen the settled copy yet. One with runs to join then
+        stays active, so that they are joined once they are old.
         """
         core = self._core
         with core.maintenance_lock, core.write_lock:
@@ -162,9 +169,40 @@ class Shard:
             is_replicated = core.manifest.local_checkpoint >= core.manifest.max_seq_no
             if not is_replicated or self.needs_refresh or self.is_unflushed or not self._merger.check_settled():
                 return False
+            if is_early and self._merger.has_runs_to_join:
+                return False
             with core.health.fail_on_error():
                 core.make_idle()
         return True
+
+    @property
+    def summary(self) -> CopySummary | None:
+        """Return the summary of the rows that scans see, or None if there is none or the copy was written since."""
+        core = self._core
+        summary = core.summary
+        if summary is None or summary.max_seq_no != core.history.max_seq_no or self._snapshot is not None:
+            return None
+        return summary
+
+    @property
+    def needs_summary(self) -> bool:
+        """Return True if the copy is idle, and lacks an intact summary of its segments although it can have one."""
+        core = self._core
+        if not core.is_idle or not core.health.is_usable or not can_summarize(core):
+            return False
+        summary = self.summary
+        return summary is None or summary.is_damaged or summary.segments != core.manifest.segments
+
+    def summarize(self) -> None:
+        """Make the summary if the copy needs one. It stays idle. Call on a worker thread."""
+        if self.needs_summary:
+            summarize(self._core)
+
+    def fix_to_summary(self, summary: CopySummary) -> Shard | None:
+        """Wake the copy, and return it with its scans fixed to the rows of a summary, or None if those have changed."""
+        self.prepare_for_search()
+        segments = self._core.state.searchable
+        return self._fix_to(Snapshot(seq_no=-1, rows=0, segments=segments)) if self.summary is summary else None
 
     @property
     def is_idle(self) -> bool:
@@ -749,6 +787,15 @@ class Shard:
         return self._maintainer.is_unflushed
 
     @property
+    def complete_manifest(self) -> Manifest | None:
+        """Return the manifest if the copy is healthy and local, and a flush would not change it. Touches no file."""
+        core = self._core
+        if not core.health.is_usable or core.cold is not None or self.is_unflushed:
+            return None
+        manifest = core.manifest
+        return manifest if manifest.max_seq_no == core.history.max_seq_no else None
+
+    @property
     def translog_bytes(self) -> int:
         """Return the uncompressed size of the translog, which is what :attr:`flush_bytes` limits."""
         return self._core.log.uncompressed_bytes
@@ -1027,12 +1074,15 @@ class Shard:
         """
         if self._core.cold is not None:
             return
+        was_idle = self.is_idle
         self._maintainer.build_segment()
         self._merger.optimize(
             segments_max=max_num_segments, only_expunge_deletes=only_expunge_deletes, is_quiet=is_quiet
         )
         if flush:
             self._maintainer.flush()
+        if was_idle:
+            self.make_idle(is_early=True)  # Otherwise, all old partitions of a table would be active at once.
 
     # --- cold partitions ---
 

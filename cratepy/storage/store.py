@@ -8,6 +8,7 @@ directory below the node's directory (``path.data/nodes/0``, whose lock file the
 
 from __future__ import annotations
 
+import operator
 import threading
 import weakref
 from collections.abc import Callable
@@ -30,6 +31,7 @@ from cratepy.storage.recovery import read_last_seq_no
 from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
 from cratepy.storage.shard import Shard
+from cratepy.storage.shard_stats import SHARD_METRICS
 from cratepy.storage.translog.committer import Committer
 
 #: The least buffer that a shard gets, however many shards there are.
@@ -63,6 +65,11 @@ class ShardStore:
         self._shards: dict[tuple[str, int], Shard] = {}
         #: The copies that need attention. Periodic work looks only at these, however many idle copies there are.
         self._active: dict[tuple[str, int], Shard] = {}
+        #: The metrics of each of the other copies, which do not change while it is idle, and their sums.
+        self._idle_metrics: dict[tuple[str, int], tuple[int, ...]] = {}
+        self._idle_totals = [0] * len(SHARD_METRICS)
+        #: The idle copies that wait for their summaries.
+        self._unsummarized: dict[tuple[str, int], Shard] = {}
         #: The tables that had a copy opened, closed or made idle since :meth:`take_changed_tables`.
         self._changed_tables: set[str] = set()
         self._on_opened: list[Callable[[Shard], None]] = []
@@ -80,6 +87,8 @@ class ShardStore:
         #: The active copies that have had a head of series, and the quota of each of the others.
         self._with_heads: set[tuple[str, int]] = set()
         self._buffer_quota = 0
+        #: The memory of all heads at the last call of :meth:`share_head_memory`.
+        self._head_bytes = 0
         #: The tables whose parent directories are known to be durable, except for directories created since.
         self._synced_tables: set[str] = set()
         #: True if the directory of all tables, and the entries it had at startup, are known to be durable.
@@ -193,6 +202,31 @@ class ShardStore:
             else:
                 self._with_heads.discard(key)
             self._update_buffer_quotas(copy)
+            self._track_idle_copy(key, None if key in self._active else copy)
+
+    def _track_idle_copy(self, key: tuple[str, int], idle: Shard | None) -> None:
+        """Note what a shard's idle copy adds to the metrics and whether it needs a summary, or that it has none."""
+        self._unsummarized.pop(key, None)
+        if key in self._idle_metrics:
+            self._idle_totals = list(map(operator.sub, self._idle_totals, self._idle_metrics.pop(key)))
+        if idle is not None:
+            self._idle_metrics[key] = idle.metrics()
+            self._idle_totals = list(map(operator.add, self._idle_totals, self._idle_metrics[key]))
+            if idle.needs_summary:
+                self._unsummarized[key] = idle
+
+    def take_unsummarized(self) -> Shard | None:
+        """Return an idle copy that needs a summary, if there is one. It comes again only after it has been active."""
+        with self._lock:
+            return self._unsummarized.popitem()[1] if self._unsummarized else None
+
+    def sum_metrics(self) -> tuple[int, list[int]]:
+        """Return the number of open copies and the sums of their ``SHARD_METRICS``, without visiting the idle ones."""
+        with self._lock:
+            count = len(self._shards)
+            idle_totals = self._idle_totals
+            active = list(self._active.values())
+        return count, list(map(sum, zip(idle_totals, *(shard.metrics() for shard in active), strict=True)))
 
     def _sync_parent_directories(self, directory: Path, *, is_new: bool) -> None:
         """Sync the parent directories of a copy, because the process that created them may have been killed before
@@ -456,26 +490,28 @@ class ShardStore:
                     shard.buffer_bytes_max = share
         elif opened is not None and not opened.has_had_head:
             opened.buffer_bytes_max = share
-        self._update_head_quotas()
+        if opened is not None and opened.has_had_head:
+            self._set_head_quota(opened)
 
     def share_head_memory(self) -> None:
         """Recompute the quotas of the copies with heads from what they use now. Call this about once a second."""
         with self._lock:
-            self._update_head_quotas()
+            shards = [self._active[key] for key in self._with_heads]
+            self._head_bytes = sum(shard.growing_bytes for shard in shards)
+            for shard in shards:
+                self._set_head_quota(shard)
 
-    def _update_head_quotas(self) -> None:
-        """Let each copy with a head use what the other such copies leave of half the memory, or else an equal share.
+    def _set_head_quota(self, shard: Shard) -> None:
+        """Let a copy with a head use what the other such copies leave of half the memory, or else an equal share.
 
         A head needs many rows of each series, and one table often has most of a node's series. With 192 MB, a head
         beside five others of 2 MB each may grow to 182 MB, where an equal share would be 32 MB.
         """
-        shards = [self._active[key] for key in self._with_heads]
-        sizes = [shard.growing_bytes for shard in shards]
         total = self.buffered_bytes_max // 2
-        unused = total - sum(sizes)
-        for shard, size in zip(shards, sizes, strict=True):
-            wanted = min(max(size + unused, total // len(shards)), HEAD_BYTES_MAX)
-            shard.buffer_bytes_max = max(wanted, self._buffer_quota)
+        left_by_others = total - max(self._head_bytes - shard.growing_bytes, 0)
+        equal_share = total // max(len(self._with_heads), 1)
+        wanted = min(max(left_by_others, equal_share), HEAD_BYTES_MAX)
+        shard.buffer_bytes_max = max(wanted, self._buffer_quota)
 
     def close(self) -> None:
         """Close every shard durably, then notify the remaining durability waiters."""

@@ -74,7 +74,7 @@ class FakeShard:
     is_primary = True
     replication = SimpleNamespace(was_fully_replicated=True)
     is_replica = False
-    global_checkpoint = in_doubt_seq_no = cold = None
+    global_checkpoint = in_doubt_seq_no = cold = summary = None
 
     def __init__(self, table_uuid: str, shard: int, values: Sequence[int], *, batch_rows: int = 65_536) -> None:
         self.table_uuid = table_uuid
@@ -125,6 +125,9 @@ class FakeStore:
 
     def active_shards(self) -> list[FakeShard]:
         return self.shards()
+
+    def take_unsummarized(self) -> None:
+        """Return nothing, since no copy of this store becomes idle."""
 
     def on_opened(self, _listener: Callable[..., None]) -> None:
         """Do nothing, since this store never opens a copy."""

@@ -242,12 +242,10 @@ class Metrics:
     def _collect_shard_gauges(self) -> Iterator[tuple[str, str, float]]:
         """Yield the name, help text and value of each gauge about local shards, recoveries and the disk."""
         view = self._services.execution.local_view()
-        figures = [shard.metrics() for shard in view.shards()]
-        yield "shards", "Open copies of shards", len(figures)
-        for (name, text), values in zip(
-            SHARD_METRICS.items(), zip([0] * len(SHARD_METRICS), *figures, strict=True), strict=True
-        ):
-            yield name, text, sum(values)
+        count, sums = self._services.store.sum_metrics()
+        yield "shards", "Open copies of shards", count
+        for (name, text), value in zip(SHARD_METRICS.items(), sums, strict=True):
+            yield name, text, value
         running = [recovery for recovery in list(view.recoveries().values()) if recovery.ended_s is None]
         yield "recoveries", "File-based recoveries in progress", len(running)
         yield (

@@ -11,6 +11,10 @@ A copy whose allocation id is in-sync has data. It must be found on this disk an
 replication model, see ``cluster.allocation.allocation``). A shard that fails while it is open is also reported, and the
 master has it reopened from disk a limited number of times.
 
+After a restart, the copies of old partitions (:mod:`cratepy.shards.lifecycle.old_partitions`) wait until the others
+have started. They are then opened and verified in the background, the newest first, and become idle at once. Until then
+they are initializing, so a statement that needs one waits for it.
+
 Only primaries are opened here. :mod:`cratepy.shards.replication` handles replicas, relocations and the files of stale
 copies.
 """
@@ -19,20 +23,25 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import trio
 
 from cratepy import limits
-from cratepy.errors import CrateError, StaleRouting
+from cratepy.errors import CrateError, DiskFull, RequestTimeout, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import Command, ShardFailed, ShardsStarted, StartedCopy
 from cratepy.model.cluster.partitions import full_definition, tables_with_shards
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import compare_tables
 from cratepy.runtime.background import Pause, Task, describe_error
+from cratepy.runtime.clock import Clock
+from cratepy.runtime.loop_priority import give_way
+from cratepy.shards.lifecycle.backfills import RetirementBacklog
 from cratepy.shards.lifecycle.early_copies import Assignment, EarlyCopies, OpenResult, find_assigned_primaries
+from cratepy.shards.lifecycle.old_partitions import OldPartitions
 from cratepy.shards.lifecycle.open_queue import OpenQueue
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.readers import ShardReaders
@@ -48,6 +57,13 @@ logger = logging.getLogger(__name__)
 #: this many in one request.
 SHARD_REPORT_GATHER_S: Final = 0.02
 SHARD_REPORT_COPIES_MAX: Final = 1_000
+#: The old partitions wait at most this long for the current ones, which may have long translogs to replay.
+CURRENT_COPIES_WAIT_S: Final = 5.0
+#: The threads that open old partitions. More would take the interpreter from the clients that are being served.
+OLD_COPY_OPENERS_MAX: Final = 2
+#: Opened copies of old partitions are reported this often, because each report is a change of the cluster state.
+OLD_COPIES_REPORT_S: Final = 0.5
+
 #: Downloads a copy from a snapshot. Raises StaleRouting if it is no longer wanted, and CrateError or OSError if that
 #: fails.
 FetchCopy = Callable[[TableDefinition, Assignment], Awaitable[None]]
@@ -57,7 +73,14 @@ class ShardLifecycle:
     """Opens and removes this node's shards to match the cluster state."""
 
     def __init__(
-        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, readers: ShardReaders, fetch: FetchCopy
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        workers: Workers,
+        readers: ShardReaders,
+        clock: Clock,
+        fetch: FetchCopy,
     ) -> None:
         """Register as an applier of cluster states.
 
@@ -75,8 +98,22 @@ class ShardLifecycle:
         self._opening: set[Assignment] = set()
         #: The copies that are waiting to be opened, and the results that have not been handled yet.
         self._open_queue: OpenQueue[Assignment, OpenResult] = OpenQueue(
-            tasks=cluster.tasks, workers=workers, open_one=self._try_open, on_outcome=self._on_outcome
+            tasks=cluster.tasks,
+            workers=workers,
+            open_one=self._try_open,
+            on_outcome=self._on_outcome,
+            threads_max=limits.SHARD_OPENERS_MAX,
         )
+        self.backlog = RetirementBacklog()
+        self._old_partitions = OldPartitions(clock)
+        self._old_queue: OpenQueue[Assignment, OpenResult] = OpenQueue(
+            tasks=cluster.tasks,
+            workers=workers,
+            open_one=self._try_open_old,
+            on_outcome=self._on_old_outcome,
+            threads_max=OLD_COPY_OPENERS_MAX,
+        )
+        self._are_old_opened = trio.Event()
         #: The copies of tables whose creation is not committed yet.
         self._early = EarlyCopies()
         self._early_assignments: list[Assignment] = []
@@ -157,8 +194,52 @@ class ShardLifecycle:
             self._has_opened.set()
         openable = [*self._early_assignments, *self._start_restores(nursery)]
         self._early_assignments = []
-        self._open_queue.add(openable, nursery)
+        self._open_current_first(openable, nursery)
         return Pause(until=self._changed.wait)
+
+    def _open_current_first(self, assignments: Sequence[Assignment], nursery: trio.Nursery) -> None:
+        """Queue copies for opening, but leave the existing ones of old partitions to a task that follows the rest."""
+        current = []
+        ages: dict[Assignment, int] = {}
+        for assignment in assignments:
+            if assignment.must_exist:
+                age_ms = self._old_partitions.find_age_ms(self._cluster.state, assignment.table_uuid)
+                if age_ms:
+                    ages[assignment] = age_ms
+                    continue
+            elif self.backlog.is_behind(self._get_definition(assignment)):
+                self._start(nursery, _describe(assignment), partial(self._create_after_backlog, assignment, nursery))
+                continue
+            current.append(assignment)
+        self._open_queue.add(current, nursery)
+        if ages:
+            old = sorted(ages, key=ages.__getitem__)
+            self._start(nursery, "old partitions", partial(self._open_old, old, current, nursery))
+
+    async def _create_after_backlog(self, assignment: Assignment, nursery: trio.Nursery) -> None:
+        await self.backlog.wait_caught_up(self._get_definition(assignment))
+        self._open_queue.add([assignment], nursery)
+
+    async def _open_old(self, old: list[Assignment], current: Sequence[Assignment], nursery: trio.Nursery) -> None:
+        """Wait until the ``current`` copies have started or failed, and then open and report the ``old`` ones."""
+
+        def have_started(_state: ClusterState) -> bool:
+            return not any(map(self._get_definition_if_assigned, current))
+
+        with suppress(RequestTimeout):
+            await self._cluster.wait_for(have_started, timeout_s=CURRENT_COPIES_WAIT_S)
+        self._old_queue.add(old, nursery)
+        old.clear()  # A repetition of this task must not open them again.
+        while self._old_queue.pending:
+            self._are_old_opened = trio.Event()
+            with trio.move_on_after(OLD_COPIES_REPORT_S):
+                await self._are_old_opened.wait()
+            for assignment, outcome in self._old_queue.take_results():
+                self._on_opened(assignment, outcome, nursery)
+
+    def _on_old_outcome(self) -> None:
+        if self._old_queue.has_all_results:
+            self._are_old_opened.set()
 
     def _start_restores(self, nursery: trio.Nursery) -> list[Assignment]:
         """Return the new assignments that can be opened immediately, and start a download for each one that is restored
@@ -357,13 +438,24 @@ class ShardLifecycle:
                 return full_definition(state, table) if is_here else None
         return None
 
-    def _try_open(self, assignment: Assignment) -> OpenResult:
+    def _get_definition(self, assignment: Assignment) -> TableDefinition | None:
+        """Return the definition with which to open a copy, or None if it is no longer wanted. Thread-safe."""
+        return self._early.get_definition(assignment.table_uuid) or self._get_definition_if_assigned(assignment)
+
+    def _try_open_old(self, assignment: Assignment) -> OpenResult:
+        give_way()
+        return self._try_open(assignment, is_old=True)
+
+    def _try_open(self, assignment: Assignment, *, is_old: bool = False) -> OpenResult:
         """Open a copy and return the result instead of raising. Runs on a file thread."""
-        definition = self._early.get_definition(assignment.table_uuid) or self._get_definition_if_assigned(assignment)
+        definition = self._get_definition(assignment)
         if definition is None:
             return OpenResult(None)
         try:
-            self._open_shard(definition, assignment)
+            copy = self._open_shard(definition, assignment)
+            if is_old:
+                with suppress(DiskFull):
+                    copy.make_idle(is_early=True)
         except StaleRouting:
             return OpenResult(None)
         except Exception as error:  # the master and the operator must learn of any error here
@@ -380,13 +472,10 @@ class ShardLifecycle:
 
         Thread-safe.
         """
-        return (
-            self._early.get_definition(assignment.table_uuid) is not None
-            or self._get_definition_if_assigned(assignment) is not None
-        )
+        return self._get_definition(assignment) is not None
 
-    def _open_shard(self, definition: TableDefinition, assignment: Assignment) -> None:
-        self._store.open_shard(
+    def _open_shard(self, definition: TableDefinition, assignment: Assignment) -> Shard:
+        return self._store.open_shard(
             definition,
             assignment.shard,
             assignment.allocation_id,

@@ -13,7 +13,6 @@ from typing import Generic, TypeVar
 
 import trio
 
-from cratepy import limits
 from cratepy.runtime.background import Task, TaskSupervisor
 from cratepy.shards.lifecycle.workers import Workers
 
@@ -29,7 +28,13 @@ class OpenQueue(Generic[T, R]):
     """
 
     def __init__(
-        self, *, tasks: TaskSupervisor, workers: Workers, open_one: Callable[[T], R], on_outcome: Callable[[], None]
+        self,
+        *,
+        tasks: TaskSupervisor,
+        workers: Workers,
+        open_one: Callable[[T], R],
+        on_outcome: Callable[[], None],
+        threads_max: int,
     ) -> None:
         self._tasks = tasks
         self._workers = workers
@@ -38,6 +43,7 @@ class OpenQueue(Generic[T, R]):
         self._waiting: deque[T] = deque()
         self._outcomes: deque[tuple[T, R]] = deque()
         self._threads = 0
+        self._threads_max = threads_max
         #: The number of copies whose result has not been taken yet.
         self.pending = 0
 
@@ -46,9 +52,14 @@ class OpenQueue(Generic[T, R]):
         added = list(copies)
         self.pending += len(added)
         self._waiting.extend(added)
-        for _ in range(min(limits.SHARD_OPENERS_MAX - self._threads, len(added))):
+        for _ in range(min(self._threads_max - self._threads, len(added))):
             self._threads += 1
             nursery.start_soon(self._run)
+
+    @property
+    def has_all_results(self) -> bool:
+        """Return True if no copy is waiting or being opened."""
+        return len(self._outcomes) == self.pending
 
     def take_results(self) -> list[tuple[T, R]]:
         """Remove and return the results that are available."""
@@ -74,6 +85,7 @@ class OpenQueue(Generic[T, R]):
     def _open_waiting(self, token: trio.lowlevel.TrioToken) -> None:
         """Open the queued shard copies one by one on this thread, and notify the event loop of each outcome."""
         while True:
+            trio.from_thread.check_cancelled()  # A node that stops during its start leaves the rest closed.
             try:
                 copy = self._waiting.popleft()
             except IndexError:

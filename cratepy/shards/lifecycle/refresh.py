@@ -23,6 +23,7 @@ general/refresh, sql/statements/create-table "WITH"):
 - A partition learns from the others that all its rows are old. It is then merged once more, even if it is idle.
 - A shard that has no such work left and is not used for that time again becomes idle, and is not looked at until it is
   used. Both times are shorter while the node has more than ``ACTIVE_SHARDS_SOFT_MAX`` active shards.
+- A new partition that a backfill has left behind is flushed, merged and made idle without that wait.
 """
 
 from __future__ import annotations
@@ -45,6 +46,7 @@ from cratepy.runtime.background import Pause, Task, TaskSupervisor
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.lifecycle.aging import PartitionAges
+from cratepy.shards.lifecycle.backfills import NewPartitions, RetirementBacklog
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.support.records import dataclass
 
@@ -98,6 +100,8 @@ class DueWork:
     #: The shards that are no longer written, and may have small segments left over.
     merge_leftovers: list[Shard] = field(default_factory=list)
     make_idle: list[Shard] = field(default_factory=list)
+    #: The shards that a backfill has left behind.
+    retire: list[Shard] = field(default_factory=list)
     wake: list[Shard] = field(default_factory=list)
     #: The shards whose work could not be determined, each with the error.
     errors: list[tuple[Shard, Exception]] = field(default_factory=list)
@@ -118,6 +122,8 @@ class _ShardTimes:
     version: int = 0
     #: Since when the write buffer has had enough lines of logs for a segment.
     has_lines_since: float = math.inf
+    #: True once the shard was found to be left behind by a backfill, which happens at most once.
+    is_retired: bool = False
 
 
 class Schedule:
@@ -131,6 +137,10 @@ class Schedule:
         self._buffered_bytes_max = buffered_bytes_max
         self._seen: dict[int, _ShardTimes] = {}
         self._ages = PartitionAges()
+        self._new_partitions = NewPartitions()
+        self._inactive_s = SHARD_INACTIVE_S
+        #: The shards that need a check before the next one of all shards.
+        self._urgent: list[Shard] = []
 
     def find_due_work(self, shards: Sequence[Shard], now: float) -> tuple[DueWork, float]:
         """Return the due refreshes, flushes, merges and translog syncs, and the seconds until the next check.
@@ -142,6 +152,8 @@ class Schedule:
         is_crowded = len(shards) > limits.ACTIVE_SHARDS_SOFT_MAX
         inactive_s = min(SHARD_INACTIVE_S, limits.SHARD_INACTIVE_CROWDED_S if is_crowded else math.inf)
         known, self._seen = self._seen, {}
+        self._inactive_s = inactive_s
+        self._urgent = []
         for shard in shards:
             if shard.failure is not None or shard.is_closed:
                 continue
@@ -158,19 +170,8 @@ class Schedule:
                 if now - shard.used_at < inactive_s:
                     continue
                 due.make_idle.append(shard)
-            try:
-                wait_s = min(wait_s, self._check_shard(shard, seen, now, due, inactive_s=inactive_s))
-            except Exception as error:  # The settings of one table must not hold up the other shards.
-                due.errors.append((shard, error))
-                continue
-            seen.version = shard.definition.version
-            seen.is_settled = (
-                shard.buffered_bytes == 0
-                and shard.synced_position >= shard.position
-                and not shard.wants_merge
-                and not shard.is_unflushed
-                and not seen.has_leftovers
-            )
+            wait_s = min(wait_s, self._visit(shard, seen, now, due))
+        due.retire = self._find_left_behind(shards, now)
         self._relieve_memory(shards, due)
 
         def unwritten_s(shard: Shard) -> float | None:
@@ -179,6 +180,47 @@ class Schedule:
 
         due.merge_leftovers += self._ages.find_aged(shards, unwritten_s)
         return due, max(wait_s, _TICK_S_MIN)
+
+    def find_urgent_work(self, now: float) -> tuple[DueWork, float]:
+        """Do what :meth:`find_due_work` does, but only for the shards that have asked for an earlier check."""
+        due = DueWork()
+        shards = [
+            shard for shard in self._urgent if shard.failure is None and not shard.is_closed and not shard.is_idle
+        ]
+        self._urgent = []
+        waits = [self._visit(shard, self._seen[id(shard)], now, due) for shard in shards]
+        return due, max(min(waits, default=_TICK_S_MAX), _TICK_S_MIN)
+
+    def _visit(self, shard: Shard, seen: _ShardTimes, now: float, due: DueWork) -> float:
+        """Check a shard, note whether it is settled or urgent, and return the seconds until its next check."""
+        try:
+            wait_s = self._check_shard(shard, seen, now, due, inactive_s=self._inactive_s)
+        except Exception as error:  # The settings of one table must not hold up the other shards.
+            due.errors.append((shard, error))
+            return _TICK_S_MAX
+        seen.version = shard.definition.version
+        seen.is_settled = (
+            shard.buffered_bytes == 0
+            and shard.synced_position >= shard.position
+            and not shard.wants_merge
+            and not shard.is_unflushed
+            and not seen.has_leftovers
+        )
+        if wait_s < _TICK_S_MAX:
+            self._urgent.append(shard)
+        return wait_s
+
+    def _find_left_behind(self, shards: Sequence[Shard], now: float) -> list[Shard]:
+        """Return the written copies that a backfill has left behind, each only once."""
+
+        def written_at(shard: Shard) -> float:
+            seen = self._seen.get(id(shard))
+            return seen.written_at if seen is not None and seen.has_leftovers and not seen.is_retired else math.inf
+
+        left_behind = self._new_partitions.find_left_behind(shards, written_at, now)
+        for shard in left_behind:
+            self._seen[id(shard)].is_retired = True
+        return left_behind
 
     def _relieve_memory(self, shards: Sequence[Shard], due: DueWork) -> None:
         """Have the largest buffers built if the node's memory for them is nearly used up, before writers must wait."""
@@ -262,6 +304,7 @@ class Refresher:
         clock: Clock,
         on_failed: Callable[[Shard], None],
         on_round: Callable[[Sequence[Shard]], None] = lambda _shards: None,
+        backlog: RetirementBacklog | None = None,
     ) -> None:
         self._tasks = tasks
         self._store = store
@@ -269,12 +312,15 @@ class Refresher:
         self._clock = clock
         self._on_failed = on_failed
         self._on_round = on_round
+        self._backlog = backlog or RetirementBacklog()
         #: The running jobs by (kind, shard), so that a long flush or merge blocks nothing else and is not started
         #: twice.
         self._running: set[tuple[str, int]] = set()
         self._small_merges = trio.CapacityLimiter(1)
         self._big_merges = trio.CapacityLimiter(1)
         self._idle_changes = trio.CapacityLimiter(1)
+        #: When all active shards are checked next.
+        self._next_round_at = -math.inf
 
     async def run(self) -> None:
         """Start the refreshes, flushes, merges and translog syncs that are due, until cancelled."""
@@ -283,12 +329,29 @@ class Refresher:
             await self._tasks.repeat(Task.SHARD_SCHEDULE, partial(self._start_due_work, schedule, nursery))
 
     async def _start_due_work(self, schedule: Schedule, nursery: trio.Nursery) -> Pause:
+        """Check all active shards once a second, and in between only those that have asked for it."""
+        if trio.current_time() >= self._next_round_at:
+            wait_s = self._run_round(schedule, nursery)
+            self._next_round_at = trio.current_time() + _TICK_S_MAX
+        else:
+            due, wait_s = schedule.find_urgent_work(self._clock.monotonic())
+            self._start_jobs(due, nursery)
+        return Pause(max(min(wait_s, self._next_round_at - trio.current_time()), _TICK_S_MIN))
+
+    def _run_round(self, schedule: Schedule, nursery: trio.Nursery) -> float:
+        """Start the work of all active shards, and return the seconds until one of them needs a check."""
         self._store.share_head_memory()
         shards = self._store.active_shards()
         for shard in shards:
             if shard.failure is not None:
                 self._on_failed(shard)
         due, wait_s = schedule.find_due_work(shards, self._clock.monotonic())
+        self._start_jobs(due, nursery)
+        self._tasks.forget_other_subjects(Task.SHARD_SCHEDULE, {describe_shard(shard) for shard, _ in due.errors})
+        self._on_round(shards)
+        return wait_s
+
+    def _start_jobs(self, due: DueWork, nursery: trio.Nursery) -> None:
         for task, what, wanted in (
             (Task.SHARD_REFRESH, self._refresh, due.refresh),
             (Task.SHARD_FLUSH, self._build, due.build),
@@ -297,6 +360,7 @@ class Refresher:
             (Task.SHARD_MERGE, self._merge_big, due.merge),
             (Task.SHARD_MERGE, self._merge_leftovers, due.merge_leftovers),
             (Task.SHARD_IDLING, self._make_idle, due.make_idle),
+            (Task.SHARD_IDLING, self._retire, due.retire),
             (Task.SHARD_IDLING, self._wake, due.wake),
         ):
             for shard in wanted:
@@ -308,9 +372,6 @@ class Refresher:
             self._sync(shard)
         for shard, error in due.errors:
             self._tasks.record_failure(Task.SHARD_SCHEDULE, error, describe_shard(shard))
-        self._tasks.forget_other_subjects(Task.SHARD_SCHEDULE, {describe_shard(shard) for shard, _ in due.errors})
-        self._on_round(shards)
-        return Pause(wait_s)
 
     def _sync(self, shard: Shard) -> None:
         """Request a sync of the shard's translog without waiting for it."""
@@ -358,6 +419,21 @@ class Refresher:
 
     async def _make_idle(self, shard: Shard) -> None:
         await run_in_thread(shard.make_idle, limiter=self._idle_changes)
+
+    async def _retire(self, shard: Shard) -> None:
+        """Flush a shard, merge its small segments and make it idle. Large merges are left to the schedule."""
+        position = shard.position
+
+        def retire() -> None:
+            if shard.position != position or shard.is_idle:
+                return  # It was written again, or dealt with, while it waited for its turn.
+            shard.flush()
+            while shard.merge(bytes_max=limits.MERGE_SMALL_BYTES_MAX, is_quiet=True):
+                shard.flush()
+            shard.make_idle(is_early=True)
+
+        with self._backlog.count(shard.definition):
+            await run_in_thread(retire, limiter=self._idle_changes)
 
     async def _wake(self, shard: Shard) -> None:
         await run_in_thread(shard.wake, limiter=self._idle_changes)

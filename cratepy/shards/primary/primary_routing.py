@@ -75,10 +75,14 @@ async def wait_until_opened(
     if not any_opening(cluster.state, shards):
         return await wait_for_routing(cluster, lambda state: state.version > version, timeout_s=timeout_s)
     wait_s = SHARDS_OPENING_WAIT_S
-    if await wait_for_routing(cluster, lambda state: not any_opening(state, shards), timeout_s=wait_s):
-        return True
-    if cluster.is_cut_off:
-        return False
+    opening_before = len(shards) + 1
+    # A starting node opens thousands of old partitions one after another, so the time begins anew while that goes on.
+    while (opening := sum(any_opening(cluster.state, (shard,)) for shard in shards)) < opening_before:
+        opening_before = opening
+        if await wait_for_routing(cluster, lambda state: not any_opening(state, shards), timeout_s=wait_s):
+            return True
+        if cluster.is_cut_off:
+            return False
     uuid, number = next((shard for shard in shards if any_opening(cluster.state, (shard,))), shards[0])
     table = cluster.state.tables.get(uuid)
     name = uuid if table is None else table.definition.name

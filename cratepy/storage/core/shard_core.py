@@ -45,6 +45,7 @@ from cratepy.storage.segment.mapped_segments import MappedSegments
 from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.sources import SegmentSource
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.storage.summary.summary_file import CopySummary
 from cratepy.storage.text.shard_text import ShardText
 from cratepy.storage.tombstones import Tombstones
 from cratepy.storage.translog.shard_log import ShardLog
@@ -113,6 +114,7 @@ class ShardCore:
         "role",
         "shard",
         "small_segment_lock",
+        "summary",
         "text",
         "tombstones",
         "used_at",
@@ -180,6 +182,8 @@ class ShardCore:
         self.used_at = clock.monotonic()
         #: True if the copy is idle, but a new definition has given it background work.
         self.is_wake_due = False
+        #: The summary that was last read or written. Later operations may have outdated it.
+        self.summary: CopySummary | None = None
         self._wake_lock = threading.Lock()
 
     def __str__(self) -> str:

@@ -111,6 +111,8 @@ class ShardMerger:
             return False
         if core.merge_builds.problem is not None:
             return True
+        if not core.open_segments:
+            return False
         return core.layout is not self._checked_layout or _identify(core.open_segments) != self._checked_segments
 
     def check_settled(self) -> bool:
@@ -128,6 +130,7 @@ class ShardMerger:
             or self._choose_join(sizes, bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX)
         ):
             return False
+        self.newest_ms = find_newest_ms(segments, layout)
         self.has_runs_to_join = self.newest_ms is not None and any(self._list_joins(sizes, newest_ms=sys.maxsize))
         self._checked_segments, self._checked_layout = _identify(segments), layout
         core.merge_builds.record_success()

@@ -59,11 +59,11 @@ def build_word_filters(writer: PageWriter, blocks: Sequence[StoredBlock], layout
     """Write the filters of a segment's blocks, and yield them in the order of the blocks."""
     waiting, count, size = list[_SliceWords](), 0, WORD_FILTER_SLICE_ROWS
     for block in blocks:
-        for name, is_json in _list_chunks(block, layout):
+        for name, is_json in list_word_chunks(block, layout):
             values = read_texts(block, name, None)
             for number, first in enumerate(range(0, block.row_count, size)):
                 give_way()
-                waiting.append(_SliceWords(block.index, number, name, _hash_slice(values.slice(first, size), is_json)))
+                waiting.append(_SliceWords(block.index, number, name, hash_slice(values.slice(first, size), is_json)))
                 count += len(waiting[-1].hashes)
         is_last = block is blocks[-1] or (block.index + 1) % limits.FILTER_BLOCKS_MAX == 0
         if waiting and (is_last or count >= WORD_FILTER_ENTRIES_MAX):
@@ -71,7 +71,7 @@ def build_word_filters(writer: PageWriter, blocks: Sequence[StoredBlock], layout
             waiting, count = [], 0
 
 
-def _list_chunks(block: StoredBlock, layout: Layout) -> Iterator[tuple[str, bool]]:
+def list_word_chunks(block: StoredBlock, layout: Layout) -> Iterator[tuple[str, bool]]:
     """Yield the name of each chunk whose words are listed, and whether its strings are JSON."""
     for _, source in layout.columns:
         kind = layout.types[source]
@@ -88,7 +88,8 @@ def _list_chunks(block: StoredBlock, layout: Layout) -> Iterator[tuple[str, bool
             yield source, False
 
 
-def _hash_slice(values: pa.Array, is_json: bool) -> np.ndarray:
+def hash_slice(values: pa.Array, is_json: bool) -> np.ndarray:
+    """Return the distinct hashes of the words in some values of a chunk."""
     found: list[np.ndarray] = [np.zeros(0, np.uint32)]
     if values.null_count == len(values):
         return found[0]

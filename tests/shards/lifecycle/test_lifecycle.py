@@ -23,6 +23,7 @@ from cratepy.shards.lifecycle.early_copies import Assignment
 from cratepy.shards.lifecycle.lifecycle import ShardLifecycle, find_assigned_primaries
 from cratepy.shards.lifecycle.workers import Workers
 from tests.execution.fakes import TABLE_UUID, FakeCluster, FakeShard, statement, table_definition, wait_until
+from tests.fake_clock import FakeClock
 from tests.named_limits import limits
 
 replace = msgspec.structs.replace
@@ -91,7 +92,9 @@ async def fetch(_definition: TableDefinition, assignment: Assignment) -> None:
 def run(test: Callable[[Bench], Awaitable[None]]) -> None:
     async def main() -> None:
         cluster, store, registry = FakeCluster("n1"), RecordingStore(), QueryRegistry()
-        keeper = ShardLifecycle(cluster=cluster, store=store, workers=Workers(), readers=registry, fetch=fetch)
+        keeper = ShardLifecycle(
+            cluster=cluster, store=store, workers=Workers(), readers=registry, clock=FakeClock(), fetch=fetch
+        )
         with trio.fail_after(30):
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(keeper.run)

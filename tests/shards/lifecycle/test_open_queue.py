@@ -28,6 +28,7 @@ def make_queue(open_one: Callable[[int], str]) -> tuple[OpenQueue[int, str], lis
     """Return a queue, and the list to which its results are moved as they arrive."""
     taken: list[tuple[int, str]] = []
     openings = OpenQueue(
+        threads_max=limits.SHARD_OPENERS_MAX,
         tasks=make_supervisor(),
         workers=Workers(),
         open_one=open_one,
@@ -91,6 +92,7 @@ def test_opening_copies_does_not_use_the_file_threads() -> None:
     async def test(nursery: trio.Nursery) -> None:
         workers, taken = Workers(file_threads=1), list[tuple[int, str]]()
         openings = OpenQueue(
+            threads_max=limits.SHARD_OPENERS_MAX,
             tasks=make_supervisor(),
             workers=workers,
             open_one=open_one,
