@@ -101,6 +101,7 @@ class Capability(IntEnum):
     KEY_RULES = 19  # Computes generated keys, applies the rules of keys in arrays, and adds keys with rules.
     SESSION_ROLES = 19  # Obeys the settings ``role`` and ``rollback_after_writes`` of a user.
     AUTO_SHARDS = 20  # Answers ``shard/loads``, and keeps and obeys ``TableDefinition.growth``.
+    UNCHANGED_SHARDS = 20  # Lists the manifests of its flushed primaries for a snapshot.
 
 
 #: The protocol level of this node.

@@ -11,7 +11,7 @@ from __future__ import annotations
 import contextlib
 import logging
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -38,6 +38,7 @@ from cratepy.shards.snapshots.identities import RepositoryIdentities
 from cratepy.shards.snapshots.outages import Outages
 from cratepy.shards.snapshots.repositories import Repositories
 from cratepy.shards.snapshots.sending import SEND_ACTION, SendShard, ShardSent
+from cratepy.shards.snapshots.unchanged_shards import find_unchanged_shards
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.repository.claims import Claim
 from cratepy.storage.repository.layout import (
@@ -253,7 +254,7 @@ class SnapshotCreator:
         try:
             await self._cluster.wait_for(lambda state: not _has_expiring_rows(state, snapshot), timeout_s=math.inf)
             await self._wait_for_cleanup(snapshot, claim)
-            sent = await self._upload_shards(snapshot, attempt, claim)
+            sent = await self._upload_shards(snapshot, library, attempt, claim)
             return await self._write_metadata(snapshot, history, library, attempt, claim, sent)
         finally:
             await self._cleaner.release(snapshot.repository, claim)
@@ -266,7 +267,9 @@ class SnapshotCreator:
                 raise RepositoryFailed(f"the repository is still being cleaned ({others[0]}); try again later")
             await trio.sleep(REPOSITORY_CLAIM_LOOK_S)
 
-    async def _upload_shards(self, snapshot: RunningSnapshot, attempt: str, claim: Claim) -> _UploadResult:
+    async def _upload_shards(
+        self, snapshot: RunningSnapshot, library: SnapshotLibrary, attempt: str, claim: Claim
+    ) -> _UploadResult:
         """Have all shards uploaded, several at a time, and keep renewing the claim on the repository meanwhile."""
         state = self._cluster.state
         waiting = [
@@ -276,9 +279,8 @@ class SnapshotCreator:
             for routing in state.tables[entry].routing
         ]
         sent = _UploadResult([], [], len(waiting))
-        remaining = iter(waiting)
 
-        async def send() -> None:
+        async def send(remaining: Iterator[SendShard]) -> None:
             for request in remaining:
                 name = _shard_name(state, request)
                 outcome = await self._upload_shard(request)
@@ -296,9 +298,12 @@ class SnapshotCreator:
 
         async with trio.open_nursery() as keepers:
             keepers.start_soon(keep_claim)
+            unchanged = await find_unchanged_shards(self._cluster, self._repositories, library, snapshot.entries)
+            sent.manifests += unchanged.values()
+            changed = (request for request in waiting if (request.table_uuid, request.shard) not in unchanged)
             async with trio.open_nursery() as senders:
                 for _ in range(min(SNAPSHOT_SHARDS_IN_FLIGHT, len(waiting))):
-                    senders.start_soon(send)
+                    senders.start_soon(send, changed)
             keepers.cancel_scope.cancel()
         return sent
 

@@ -38,6 +38,19 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 SEND_ACTION = "snapshot/shard"
+MANIFESTS_ACTION = "snapshot/manifests"
+
+
+class ListManifests(msgspec.Struct, frozen=True):
+    """The master's request for the manifests of some primaries, each given as a table uuid and a shard number."""
+
+    shards: list[tuple[str, int]]
+
+
+class Manifests(msgspec.Struct, frozen=True):
+    """The manifests of those of the requested primaries that have no operation since their last flush."""
+
+    manifests: list[Manifest]
 
 
 class SendShard(msgspec.Struct, frozen=True):
@@ -96,6 +109,7 @@ class ShardSender:
     async def run(self) -> None:
         """Register the request handler and host the upload tasks, until cancelled."""
         self._cluster.transport.register(SEND_ACTION, SendShard, self._on_send)
+        self._cluster.transport.register(MANIFESTS_ACTION, ListManifests, self._on_list_manifests)
         async with trio.open_nursery() as self._nursery:
             await trio.sleep_forever()
 
@@ -104,6 +118,11 @@ class ShardSender:
         if new.snapshots is not old.snapshots and self._uploads:
             for request in [request for request in self._uploads if not _is_in_progress(new, request.snapshot_id)]:
                 self._uploads.pop(request).scope.cancel()
+
+    async def _on_list_manifests(self, _source: str, request: ListManifests) -> Manifests:
+        primaries = [self._store.shard(table_uuid, shard) for table_uuid, shard in request.shards]
+        manifests = [primary.complete_manifest for primary in primaries if primary is not None]
+        return Manifests([manifest for manifest in manifests if manifest is not None and manifest.segments])
 
     async def _on_send(self, _source: str, request: SendShard) -> ShardSent:
         """Start the upload unless it is already running, wait briefly for it, and reply with its status."""
@@ -128,6 +147,9 @@ class ShardSender:
 
     def _cancel_earlier_attempts(self, request: SendShard) -> None:
         """Cancel the uploads that earlier attempts of the same snapshot started."""
+        newest = next(reversed(self._uploads), None)
+        if newest is not None and newest.attempt == request.attempt:
+            return  # Its start has cancelled them already.
         for other in [other for other in self._uploads if other.snapshot_id == request.snapshot_id]:
             if other.attempt != request.attempt:
                 self._uploads.pop(other).scope.cancel()

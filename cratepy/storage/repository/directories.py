@@ -9,7 +9,6 @@ from __future__ import annotations
 import errno
 import itertools
 import os
-import stat
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
@@ -125,27 +124,38 @@ class DirectoryStore:
 
         Symbolic links to directories below the folder are not followed. A broken link is listed, with the size -1.
         """
-
-        def fail(error: OSError) -> None:
-            if not isinstance(error, FileNotFoundError | NotADirectoryError):
-                raise _repository_error(self._path / folder, error) from error
-
-        top = self._path / folder
-        is_below_link = os.path.realpath(top) != os.path.join(os.path.realpath(self._path), folder)
-        for directory, _, names in os.walk(top, onerror=fail):
-            for name in names:
-                path = Path(directory, name)
+        parents = itertools.accumulate(folder.split("/"), os.path.join)
+        is_below_link = any(os.path.islink(f"{self._path}/{parent}") for parent in parents)
+        waiting = [folder]
+        while waiting:
+            current = waiting.pop()
+            for entry in self._list_entries(current):
+                name = os.path.join(current, entry.name)
                 try:
-                    found = path.lstat()
-                    is_link = stat.S_ISLNK(found.st_mode)
-                    size = found.st_size if not is_link else path.stat().st_size if path.exists() else -1
+                    if entry.is_dir(follow_symlinks=False):
+                        waiting.append(name)
+                        continue
+                    found = entry.stat(follow_symlinks=False)
+                    size = found.st_size
+                    if entry.is_symlink():
+                        if os.path.isdir(entry.path):
+                            continue
+                        size = entry.stat().st_size if os.path.exists(entry.path) else -1
                 except FileNotFoundError:
                     continue  # The file was removed concurrently.
                 except OSError as error:
-                    raise _repository_error(path, error) from error
-                yield StoredObject(
-                    path.relative_to(self._path).as_posix(), size, found.st_mtime, is_linked=is_link or is_below_link
-                )
+                    raise _repository_error(self._path / name, error) from error
+                yield StoredObject(name, size, found.st_mtime, is_linked=entry.is_symlink() or is_below_link)
+
+    def _list_entries(self, folder: str) -> list[os.DirEntry[str]]:
+        """Return the entries of a folder, or none if it does not exist."""
+        try:
+            with os.scandir(f"{self._path}/{folder}") as entries:
+                return list(entries)
+        except (FileNotFoundError, NotADirectoryError):
+            return []
+        except OSError as error:
+            raise _repository_error(self._path / folder, error) from error
 
     def delete(self, names: Sequence[str]) -> None:
         """Delete the objects, ignoring missing ones, and remove the folders that become empty."""

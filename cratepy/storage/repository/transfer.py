@@ -6,7 +6,7 @@ each chunk before it is passed on, and may block or raise.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 
 import google_crc32c
 import msgspec
@@ -50,6 +50,15 @@ def missing_files(store: ObjectStore, manifest: Manifest) -> list[ShardFile]:
         for file in shard_files(manifest)
         if (is_marked := damage_mark(file.object) in marks) or sizes.get(file.object) != file.entry.size
     ]
+
+
+def has_all_files(store: ObjectStore, manifest: Manifest, marks: Container[str]) -> bool:
+    """Return True if :func:`missing_files` would find none. ``marks`` are all the repository's marks of damage."""
+    sizes = {found.name: found.size for found in store.names(shard_folder(manifest))}
+    return all(
+        sizes.get(file.object) == file.entry.size and damage_mark(file.object) not in marks
+        for file in shard_files(manifest)
+    )
 
 
 def send_file(store: ObjectStore, file: ShardFile, pieces: Iterable[bytes], *, pace: Pace) -> None:
