@@ -7,6 +7,7 @@ import sys
 
 from benchmarks import (
     access_paths,
+    aged,
     agents,
     aggregates,
     analytics,
@@ -86,6 +87,7 @@ BENCHMARKS = {
     "idle": idle.run,
     "watching": watching.run,
     "partitions": partitions.run,
+    "aged": aged.run,
     "replication": replication.run,
     "snapshots": snapshots.run,
     "cold": cold.run,
