@@ -25,6 +25,7 @@ from cratepy.execution.promql.list_keys import describe_field_list, describe_otl
 from cratepy.execution.scan.block_rows import check_columns
 from cratepy.execution.scan.indexes.interface import ScanRequest
 from cratepy.execution.scan.indexes.series_conditions import list_row_filters
+from cratepy.execution.scan.listed_copies import choose_listed_copies
 from cratepy.execution.scan.programs import ScanProgram, leaves
 from cratepy.functions.evaluate import NO_COLUMNS, prepare_expression
 from cratepy.functions.promql.labels import EMPTY
@@ -150,6 +151,8 @@ class BoundSelector:
         selector = self._make_selector(matchers, context)
         if selector is None:
             return None
+        if self._operator.output == LABEL_SETS:
+            shards = choose_listed_copies(self._operator, self._given, selector, shards)
         reader = SeriesReader(selector, shards, check)
         try:
             if self._operator.output == LABEL_SETS:

@@ -112,14 +112,19 @@ def build_scan_reader(scan: Scan, context: StatementContext, ranges: Sequence[Co
 # --- MATCH -----------------------------------------------------------------------------------------------------------
 
 
-def _build_match_reader(scan: Scan, context: StatementContext, ranges: tuple[ColumnRange, ...]) -> ScanReader:
-    """Build the reader for a scan that has MATCH predicates."""
+def build_match_queries(scan: Scan, context: StatementContext) -> dict[str, MatchQuery]:
+    """Return the query of each MATCH predicate of a scan, by the source of its flag. Raises BadRequest."""
     texts = compute_constants([match.text for match in scan.matches], context)
     if None in texts:
         raise BadRequest("cannot use NULL as query term in match predicate")
-    queries = {
+    return {
         match.source: _build_match_query(match, text, context) for match, text in zip(scan.matches, texts, strict=True)
     }
+
+
+def _build_match_reader(scan: Scan, context: StatementContext, ranges: tuple[ColumnRange, ...]) -> ScanReader:
+    """Build the reader for a scan that has MATCH predicates."""
+    queries = build_match_queries(scan, context)
     wanted = None
     if scan.best is not None:
         (wanted,) = compute_constants([scan.best.count], context)

@@ -42,6 +42,7 @@ from cratepy.execution.scan.nearest import build_knn_reader
 from cratepy.execution.scan.programs import ScanProgram, bind_fragment
 from cratepy.execution.scan.pruning import column_ranges
 from cratepy.execution.scan.reduction import choose_blocks, keep_leading_rows
+from cratepy.execution.scan.searched_copies import choose_searched_copies
 from cratepy.execution.system.name_filters import NameFilter
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.catalog.rollups import shard_key
@@ -139,7 +140,7 @@ def read_leaf(leaf: Scan | SystemScan, phase: Phase, context: StatementContext, 
         batch = sources.system_tables.read_table(leaf.table, leaf.columns, context, view, names.selects)
         return FragmentInput(output_columns(leaf), [[batch]])
     program = bind_fragment(phase.relation).get_scan(leaf)
-    shards = local_shards(leaf, phase, sources)
+    shards = choose_searched_copies(leaf, local_shards(leaf, phase, sources), context)
     has_peers = _has_peers(phase, context)
     if program.may_use_text_index:
         searched = _read_by_index(program, shards, context, sources.engine, has_peers=has_peers)

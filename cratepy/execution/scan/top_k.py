@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
+from cratepy.execution.scan.searched_copies import choose_searched_copies
 from cratepy.execution.scan.sources import LocalSources, local_shards
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import Phase, StatementContext
@@ -137,7 +138,7 @@ def create_top_k_search(
         reader = build_scan_reader(plan.scan, context)
         if reader.top_k_request is None or _JSON_SOURCES.intersection(reader.top_k_request.sources):
             return Declined("the query selects whole documents, or no rows")
-        shards = list(local_shards(plan.scan, phase, sources))
+        shards = list(choose_searched_copies(plan.scan, local_shards(plan.scan, phase, sources), context))
         return TopKSearch(plan, reader, shards, slice(offset, offset + count), clock)
 
     return run_path(AccessPath.LEADING_ROWS, context, create)
