@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from benchmarks.common import Claim
-from benchmarks.logs import functions
+from benchmarks.logs import functions, new_searches
 from benchmarks.logs.questions import ONE_TRACE, QUESTIONS, RECORD_SEARCHES, time_question, warm_up
 from benchmarks.logs.records import OTHER_PROTOCOLS, REQUEST_RECORDS
 from benchmarks.logs.stores import UNINDEXED, Store, VictoriaLogs
@@ -106,6 +106,7 @@ PARTS: Final[dict[str, Callable[[Options], Iterable[Claim]]]] = {
     "writes": _writes,
     "protocols": _protocols,
     "questions": _questions,
+    "searches": new_searches.run,
     "growth": _growth,
     "functions": lambda options: functions.run(options.size),
 }

@@ -14,6 +14,7 @@ from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.external import FileCall, FileTable
 from cratepy.model.settings.session_settings import COMPATIBILITY, POSTGRES, TIME_ZONE
+from cratepy.sql.search_words import SearchWords
 from cratepy.sql.target import Target
 from cratepy.types.time_zones import UTC, TimeZone, session_zone
 
@@ -38,6 +39,8 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     #: The indexes and values of the parameters that are texts of ``search`` or options, once the statement is about
     #: to run. A value that is not text is given as JSON.
     search_texts: tuple[tuple[int, str | None], ...] = ()
+    #: Set while a plan template is compiled, to record how its plan depends on those texts.
+    search_words: SearchWords | None = None
     #: What all nodes of the cluster can run. The plan cache checks it apart from its key.
     target: Target = Target()
 

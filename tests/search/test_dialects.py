@@ -101,6 +101,7 @@ _PASTED = (
     *("time: 12ms", "retry ts:soon", "call +49 or +x", 'error: "disk full"', "is not status: 5", "while t < 5"),
     *(r"C:\temp\\new", "said \u201chello there\u201d", "level: (none)", "message: hello", "took date=today", "this or"),
 )
+EVERY_FORM = [text for group in (*_WORKING.values(), *_EXPLAINED.values(), _PASTED) for text in group]
 
 
 async def create_logs(node: LocalNode, fields_max: int = 1000) -> None:
@@ -308,13 +309,12 @@ def test_older_nodes_get_no_new_function(tmp_path: Path) -> None:
 
 def test_any_text_is_answered_or_refused_as_a_search(tmp_path: Path) -> None:
     chance = random.Random(effort.seed(4))
-    texts = [text for group in (*_WORKING.values(), *_EXPLAINED.values(), _PASTED) for text in group]
     marks = [*' ()"`\\:=~!*|{}[],\f\0é', "", "", " or ", " not ", "1e999", "9" * 30, '""']
 
     async def script(node: LocalNode) -> None:
         await create_logs(node, 12)
         for _ in range(effort.choose(short=100, long=1_000)):
-            first, second = chance.sample(texts, 2)
+            first, second = chance.sample(EVERY_FORM, 2)
             text = first[: chance.randint(0, 20)] + chance.choice(marks) + second[-chance.randint(0, 20) :]
             try:
                 await ask(node, chance.choice(_FORMS), text)

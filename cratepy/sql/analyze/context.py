@@ -22,7 +22,9 @@ from cratepy.model.plan.relations import ColumnOrigin, Relation
 from cratepy.model.settings.access_paths import PlanningScope
 from cratepy.model.settings.session_settings import DUMP_MODE, RESTORE, UNENFORCED
 from cratepy.sql.analyze.catalog import CatalogView
+from cratepy.sql.parse.search_syntax import Term
 from cratepy.sql.parse.tree import Select
+from cratepy.sql.search_words import SearchWords
 from cratepy.sql.session_view import SessionView
 from cratepy.sql.target import Name, Use
 from cratepy.types.data_types import MIXED_NUMBERS, UNDEFINED, DataType
@@ -160,8 +162,9 @@ class Context:
         self.text_objects: set[DataType] = set()
         #: See ``CompiledStatement.search_parameters``.
         self.search_parameters: set[int] = set()
-        #: The regular expressions of the terms that ``search`` looks for, by the id and the keys of their column.
-        self.searched_terms: dict[tuple[int, tuple[str, ...]], list[str]] = {}
+        self.search_words = session.search_words or SearchWords()
+        #: The terms that ``search`` looks for, by the id and the keys of their column.
+        self.searched_terms: dict[tuple[int, tuple[str, ...]], list[Term]] = {}
         #: The names of the MATCH predicates that ``search`` has made. ``highlight`` marks those terms instead.
         self.search_lookups: set[str] = set()
         self.notices: list[str] = []

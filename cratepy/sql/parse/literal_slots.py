@@ -53,7 +53,8 @@ _QUERY_OR_INSERT: Final = re.compile(r"[\s(]*+(?:select|with|(?P<insert>insert))
 _INSERT_PART: Final = re.compile(r"[][(){}]|\b(?:values|select|on|returning)\b", re.IGNORECASE)
 
 _CLAUSE: Final = re.compile(
-    r"(?P<open>(?P<range>time_bucket_gapfill|generate_series)?\()|\)|(?<![\w.])"
+    r"(?P<open>(?P<range>time_bucket_gapfill|generate_series)?\(|(?P<search>\bsearch(?:_record)?)\s*+\()"
+    r"|\)|(?<![\w.])"
     r"(?:(?P<condition>where|having|on|qualify)|select|distinct\s++on|by|limit|offset|fetch|using)\b",
     re.IGNORECASE,
 )
@@ -75,6 +76,8 @@ _COMPARISON_AFTER: Final = re.compile(r"\s*+(?:[<>=]|!=)")
 _NAMED_TIME: Final = re.compile(rf"::{_TYPE}\s++as\b", re.IGNORECASE)
 _CLOSING: Final = re.compile(r"\s*+[)\]]")
 _INTERVAL_UNIT: Final = re.compile(r"\s*+(?:year|month|week|day|hour|minute|second)s?\b", re.IGNORECASE)
+#: A word of a search that is neither an operator nor the name of a field.
+_SEARCHED_WORD: Final = re.compile(r"(?<![\w.@/-])(-?)(?!(?:AND|OR|NOT)\b)(\w[\w.@/-]*+)(?!\s*+[:=<>!])")
 
 _INTEGER_MAX: Final = INTEGER_RANGES[TypeKind.INTEGER][1]
 
@@ -102,6 +105,8 @@ class Place(NamedTuple):
     may_be_list: bool
     #: True for whole values in a row of an INSERT. Their columns decide their types, so all numbers have one shape.
     is_stored: bool = False
+    #: True for the text of a search, whose fields and operators are part of the shape.
+    is_search: bool = False
 
 
 @dataclass(slots=True)
@@ -156,6 +161,9 @@ def split_text(text: str, *, masks_literals: bool = True) -> SplitText | None:
         if place.is_stored:
             lists[index] = _ITEM.findall(token)
             places[index], masked[index] = place, (len(lists[index]), token[0] == "'")
+        elif place.is_search and _ITEM.fullmatch(token):
+            places[index] = place
+            masked[index] = (kind_of(token), outline_search(token))
         elif "," not in token or len(literals := _ITEM.findall(token)) == 1:
             places[index], masked[index] = place, (kind_of(token), token[0] == "-")
         elif place.may_be_list:
@@ -167,6 +175,12 @@ def split_text(text: str, *, masks_literals: bool = True) -> SplitText | None:
     if not (places or comments):
         return None
     return SplitText(text, pieces, tokens, places, lists, comments, (pieces, *masked), is_insert)
+
+
+def outline_search(text: str) -> str:
+    """Return what the searches that may share a plan have in common: ``late id:7f`` gives ``a id:0``."""
+    outline = _SEARCHED_WORD.sub(lambda word: word[1] + ("a" if word[2].isalpha() else "0"), text)
+    return " ".join(outline.split())
 
 
 def kind_of(literal: str) -> Kind:
@@ -202,8 +216,10 @@ def _find_places(pieces: tuple[str, ...]) -> tuple[tuple[int, Place], ...]:
     found, is_in_list = [], False
     #: For each open parenthesis and for the statement, whether a condition is being read.
     in_condition = [False]
+    is_in_search = False
     for index, (piece, after) in enumerate(itertools.pairwise(pieces)):
         for word in _CLAUSE.finditer(piece):
+            is_in_search = word["search"] is not None
             if word["open"]:
                 in_condition.append(in_condition[-1] or word["range"] is not None)
             elif word[0] != ")":
@@ -221,7 +237,8 @@ def _find_places(pieces: tuple[str, ...]) -> tuple[tuple[int, Place], ...]:
         is_left = _COMPARISON_AFTER.match(after) and not _ARITHMETIC_BEFORE.search(before)
         is_set = _CLOSING.match(after) and (_IN_LIST.search(before) or _ARRAY.search(before))
         is_operand = is_left or (is_compared and not _ARITHMETIC_AFTER.match(after))
-        found.append((index, Place(bool(is_operand), bool(is_set), is_in_list or in_condition[-1])))
+        may_be_list = is_in_list or in_condition[-1]
+        found.append((index, Place(bool(is_operand), bool(is_set), may_be_list, is_search=is_in_search)))
     return tuple(found)
 
 

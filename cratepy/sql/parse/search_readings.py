@@ -42,13 +42,13 @@ def read_search(text: str, fields: FieldNames, *, is_record: bool, is_stored: bo
         basic = parse_search(text, fields.declared, is_stored=is_stored)
     except InvalidSearch:
         return condition, parser.notices
-    tests = {term: test for term in _list_terms(basic) if (test := parser.get_field_test(term)) is not None}
-    kept = _replace_terms(basic, lambda term: _add_field_test(term, tests[term], fields) if term in tests else term)
-    if _replace_terms(basic, lambda term: tests.get(term, term)) == condition:
+    tests = {term: test for term in list_terms(basic) if (test := parser.get_field_test(term)) is not None}
+    kept = replace_terms(basic, lambda term: _add_field_test(term, tests[term], fields) if term in tests else term)
+    if replace_terms(basic, lambda term: tests.get(term, term)) == condition:
         return kept, parser.notices
     hints = (
         find_hint(term.value, is_value=term.field is not None, is_bound=term.operator in ORDERINGS)
-        for term in _list_terms(basic)
+        for term in list_terms(basic)
         if not term.is_quoted
     )
     return kept, [_READ_AS_TEXT, *filter(None, hints)]
@@ -64,23 +64,25 @@ def read_despite(error: InvalidSearch, text: str, fields: FieldNames, *, is_stor
 
 def _add_field_test(word: Term, test: Condition, fields: FieldNames) -> Condition:
     """Return a condition that finds a word like ``level:error`` as text, and as the test of a field."""
-    terms = [mark_terms(term, is_tentative=True) for term in _list_terms(test) if term.field is not None]
+    terms = [mark_terms(term, is_tentative=True) for term in list_terms(test) if term.field is not None]
     if isinstance(test, Term) and test.operator == ":" and fields.is_searched_message(test.field or ""):
         return test  # A line with "msg:late" has the word "late", which its index can find.
     return AnyOf((*terms, replace(word, unknown_field=None))) if terms else word
 
 
-def _list_terms(condition: Condition) -> Iterator[Term]:
+def list_terms(condition: Condition) -> Iterator[Term]:
+    """Yield the terms of a condition from left to right."""
     if isinstance(condition, Term):
         yield condition
     else:
         for operand in (condition.operand,) if isinstance(condition, Not) else condition.operands:
-            yield from _list_terms(operand)
+            yield from list_terms(operand)
 
 
-def _replace_terms(condition: Condition, change: Callable[[Term], Condition]) -> Condition:
+def replace_terms(condition: Condition, change: Callable[[Term], Condition]) -> Condition:
+    """Return a condition with what ``change`` makes of each term, which it gets from left to right."""
     if isinstance(condition, Term):
         return change(condition)
     if isinstance(condition, Not):
-        return Not(_replace_terms(condition.operand, change))
-    return type(condition)(tuple(_replace_terms(operand, change) for operand in condition.operands))
+        return Not(replace_terms(condition.operand, change))
+    return type(condition)(tuple(replace_terms(operand, change) for operand in condition.operands))

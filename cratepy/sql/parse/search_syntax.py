@@ -74,6 +74,8 @@ class Term:
     is_whole: bool = False
     #: For a piece of text that looks like ``name:value``, the name, which no field has.
     unknown_field: str | None = None
+    #: Stands for the value once :class:`~cratepy.sql.search_words.SearchWords` has hidden that.
+    number: int = -1
 
 
 @dataclass(frozen=True, slots=True)

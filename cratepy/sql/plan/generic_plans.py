@@ -7,7 +7,7 @@ then the same, except that one has parameters where the other has literals.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Sequence, Set
 from typing import Any, Final, TypeVar
 
 import msgspec
@@ -59,19 +59,20 @@ class Unsuitable(Exception):
         self.parameters = parameters
 
 
-def extract_constants(plan: _Plan, types: Sequence[DataType]) -> tuple[_Plan, list[Expression]]:
+def extract_constants(plan: _Plan, types: Sequence[DataType], *, searched: Set[int]) -> tuple[_Plan, list[Expression]]:
     """Return the plan with further parameters for what is computed from its parameters, and their expressions.
 
     Raise Unsuitable unless every parameter is used, with its one type. In the filter of a scan and in the keys of
-    groups, it must not be the argument of a function of columns, which would hide what that function does.
+    groups, it must not be the argument of a function of columns, which would hide what that function does. The
+    ``searched`` parameters are exempt, because they are the texts and words of searches, and are gone when a plan runs.
     """
     constants: list[Expression] = []
-    used: set[int] = set()
+    used = set(searched)
 
     def extract(node: Any) -> Any:
         if isinstance(node, Scan | Aggregation):
             _refuse_constant_arguments(
-                conjuncts(node.filter) if isinstance(node, Scan) else [key.expression for key in node.keys]
+                conjuncts(node.filter) if isinstance(node, Scan) else [key.expression for key in node.keys], searched
             )
         if not isinstance(node, Call | Cast | InList | Case | Parameter) or not (found := _list_parameters(node)):
             return None
@@ -161,19 +162,22 @@ def _is_widened_column(node: Expression) -> bool:
     return is_cast and has_columns(node)
 
 
-def _refuse_constant_arguments(expressions: Sequence[Expression]) -> None:
+def _refuse_constant_arguments(expressions: Sequence[Expression], exempt: Set[int]) -> None:
     nodes = (node for expression in expressions if _list_parameters(expression) for node in subexpressions(expression))
     functions = (node for node in nodes if isinstance(node, Call) and not _is_comparison(node) and has_columns(node))
     constants = (argument for call in functions for argument in call.arguments if not has_columns(argument))
-    if blamed := [parameter.index for constant in constants for parameter in _list_parameters(constant)]:
+    indexes = {parameter.index for constant in constants for parameter in _list_parameters(constant)}
+    if blamed := sorted(indexes - exempt):
         raise Unsuitable("a literal that varies is an argument of a function of columns", blamed)
 
 
-def fill_in(plan: QueryPlan | InsertPlan, values: Sequence[Any], state: ClusterState) -> QueryPlan | InsertPlan:
-    """Return the plan with literals for its parameters, simplified and without the shards that they rule out."""
+def fill_in(
+    plan: QueryPlan | InsertPlan, values: Sequence[Any], state: ClusterState, *, first: int = 0
+) -> QueryPlan | InsertPlan:
+    """Return the plan with literals for its parameters from the ``first`` on, simplified and with its shards pruned."""
 
     def fill(node: Any) -> Any:
-        if isinstance(node, Parameter):
+        if isinstance(node, Parameter) and node.index >= first:
             return Literal(values[node.index], node.type)
         return simplify_node(node) if isinstance(node, Call | Case) else node
 

@@ -30,12 +30,19 @@ from cratepy.resources.caches import Cache, CacheName
 from cratepy.resources.scheduler import Lane, Scheduler
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget, allow_for_values, budget_for_compiling
 from cratepy.runtime.clock import Clock
-from cratepy.sql.parse.literal_slots import SplitText, split_text
+from cratepy.sql.parse.literal_slots import SplitText
 from cratepy.sql.parse.parser import statement_too_long
 from cratepy.sql.plan.rollups.reading import follow_refreshes
 from cratepy.sql.session_view import SessionView
 from cratepy.sql.upgrades import make_target
-from cratepy.statements.session.plan_templates import SHARED_PLANS, PlanTemplates, Refusal, make_template
+from cratepy.statements.session.plan_templates import (
+    SHARED_PLANS,
+    PlanTemplates,
+    Refusal,
+    SearchTexts,
+    find_shape,
+    make_template,
+)
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
 
@@ -207,11 +214,12 @@ class Compiler:
         is_chosen = self.chars_max != limits.STATEMENT_CHARS_MAX
         if len(text) > self.chars_max and (is_chosen or len(text) > limits.INSERT_CHARS_MAX):
             raise statement_too_long(len(text), self.chars_max)
-        is_missing = text is self._missed_text
-        if not is_missing and (found := self.find_cached(text, parameter_types, view_key)) is not None:
+        searches = view.search_texts
+        is_missing = text is self._missed_text and not searches
+        if not is_missing and (found := self.find_cached(text, parameter_types, view_key, searches)) is not None:
             return found
         self._missed_text = None
-        state, versions, key = self._cluster.state, self._read_versions(), (text, parameter_types, view_key)
+        state, versions, key = self._cluster.state, self._read_versions(), (text, parameter_types, view_key, searches)
         may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
         cluster = self._describe_cluster()
         view = msgspec.structs.replace(view, target=make_target(cluster[0]))
@@ -239,12 +247,12 @@ class Compiler:
         )
         if type(compiled.plan) not in SHARED_PLANS:
             return compiled
-        if (split := split_text(text, masks_literals=not parameter_types)) is None:
+        if (split := find_shape(text, len(parameter_types), searches)) is None:
             return compiled
 
         async def make_template_for_later(split: SplitText) -> Declined:
             scope = view_key, parameter_types
-            varied = self._templates.note_compiled(split, scope, partial(self._holds, basis))
+            varied = self._templates.note_compiled(split, searches, scope, partial(self._holds, basis))
             if isinstance(varied, Declined):
                 return varied
             make = partial(make_template, split, varied, compiled, state)
@@ -264,17 +272,22 @@ class Compiler:
         return compiled
 
     def find_cached(
-        self, text: str, parameter_types: tuple[DataType | None, ...], view_key: tuple[Any, ...]
+        self,
+        text: str,
+        parameter_types: tuple[DataType | None, ...],
+        view_key: tuple[Any, ...],
+        searches: SearchTexts = (),
     ) -> CompiledStatement | None:
         """Return what :meth:`compile` would if the cache or a template has the plan, and otherwise None."""
         if not self._cluster.is_joined or len(text) > self.chars_max:
             return None
         self._read_versions()
         may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
-        if may_cache and (found := self._plans.get_through((text, parameter_types, view_key), self._renew)) is not None:
+        key = (text, parameter_types, view_key, searches)
+        if may_cache and (found := self._plans.get_through(key, self._renew)) is not None:
             return found
-        split = split_text(text, masks_literals=not parameter_types)
-        if split is not None and (found := self._templates.find(split, (view_key, parameter_types), self._update)):
+        split = find_shape(text, len(parameter_types), searches)
+        if split and (found := self._templates.find(split, searches, (view_key, parameter_types), self._update)):
             return found
         self._missed_text = text
         return None

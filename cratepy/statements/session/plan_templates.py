@@ -10,6 +10,9 @@ parameters in place of the literals that have varied. Later texts get that very 
 A template is accepted if filling it in gives the statement that the compiler made of the literal text, with the same
 types, output names and shards. Another value is filled in only if it is the same kind of literal and converts without
 loss; otherwise its text is compiled. For the reasons, see docs/architecture/plan-cache.md#plan-templates.
+
+The parameters of a template are, in this order: the client's own, the literals, the words of searches
+(:mod:`search_templates`), and the constants that are computed from those.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
+from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.model.cluster.state import ClusterState
@@ -28,7 +32,16 @@ from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.plans import NO_STATEMENT, CompiledStatement, DeletePlan, InsertPlan, QueryPlan, UpdatePlan
 from cratepy.model.settings.access_paths import TAKEN, AccessPath, Declined, close_paths
 from cratepy.resources.caches import Cache, CacheName
-from cratepy.sql.parse.literal_slots import Kind, SplitText, has_real_comments, kind_of, replace_literals
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
+from cratepy.sql.parse.literal_slots import (
+    Kind,
+    SplitText,
+    has_real_comments,
+    kind_of,
+    outline_search,
+    replace_literals,
+    split_text,
+)
 from cratepy.sql.plan.generic_plans import (
     Unsuitable,
     check_inserted_values,
@@ -37,6 +50,7 @@ from cratepy.sql.plan.generic_plans import (
     fold_inserted_values,
     is_equivalent,
 )
+from cratepy.sql.search_words import SearchWords
 from cratepy.sql.session_view import SessionView
 from cratepy.statements.session.literal_values import (
     NUMBER_TYPES,
@@ -46,6 +60,7 @@ from cratepy.statements.session.literal_values import (
     is_added_interval,
     without_finer_digits,
 )
+from cratepy.statements.session.search_templates import fill_search
 from cratepy.types.data_types import (
     DOUBLE,
     INTERVAL,
@@ -60,7 +75,12 @@ PLAN_TEMPLATE_FAILURES_MAX: Final = 4
 SHARED_PLANS: Final = (QueryPlan, InsertPlan, UpdatePlan, DeletePlan)
 _IN_TO_TIMESTAMP: Final = re.compile(r"to_timestamp\s{0,9}\(\s{0,9}\Z", re.IGNORECASE)
 _NEEDS_VALUES: Final = "the plan depends on the values of the literals"
+_NEEDS_SEARCH: Final = "the text of a search decides the plan"
+#: The templates of one shape with a search. ``level:warn`` and ``level:error`` need one each, for example.
+SEARCH_TEMPLATES_PER_SHAPE_MAX: Final = 16
 
+#: See ``SessionView.search_texts``.
+SearchTexts = tuple[tuple[int, str | None], ...]
 #: Compiles a text with a sequence of parameter types, and optionally for another ``view``.
 Compile = Callable[..., list[CompiledStatement]]
 
@@ -83,29 +103,70 @@ class PlanTemplate:
     fixed: tuple[tuple[int, str], ...]
     #: The values of the further parameters, which are computed from those of the literals.
     constants: Sequence[Expression] = ()
+    #: How the plan depends on the texts of searches, and the indexes of the parameters that are those texts.
+    words: SearchWords | None = None
+    searched: tuple[int, ...] = ()
 
-    def bind(self, split: SplitText) -> CompiledStatement | None:
-        """Return the template's compiled statement with the literals of a text of its shape.
+    def bind(self, split: SplitText, search_texts: SearchTexts) -> CompiledStatement | None:
+        """Return the template's compiled statement with the literals and the searches of a text of its shape.
 
-        Return None if the literals do not fit the template, so that the text has to be compiled.
+        Return None if they do not fit the template, so that the text has to be compiled.
         """
-        tokens, lists = split.tokens, split.lists
         for index, text in self.fixed:
-            if tokens[index] != text:
+            if split.tokens[index] != text:
                 return None
-        values = []
+        plan = self.compiled.plan
         try:
-            for index, converters in self.slots:
-                if index in lists:
-                    values += [to_value(literal) for to_value, literal in zip(converters, lists[index], strict=True)]
-                else:
-                    values.append(converters[0](tokens[index]))
-            if self.constants and None not in values:
+            values = self.list_values(split, search_texts)
+            if None in values:
+                return None
+            if self.words is not None:
+                assert isinstance(plan, QueryPlan)
+                filled = fill_search(plan, self.words, {index: values[index] for index in self.searched})
+                if filled.plan is None:
+                    return None
+                plan = filled.plan
+                values += filled.strings
+            if self.constants:
                 context = NO_STATEMENT.with_parameters(values)
                 values += [evaluate_expression(constant, NO_COLUMNS, context) for constant in self.constants]
+                if None in values:
+                    return None
         except CrateError:
             return None  # The compiler words the error.
-        return None if None in values else replace(self.compiled, text=split.get_statement(), literals=tuple(values))
+        literals = tuple(values) if self.slots else ()
+        text = split.get_statement()
+        return replace(self.compiled, text=text, plan=plan, literals=literals, search_texts=search_texts)
+
+    def list_values(self, split: SplitText, search_texts: SearchTexts) -> list[Any]:
+        """Return the client's parameters, of which only searches are known, and the literals. Raises CrateError."""
+        values: list[Any] = [""] * len(self.compiled.parameter_types)
+        for index, text in search_texts:
+            values[index] = text
+        for index, converters in self.slots:
+            if index in split.lists:
+                values += [to_value(literal) for to_value, literal in zip(converters, split.lists[index], strict=True)]
+            else:
+                values.append(converters[0](split.tokens[index]))
+        return values
+
+
+def find_shape(text: str, parameter_count: int, search_texts: SearchTexts) -> SplitText | None:
+    """Cut a statement at what a template can replace. Return None if no other statement has its shape."""
+    # The console sends the search as the only parameter, and writes the range of time into the text.
+    split = split_text(text, masks_literals=parameter_count == 0 or (parameter_count == 1 and "search" in text))
+    if not search_texts:
+        return split
+    outlines = [
+        outline_search(search)
+        for _, search in search_texts
+        if search is not None and len(search) <= limits.SEARCH_CHARS_MAX
+    ]
+    if len(outlines) < len(search_texts) or len(text) > limits.PLAN_TEMPLATE_CHARS_MAX:
+        return None
+    split = split or SplitText(text, (text,), [], {}, {}, [], (text,), is_insert=False)
+    split.shape = (split.shape, *outlines)
+    return split
 
 
 @dataclass(slots=True)
@@ -113,13 +174,14 @@ class _Shape:
     """What is known about the texts of one shape."""
 
     first_tokens: list[str]
-    #: Returns True as long as nothing has changed that the template, or else the first plan, was made from.
-    is_valid: Callable[[], bool]
+    #: These return True as long as nothing has changed that the templates, or else the first plan, were made from.
+    checks: list[Callable[[], bool]]
     #: The indexes of the lists that have had different values.
     varied: set[int] = field(default_factory=set)
     #: The indexes of lists that cannot be parameters. If there are any, each choice of them is a shape of its own.
     pinned: tuple[int, ...] = ()
-    template: PlanTemplate | None = None
+    #: There are several only if the words of searches need different plans.
+    templates: list[PlanTemplate] = field(default_factory=list)
     failures: int = 0
     last_failure: str = ""
     is_outdated: bool = False
@@ -132,7 +194,11 @@ class PlanTemplates:
         self._shapes: Cache[tuple[Any, ...], _Shape] = Cache(CacheName.PLAN_TEMPLATES, entries_max)
 
     def find(
-        self, split: SplitText, scope: tuple[Any, ...], renew: Callable[[CompiledStatement], CompiledStatement]
+        self,
+        split: SplitText,
+        search_texts: SearchTexts,
+        scope: tuple[Any, ...],
+        renew: Callable[[CompiledStatement], CompiledStatement],
     ) -> CompiledStatement | None:
         """Return the compiled statement for the text from a template, or None if the text has to be compiled.
 
@@ -140,11 +206,23 @@ class PlanTemplates:
         """
 
         def bind(shape: _Shape) -> CompiledStatement | None:
-            shape.is_outdated = shape.is_outdated or not shape.is_valid()
-            if shape.is_outdated or (template := shape.template) is None:
+            for is_valid in shape.checks:
+                shape.is_outdated = shape.is_outdated or not is_valid()
+            if shape.is_outdated or not shape.templates:
                 return None
-            template.compiled = renew(template.compiled)
-            return template.bind(split)
+            if shape.templates[0].words is None:
+                return bind_first(shape.templates)
+            try:
+                return WorkBudget().run(bind_first, shape.templates)
+            except NeedsWorkerThread:
+                return None  # The search is too long to be parsed on the event loop.
+
+        def bind_first(templates: list[PlanTemplate]) -> CompiledStatement | None:
+            for template in templates:
+                template.compiled = renew(template.compiled)
+                if (bound := template.bind(split, search_texts)) is not None:
+                    return bound
+            return None
 
         return self._shapes.get_through(self._find_key(split, scope), bind)
 
@@ -156,23 +234,23 @@ class PlanTemplates:
         return key
 
     def note_compiled(
-        self, split: SplitText, scope: tuple[Any, ...], is_valid: Callable[[], bool]
+        self, split: SplitText, search_texts: SearchTexts, scope: tuple[Any, ...], is_valid: Callable[[], bool]
     ) -> frozenset[int] | Declined:
         """Record that a text was compiled, and return the indexes of the lists that a new template should replace.
 
         If no template should be made, return the reason why the text had none.
         """
         if (shape := self._shapes.peek(key := self._find_key(split, scope))) is None:
-            self._shapes.put(key, _Shape(split.tokens, is_valid))
+            self._shapes.put(key, _Shape(split.tokens, [is_valid]))
             return Declined("it was the first query of its shape to be compiled")
         if shape.is_outdated:
-            shape = self._shapes.put(key, _Shape(shape.first_tokens, is_valid, shape.varied))
+            shape = self._shapes.put(key, _Shape(shape.first_tokens, [is_valid], shape.varied))
         shape.varied |= {index for index in split.places if shape.first_tokens[index] != split.tokens[index]}
-        if shape.template is not None and len(shape.template.slots) == len(shape.varied):
+        if any(template.words is None and len(template.slots) == len(shape.varied) for template in shape.templates):
             return Declined("a literal does not convert exactly to the type that the template has for it")
         if shape.failures >= PLAN_TEMPLATE_FAILURES_MAX:
             return Declined(shape.last_failure)
-        if not shape.varied and shape.first_tokens == split.tokens:
+        if not shape.varied and shape.first_tokens == split.tokens and not search_texts:
             return Declined("no other text of its shape has been compiled")
         return frozenset(shape.varied)
 
@@ -187,8 +265,14 @@ class PlanTemplates:
         if (shape := self._shapes.peek(self._find_key(split, scope))) is None:
             return
         if isinstance(template, PlanTemplate):
-            shape.template, shape.is_valid = template, is_valid
-            return
+            if template.words is None or not shape.templates or len(shape.templates[0].slots) != len(template.slots):
+                shape.templates.clear()
+                shape.checks.clear()
+            if len(shape.templates) < SEARCH_TEMPLATES_PER_SHAPE_MAX:
+                shape.templates.append(template)
+                shape.checks.append(is_valid)
+                return
+            template = Refusal(_NEEDS_SEARCH)
         shape.failures, shape.last_failure = shape.failures + 1, template.reason
         blamed = set(template.tokens)
         if not blamed and shape.failures == PLAN_TEMPLATE_FAILURES_MAX:
@@ -224,57 +308,113 @@ def make_template(
     notes = {key: None for key in compiled.path_notes if key[0] != AccessPath.PLAN_TEMPLATES}
     compiled = replace(compiled, path_notes=notes | {(AccessPath.PLAN_TEMPLATES, TAKEN): None})
     fixed = tuple((index, split.tokens[index]) for index in split.places if index not in varied)
-    if not varied:
+    if not varied and not view.search_texts:
         return PlanTemplate(compiled, (), fixed)
-    if compiled.parameter_types:
+    own_count = len(compiled.parameter_types)
+    if varied and own_count > len(compiled.search_parameters or view.search_texts):
         return Refusal("it has parameters beside the literals that vary", varied)
     if not isinstance(compiled.plan, QueryPlan | InsertPlan):
         return Refusal("it updates or deletes rows", varied)
     literals = [(index, token_index) for index in sorted(varied) for token_index in split.list_literals(index)]
     try:
-        generic = _compile_with_parameters(split, literals, compile_text, view)
-        if not isinstance(generic.plan, QueryPlan | InsertPlan):
-            raise Unsuitable(_NEEDS_VALUES)
-        converters: dict[int, list[Converter]] = {index: [] for index, _ in literals}
-        for number, ((index, literal), target) in enumerate(zip(literals, generic.parameter_types, strict=True)):
-            if (converter := choose_converter(split, index, literal, target, view)) is None:
-                raise Unsuitable("the meaning of a literal of this type depends on its value", [number])
-            converters[index].append(without_finer_digits(converter) if number in generic.key_parameters else converter)
-        plan, constants = extract_constants(generic.plan, generic.parameter_types)
-        if isinstance(plan, InsertPlan):
-            check_inserted_values(plan)
-        shared = replace(
-            generic,
-            plan=plan,
-            parameter_types=(),
-            raw_parameters=frozenset(),
-            key_parameters={},
-            cuts_intervals=False,
-            path_notes=compiled.path_notes,
-        )
-        template = PlanTemplate(
-            shared, tuple((key, tuple(key_converters)) for key, key_converters in converters.items()), fixed, constants
-        )
-        if (bound := template.bind(split)) is None:
-            return Refusal("a literal does not convert exactly to the type of its parameter")
-        filled = replace(bound, plan=fill_in(plan, bound.literals, state), literals=())
-        if is_equivalent(fold_inserted_values(filled), fold_inserted_values(compiled)):
-            return template
-        if bound.columns != compiled.columns:
-            return Refusal("the name or type of a result column depends on a literal that varies")
-        return Refusal(_NEEDS_VALUES)
+        template = PlanTemplate(compiled, (), fixed)
+        generic = compiled
+        if varied:
+            generic = _compile_with_parameters(split, literals, compiled.parameter_types, compile_text, view)
+            template.slots = _choose_converters(split, literals, generic, view)
+        template.searched = (*dict(view.search_texts), *generic.search_parameters)
+        # A statement that still lacks the texts of its searches is only described, so its plan needs no words.
+        if template.searched and not compiled.search_parameters:
+            generic = _compile_with_words(template, split, generic, compile_text, view)
+        _set_plan(template, generic)
+        return _compare(template, split, compiled, state) or template
     except Unsuitable as unsuitable:
-        return Refusal(str(unsuitable), frozenset(literals[number][0] for number in unsuitable.parameters))
+        blamed = (index for number, (index, _) in enumerate(literals, own_count) if number in unsuitable.parameters)
+        return Refusal(str(unsuitable), frozenset(blamed))
     except (CrateError, RecursionError):
         return Refusal("a literal that varies stands where no parameter can")
 
 
+def _choose_converters(
+    split: SplitText, literals: list[tuple[int, str]], generic: CompiledStatement, view: SessionView
+) -> tuple[tuple[int, tuple[Converter, ...]], ...]:
+    """Return ``PlanTemplate.slots`` for the literals, which are the last parameters of ``generic``."""
+    converters: dict[int, list[Converter]] = {index: [] for index, _ in literals}
+    for number, (index, literal) in enumerate(literals, len(generic.parameter_types) - len(literals)):
+        converter = choose_converter(split, index, literal, generic.parameter_types[number], view)
+        if converter is None:
+            raise Unsuitable("the meaning of a literal of this type depends on its value", [number])
+        converters[index].append(without_finer_digits(converter) if number in generic.key_parameters else converter)
+    return tuple((index, tuple(of_list)) for index, of_list in converters.items())
+
+
+def _compile_with_words(
+    template: PlanTemplate, split: SplitText, generic: CompiledStatement, compile_text: Compile, view: SessionView
+) -> CompiledStatement:
+    """Compile the statement with parameters for the words of its searches, and record their uses in the template."""
+    if not isinstance(generic.plan, QueryPlan):
+        raise Unsuitable(_NEEDS_SEARCH, template.searched)
+    values = template.list_values(split, view.search_texts)
+    template.words = SearchWords(first_parameter=len(values))
+    texts = tuple((index, values[index]) for index in template.searched)
+    recording_view = replace(view, search_texts=texts, search_words=template.words)
+    (generic,) = compile_text(generic.text, generic.parameter_types, view=recording_view)
+    are_texts = generic.parameter_types[len(values) :] == (TEXT,) * len(template.words.parameters)
+    if not (template.words.is_reusable and are_texts and generic.is_cacheable):
+        raise Unsuitable(_NEEDS_SEARCH, template.searched)
+    return generic
+
+
+def _set_plan(template: PlanTemplate, generic: CompiledStatement) -> None:
+    """Give a template the statement with parameters, of which a client is to see only its own."""
+    plan = generic.plan
+    if not isinstance(plan, QueryPlan | InsertPlan):
+        raise Unsuitable(_NEEDS_VALUES)
+    if template.slots:
+        searched = {*template.searched, *(template.words.parameters if template.words else ())}
+        plan, template.constants = extract_constants(plan, generic.parameter_types, searched=searched)
+    if isinstance(plan, InsertPlan):
+        check_inserted_values(plan)
+    literal = template.compiled
+    template.compiled = replace(
+        generic,
+        plan=plan,
+        parameter_types=literal.parameter_types,
+        raw_parameters=literal.raw_parameters,
+        key_parameters=literal.key_parameters,
+        cuts_intervals=literal.cuts_intervals,
+        path_notes=literal.path_notes,
+    )
+
+
+def _compare(
+    template: PlanTemplate, split: SplitText, compiled: CompiledStatement, state: ClusterState
+) -> Refusal | None:
+    """Return a refusal unless the template, filled in for a text, is what the compiler has made of that text."""
+    bound = template.bind(split, compiled.search_texts)
+    if bound is None:
+        return Refusal("a literal does not convert exactly to the type of its parameter")
+    if bound.literals:
+        assert isinstance(bound.plan, QueryPlan | InsertPlan)
+        plan = fill_in(bound.plan, bound.literals, state, first=len(bound.parameter_types))
+        bound = replace(bound, plan=plan, literals=())
+    if is_equivalent(fold_inserted_values(bound), fold_inserted_values(compiled)):
+        return None
+    if bound.columns != compiled.columns:
+        return Refusal("the name or type of a result column depends on a literal that varies")
+    return Refusal(_NEEDS_VALUES)
+
+
 def _compile_with_parameters(
-    split: SplitText, literals: list[tuple[int, str]], compile_text: Compile, view: SessionView
+    split: SplitText,
+    literals: list[tuple[int, str]],
+    own_types: Sequence[DataType],
+    compile_text: Compile,
+    view: SessionView,
 ) -> CompiledStatement:
     """Compile the text with a parameter for each of these literals, which come with the indexes of their tokens."""
     replacements: dict[int, list[str]] = {}
-    types: list[DataType | None] = []
+    types: list[DataType | None] = list(own_types)
     for index, literal in literals:
         kind, is_operand, before = kind_of(literal), split.places[index].is_operand, split.pieces[index]
         if split.places[index].is_stored:
@@ -291,8 +431,6 @@ def _compile_with_parameters(
     generic, *others = compile_text(text := replace_literals(split, replacements), types)
     if others or not generic.is_cacheable or len(generic.parameter_types) != len(types):
         raise Unsuitable(_NEEDS_VALUES)
-    if generic.search_parameters:
-        raise Unsuitable("the text of a search decides the plan", generic.search_parameters)
     # Unlike a parameter, a string does not take the length of the varchar that it is stored in.
     unbounded = [
         TEXT if data_type.kind == TypeKind.TEXT and data_type.length else None for data_type in generic.parameter_types

@@ -1,6 +1,6 @@
 """Runs the statements in which the text of ``search``, or the value of an option, is a parameter.
 
-Its value decides the plan, so such a statement is compiled again for each value, through the plan cache.
+Its value decides the plan, so such a statement asks the plan cache again with each value.
 """
 
 from __future__ import annotations

@@ -537,7 +537,7 @@ class Session:
         if is_ingest:
             view, view_key = replace(view, is_ingest=True), (*view_key, "ingest")
         if search_texts:
-            view, view_key = replace(view, search_texts=search_texts), (*view_key, search_texts)
+            view = replace(view, search_texts=search_texts)
         try:
             compiled = await self.services.compiler.compile(
                 text if self.settings.dump_mode == "off" else unescape_dumped(text),

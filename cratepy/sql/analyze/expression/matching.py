@@ -11,7 +11,8 @@ messages follow CrateDB's ``ExpressionAnalyzer``, ``MatchPredicate`` and ``Optio
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -19,6 +20,7 @@ import msgspec
 from cratepy.errors import BadRequest, ColumnUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, find_analyzer, has_log_words
 from cratepy.functions.analysis.match_options import check_option_names, match_options
+from cratepy.functions.analysis.search_terms import analyze_term
 from cratepy.functions.analysis.similar_values import IS_SIMILAR
 from cratepy.functions.analysis.snippets import DEFAULT_LENGTH, HIGHLIGHT, Search, Searches
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, IndexedSource, subcolumn_path
@@ -57,6 +59,7 @@ from cratepy.sql.analyze.query.scope import (
     with_match,
 )
 from cratepy.sql.parse import tree
+from cratepy.sql.parse.search_syntax import Term
 from cratepy.sql.plan.formatting import expression_text
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.support.records import dataclass
@@ -237,9 +240,17 @@ def find_index_analyzer(a: ExpressionAnalyzer, node: tree.Node) -> AnalyzerDefin
     return None if found is None else find_analyzer(found.analyzer, definition.analyzers)
 
 
-def add_index_lookup(a: ExpressionAnalyzer, node: tree.Node, text: str, kind: str) -> Expression:
+def spell_terms(a: ExpressionAnalyzer, spelling: Callable[..., str], *terms: Term) -> Expression:
+    """Return the string that a function makes of some terms of a search. In a plan template, it is a parameter."""
+    spelled = a.context.search_words.spell(spelling, *terms)
+    if isinstance(spelled, tree.StringLiteral):
+        return Literal(spelled.value, TEXT)
+    return cast_to(a.context, a.analyze(spelled), TEXT)
+
+
+def add_index_lookup(a: ExpressionAnalyzer, node: tree.Node, text: Expression, kind: str) -> Expression:
     """Return a MATCH of this type on a column for which :func:`find_index_analyzer` has found an index."""
-    found = _add_fulltext_match(a, [_resolve_target(a, node, None)], Literal(text, TEXT), kind, (), ())
+    found = _add_fulltext_match(a, [_resolve_target(a, node, None)], text, kind, (), ())
     assert isinstance(found, Column | OuterColumn)
     a.context.search_lookups.add(found.name)
     return found
@@ -304,10 +315,16 @@ def analyze_highlight(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
             for match, name in found
         ),
         () if definition is None else definition.analyzers,
-        tuple(terms or ()),
     )
     text, length = (*call.arguments, Literal(DEFAULT_LENGTH, INTEGER))[:2]
-    return Call(HIGHLIGHT, (text, length, Literal(msgspec.json.encode(searches).decode(), TEXT), *values), TEXT)
+    encoded = spell_terms(a, partial(_encode_searches, searches), *(terms or ()))
+    return Call(HIGHLIGHT, (text, length, encoded, *values), TEXT)
+
+
+def _encode_searches(searches: Searches, *terms: Term) -> str:
+    """Return the argument of ``highlight`` that says what to mark, with the terms of ``search`` added."""
+    regexes = tuple(analyze_term(term.value, has_wildcards=term.has_wildcards).repeatable_regex for term in terms)
+    return msgspec.json.encode(msgspec.structs.replace(searches, terms=regexes)).decode()
 
 
 def _find_scan_matches(

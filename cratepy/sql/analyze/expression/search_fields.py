@@ -9,6 +9,7 @@ from typing import Final
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.protocols.log_reader import usual_fields as usual
 from cratepy.resources.work_budget import spend_steps, spend_work
@@ -60,6 +61,21 @@ class Field:
         return node
 
 
+@dataclass(frozen=True, slots=True)
+class SearchedSchema:
+    """All that decides what the names in a search mean. A plan template keeps it, to parse other texts."""
+
+    column: tree.Node
+    top_level: Sequence[Field]
+    tables_with_conflicts: Sequence[TableDefinition]
+
+
+def find_searched_schema(a: ExpressionAnalyzer, column: tree.Node) -> SearchedSchema:
+    """Return the schema of the FROM item that a searched column belongs to."""
+    top_level = [field for source in _find_sources(a.scope, column) for field in _list_columns(source)]
+    return SearchedSchema(column, top_level, list(a.context.tables_with_conflicts.values()))
+
+
 class Fields:
     """The fields of the FROM item that a searched column belongs to.
 
@@ -68,9 +84,13 @@ class Fields:
     ``is_basic``, as that of a view is, has neither of these rules.
     """
 
-    def __init__(self, a: ExpressionAnalyzer, column: tree.Node, *, is_record: bool, is_basic: bool) -> None:
-        self._a, self._column, self.is_record, self.is_basic = a, column, is_record, is_basic
-        self.top_level = [field for source in _find_sources(a.scope, column) for field in _list_columns(source)]
+    def __init__(self, schema: SearchedSchema, *, is_record: bool, is_basic: bool) -> None:
+        self._schema = schema
+        self._column = schema.column
+        self._holds_conflicts = bool(schema.tables_with_conflicts)
+        self.is_record = is_record
+        self.is_basic = is_basic
+        self.top_level = schema.top_level
         self.columns = {field.column[-1]: field for field in self.top_level}
         self.is_of_logs = not is_basic and BODY in self.columns and SEVERITY_TEXT in self.columns
         self._by_short_name: dict[str, list[Field]] = {}
@@ -123,14 +143,14 @@ class Fields:
     @functools.cached_property
     def _full_objects(self) -> list[Field]:
         """Those of the open objects that are columns and declare no new keys."""
-        is_at_limit = any(map(keeps_undeclared_keys, self._a.context.tables_with_conflicts.values()))
+        is_at_limit = any(map(keeps_undeclared_keys, self._schema.tables_with_conflicts))
         return [
             field for field in self._open_objects if not field.keys and (is_at_limit or field.type.has_untyped_keys)
         ]
 
     @functools.cached_property
     def declared(self) -> Fields:
-        return Fields(self._a, self._column, is_record=self.is_record, is_basic=True)
+        return Fields(self._schema, is_record=self.is_record, is_basic=True)
 
     @property
     def has_other_keys(self) -> bool:
@@ -202,7 +222,9 @@ class Fields:
         """Return True for an object that may have keys without sub-columns."""
         if kind.has_untyped_keys or kind.policy != "dynamic":
             return kind.has_untyped_keys
-        return may_have_undeclared_keys(self._a, kind) if self.is_basic else self._holds_conflicts
+        if self.is_basic:
+            return may_have_undeclared_keys(self._schema.tables_with_conflicts, kind)
+        return self._holds_conflicts
 
     def _is_in_object(self, field: Field) -> bool:
         return self.columns[field.column[-1]].type.kind == TypeKind.OBJECT
@@ -211,10 +233,6 @@ class Fields:
         """Return True for a key that has to be read as text, because no sub-column holds all its values."""
         is_untyped = self.is_record and field.type == UNDEFINED
         return bool(field.keys) and self._is_in_object(field) and (is_untyped or self._holds_conflicts)
-
-    @property
-    def _holds_conflicts(self) -> bool:
-        return bool(self._a.context.tables_with_conflicts)
 
     def is_level(self, field: Field) -> bool:
         """Return True if the field has the name of a severity, whose case does not matter."""

@@ -1,9 +1,13 @@
-"""Builds the expression that tests a row for a parsed search, without the help of a full-text index."""
+"""Builds the expression that tests a row for a parsed search, without the help of a full-text index.
+
+The terms come without their values, which are used only through :class:`~cratepy.sql.search_words.SearchWords`. The
+questions about a value, and its spellings, are the functions at the end of this module.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Final, assert_never
 
@@ -24,11 +28,12 @@ from cratepy.resources.work_budget import leave_event_loop, spend_steps
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.matching import find_index_analyzer, identify_column
+from cratepy.sql.analyze.expression.matching import find_index_analyzer, identify_column, spell_terms
 from cratepy.sql.analyze.expression.search_fields import BODY, SEVERITY_NUMBER, SEVERITY_TEXT, Field, Fields
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.search_dialects import anchor_regex, escape_regex
 from cratepy.sql.parse.search_syntax import EXACT, ORDERINGS, REGEX, AllOf, AnyOf, Condition, Not, Term
+from cratepy.sql.search_words import get_value
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
@@ -70,18 +75,23 @@ _FIELD_VALUE: Final = re.compile(r"[0-9@]|\w[-_]\w|[a-z](?:Exception|Error)\b|^[
 #: The names of the fields that tend to have many words.
 _PROSE_FIELD: Final = re.compile(r"stack|exc(?:eption|_)|traceback|message|agent|^err(?:or)?$", re.IGNORECASE)
 
+_Spelling = Callable[[Term], str]
 
-def record_for_highlight(a: ExpressionAnalyzer, column: tree.Node, regex: str | None) -> None:
+
+def record_for_highlight(a: ExpressionAnalyzer, column: tree.Node, term: Term | None) -> None:
     """Note that the column is searched, and what ``highlight`` is to mark in it."""
     if (identity := identify_column(a, column)) is not None:
-        a.context.searched_terms.setdefault(identity, []).extend(() if regex is None else (regex,))
+        a.context.searched_terms.setdefault(identity, []).extend(() if term is None else (term,))
 
 
 class RowTests:
     """Builds the tests for the conditions of one search, and collects the notices about them."""
 
     def __init__(self, a: ExpressionAnalyzer, column: tree.Node, fields: Fields, *, is_filter: bool) -> None:
-        self._a, self._column, self._fields = a, column, fields
+        self._a = a
+        self._column = column
+        self._fields = fields
+        self._words = a.context.search_words
         #: True if the search has the same effect whether it is NULL or false.
         self._is_filter = is_filter
         self._has_term_tests = a.context.target.has_term_tests
@@ -121,15 +131,16 @@ class RowTests:
     # --- words ---
 
     def _test_bare_term(self, term: Term, *, is_wanted: bool) -> Expression:
-        a, fields = self._a, self._fields
+        a = self._a
+        fields = self._fields
         if term.operator == REGEX:
             return self._match_regex(cast_to(a.context, a.analyze(self._column), TEXT), term)
         if term.unknown_field is not None:
-            self.notices.append(f"There is no field {term.unknown_field}, so {term.value} is searched as text")
+            text = self._words.read(term)
+            self.notices.append(f"There is no field {term.unknown_field}, so {text} is searched as text")
         tests = [self._find_words(self._column, term, is_wanted=is_wanted)]
-        if not fields.is_record or is_blank(term):
-            is_value = _FIELD_VALUE.search(term.value) and not re.search(r"[\s:=<>]", term.value)
-            if fields.is_of_logs and is_wanted and is_value:
+        if not fields.is_record or self._words.ask(term, is_blank):
+            if fields.is_of_logs and is_wanted and self._words.ask(term, _looks_like_field_value):
                 self.notices.append(
                     "search looks for words only in its column. To find ids and the values of other fields too, use "
                     "search_record, or write field:value"
@@ -138,9 +149,10 @@ class RowTests:
         for field in fields.top_level:
             kind = innermost(field.type)
             if kind.kind in _WORD_KINDS and not self._is_searched(field):
-                spellings = _spell_as_json(term) if kind.kind == TypeKind.OBJECT else [term]
-                tests += [self._has_term(a.analyze(field.node), spelling) for spelling in spellings]
-            elif kind.is_integer and INTEGER.fullmatch(term.value) and field.column[-1] not in _BOOKKEEPING:
+                tests.append(self._has_term(a.analyze(field.node), term))
+                if kind.kind == TypeKind.OBJECT and self._words.ask(term, _is_changed_by, _spell_as_json):
+                    tests.append(self._has_term(a.analyze(field.node), term, _spell_as_json))
+            elif kind.is_integer and field.column[-1] not in _BOOKKEEPING and self._words.matches(term, INTEGER):
                 tests += filter(None, [self._test_typed(field, term, is_wanted=is_wanted)])
         return self._in_any_place(tests)
 
@@ -152,34 +164,44 @@ class RowTests:
     def _find_words(self, column: tree.Node, term: Term, *, is_wanted: bool) -> Expression:
         """Return the test that a text has a word or a phrase."""
         a = self._a
-        if is_blank(term):
-            return _TRUE if term.has_wildcards else a.analyze(tree.Binary("=", column, tree.StringLiteral(term.value)))
-        wanted = analyze_term(term.value, has_wildcards=term.has_wildcards)
+        if self._words.ask(term, is_blank):
+            if term.has_wildcards:
+                return _TRUE
+            return a.analyze(tree.Binary("=", column, tree.StringLiteral(self._words.read(term))))
         if is_wanted:
-            record_for_highlight(a, column, wanted.repeatable_regex)
+            record_for_highlight(a, column, term)
         analyzer = None if term.has_wildcards else find_index_analyzer(a, column)
-        if analyzer is not None and analyzer not in PLAIN_ANALYZERS and _has_tokens(analyzer, term.value):
+        if analyzer is not None and analyzer not in PLAIN_ANALYZERS and _has_tokens(analyzer, self._words.read(term)):
             # This analyzer was chosen to decide which words are alike, for example by their stems.
-            return a.analyze(tree.MatchNode(((column, None),), tree.StringLiteral(term.value), "phrase"))
+            return a.analyze(tree.MatchNode(((column, None),), tree.StringLiteral(self._words.read(term)), "phrase"))
         text = cast_to(a.context, a.analyze(column), TEXT)
         if self._has_term_tests:
             return self._has_term(text, term)
+        wanted = analyze_term(self._words.read(term), has_wildcards=term.has_wildcards)
         return self._call("_postgres_match", self._call("regexp_replace", text, COLORS, ESCAPE, "g"), wanted.regex)
 
-    def _has_term(self, value: Expression, term: Term) -> Expression:
-        return self._call(HAS_TERM, value, term.value, Literal(term.has_wildcards, BOOLEAN))
+    def _has_term(self, value: Expression, term: Term, spelling: _Spelling = get_value) -> Expression:
+        return self._call(HAS_TERM, value, spell_terms(self._a, spelling, term), Literal(term.has_wildcards, BOOLEAN))
 
     def _wants_words(self, term: Term) -> bool:
         """Return True if a term finds words within any field, and not only within the texts that have an index."""
-        return self._fields.is_record and term.operator == ":" and not term.is_whole and not is_blank(term)
+        return (
+            self._fields.is_record
+            and term.operator == ":"
+            and not term.is_whole
+            and not self._words.ask(term, is_blank)
+        )
 
-    def _match_regex(self, text: Expression, term: Term, flags: str = "") -> Expression:
+    def _match_regex(self, text: Expression, term: Term, *, ignores_case: bool = False) -> Expression:
         leave_event_loop()
+        regex = self._words.read(term)
+        if ignores_case and not regex.startswith("(?i"):
+            regex = "(?i)" + regex
         try:
-            evaluate_expression(self._call("_postgres_match", "", flags + term.value), NO_COLUMNS, NO_STATEMENT)
+            evaluate_expression(self._call("_postgres_match", "", regex), NO_COLUMNS, NO_STATEMENT)
         except CrateError as error:
             raise InvalidSearch.at(term.position, error.message) from error
-        return self._call("_postgres_match", text, flags + term.value)
+        return self._call("_postgres_match", text, regex)
 
     # --- fields ---
 
@@ -192,31 +214,37 @@ class RowTests:
         is_time = first.type.kind in DATETIME_KINDS
         if is_time and not first.keys and any(other.keys for other in others):
             # A key that shares its name with the column of times is usually a duration.
-            if _DURATION.fullmatch(term.value):
+            if self._words.matches(term, _DURATION):
                 tests = []
             elif tests and term.operator in ORDERINGS and name in self._fields.columns:
                 others = []
-        problem = f'the field {name} has the type {first.type.name}, so it cannot be compared with "{term.value}"'
-        if is_time and not tests and not (others and _DURATION.fullmatch(term.value)):
-            problem += f". Write a date or a time, as in {name}>=2026-03-01T10:00:00Z"
-            self.notices.append(f"In this search, {problem}")
+        advice = ""
+        if is_time and not tests and not (others and self._words.matches(term, _DURATION)):
+            advice = f". Write a date or a time, as in {name}>=2026-03-01T10:00:00Z"
+            self.notices.append(f"In this search, {self._describe_mismatch(first, term)}{advice}")
         tests += [test for field in others for test in self._test_field(field, term, is_wanted=is_wanted)]
         if not tests and not term.is_tentative:
-            if term.value in ("and", "or", "not"):
-                problem += f". For the operator, write {term.value.upper()}"
-            raise InvalidSearch.at(term.position, problem)
+            value = self._words.read(term)
+            if value in ("and", "or", "not"):
+                advice += f". For the operator, write {value.upper()}"
+            raise InvalidSearch.at(term.position, self._describe_mismatch(first, term) + advice)
         self._note_surprises(name, term, fields)
-        if _is_any_value(term) and not self._is_filter and any(map(self._fields.has_any_type, fields)):
+        if self._words.ask(term, _is_any_value) and not self._is_filter and any(map(self._fields.has_any_type, fields)):
             # The text of a missing key is NULL, but whether the key exists is always known.
             return self._call("coalesce", _any_of(tests), Literal(False, BOOLEAN))
         return self._in_any_place(tests)
 
+    def _describe_mismatch(self, field: Field, term: Term) -> str:
+        value = self._words.read(term)
+        return f'the field {term.field} has the type {field.type.name}, so it cannot be compared with "{value}"'
+
     def _note_surprises(self, name: str, term: Term, fields: Sequence[Field]) -> None:
         """Add a notice if the test of a name's fields may find other records than its author expects."""
         first = fields[0]
-        if term.operator in ORDERINGS and not (term.is_tentative or NUMBER.fullmatch(term.value)):
+        if term.operator in ORDERINGS and not (term.is_tentative or self._words.matches(term, NUMBER)):
             if first.type.is_numeric:
-                self.notices.append(f'{name} has numbers, but "{term.value}" is none, so they are compared as texts')
+                value = self._words.read(term)
+                self.notices.append(f'{name} has numbers, but "{value}" is none, so they are compared as texts')
         if not self._fields.is_record and not term.is_quoted and self._fields.is_vague_name(name):
             advice = "To search only for this text, put it in double quotes"
             self.notices.append(f"{name} stands for the column {first.column[-1]} here. {advice}")
@@ -237,7 +265,7 @@ class RowTests:
             term = replace(term, operator=EXACT)
         elif term.is_whole and term.operator == ":" and fields.is_searched_message(term.field or ""):
             term = replace(term, operator=EXACT)  # A pasted "event=login" does not mean each line with that word.
-        if fields.is_of_logs and field == fields.columns[SEVERITY_TEXT] and not _is_any_value(term):
+        if fields.is_of_logs and field == fields.columns[SEVERITY_TEXT] and not self._words.ask(term, _is_any_value):
             if field.type == TEXT and not self._has_words(field):
                 return self._test_severity(field, term)
         if not fields.has_any_type(field):
@@ -247,8 +275,9 @@ class RowTests:
                     filter(None, [self._test_text(self._a.analyze(field.node), term, is_level=fields.is_level(field))])
                 )
             return list(filter(None, [self._test_typed(field, term, is_wanted=is_wanted)]))
-        if fields.is_level(field) and term.operator in ORDERINGS and number_severity(term.value) and fields.is_of_logs:
-            return []  # Only the column knows the order of the levels.
+        if fields.is_level(field) and term.operator in ORDERINGS and fields.is_of_logs:
+            if number_severity(self._words.read(term)):
+                return []  # Only the column knows the order of the levels.
         typed = self._test_typed(field, term, is_wanted=is_wanted) if self._needs_type(field, term) else None
         if typed is not None and term.operator in ORDERINGS and innermost(field.type).kind in _OTHER_ORDERS:
             return [typed]
@@ -266,10 +295,10 @@ class RowTests:
             return False
         if kind == BOOLEAN:
             # TRUE and yes are true too, but that says nothing about words or about a text in quotes.
-            return term.value not in ("true", "false") and not (term.is_quoted or self._wants_words(term))
-        if INTEGER.fullmatch(term.value) and float(term.value) != int(term.value):
+            return not (term.is_quoted or self._wants_words(term) or self._words.read(term) in ("true", "false"))
+        if self._words.ask(term, _is_rounded_as_double):
             return False  # A comparison with doubles would round it.
-        return _PLAIN_NUMBER.fullmatch(term.value) is None  # 1e3 is also 1000.
+        return not self._words.matches(term, _PLAIN_NUMBER)  # 1e3 is also 1000.
 
     def _read_texts(self, field: Field, term: Term) -> list[Expression]:
         """Return a key's value as text. Older nodes have to decode each object for that, and leave arrays as JSON."""
@@ -286,30 +315,32 @@ class RowTests:
         """Return the test of a text that may stand for values of any type, as a result of ``field_text`` does."""
         ignores_case = is_level and term.operator != EXACT
         if term.operator == REGEX:
-            return self._match_regex(text, term, "(?i)" * (ignores_case and not term.value.startswith("(?i")))
+            return self._match_regex(text, term, ignores_case=ignores_case)
         if term.operator in ORDERINGS:
-            return None if term.has_wildcards else self._compare_text(text, term.operator, term.value)
+            return None if term.has_wildcards else self._compare_text(text, term.operator, term)
         symbol = "like" if term.has_wildcards else "="
-        if ignores_case and (term.has_wildcards or "*" not in term.value):
+        if ignores_case and (term.has_wildcards or not self._words.ask(term, _has_asterisk)):
             symbol = "ilike"
-        spellings = dict.fromkeys([term.value, term.value.replace(SEPARATOR, INNER_SEPARATOR)])
-        is_equal = _any_of([self._compare_text(text, symbol, spelling) for spelling in spellings])
+        is_equal = self._compare_text(text, symbol, term)
+        if self._words.ask(term, _is_changed_by, _spell_within_field):
+            is_equal = _any_of([is_equal, self._compare_text(text, symbol, term, _spell_within_field)])
         if is_level or not self._wants_words(term):
             # The test of words decides nothing here, but the filters of blocks can answer it.
-            has_words = self._has_term_tests and symbol == "=" and term.value.isprintable() and not is_blank(term)
+            has_words = self._has_term_tests and symbol == "=" and self._words.ask(term, _is_visible)
             return _all_of([is_equal, self._has_term(text, term)]) if has_words else is_equal
-        if NUMBER.fullmatch(term.value.rstrip("*") if term.has_wildcards else term.value):
+        if self._words.ask(term, _begins_number):
             # A number has no words: 5 finds "try 5", but neither 0.5 nor -5.
-            is_word = self._compare_text(text, "words", term.value)
+            is_word = self._compare_text(text, "words", term)
             return _all_of([_any_of([is_equal, is_word]), self._has_term(text, term)])
         # Within a whole value, a wildcard may also stand for blanks.
-        has_inner_wildcard = term.has_wildcards and "*" in term.value.strip("*")
+        has_inner_wildcard = self._words.ask(term, _has_inner_wildcard)
         return _any_of([is_equal, self._has_term(text, term)]) if has_inner_wildcard else self._has_term(text, term)
 
-    def _compare_text(self, text: Expression, symbol: str, operand: str) -> Expression:
+    def _compare_text(self, text: Expression, symbol: str, term: Term, spelling: _Spelling = get_value) -> Expression:
         """Return a call of ``_compare_field``, or the same test of a single value for older nodes."""
         if self._has_term_tests:
-            return self._call(COMPARE_FIELD, text, symbol, operand)
+            return self._call(COMPARE_FIELD, text, symbol, spell_terms(self._a, spelling, term))
+        operand = self._words.ask(term, spelling)
         if symbol in ("like", "ilike"):
             regex = ".*".join(map(escape_regex, operand.split("*")))
             return self._call("_postgres_match", text, anchor_regex(("(?s)" if symbol == "like" else "(?is)") + regex))
@@ -319,23 +350,22 @@ class RowTests:
 
     def _test_severity(self, field: Field, term: Term) -> list[Expression]:
         """Return the tests for a level. Unless the column is named, ``warn`` is also ``WARNING`` and Pino's 40."""
-        text, numbers = self._a.analyze(field.node), self._fields.columns.get(SEVERITY_NUMBER)
-        is_sent_name, is_ordering = term.field != SEVERITY_TEXT, term.operator in ORDERINGS
-        # The levels of syslog count downwards.
-        name = (None if is_ordering and len(term.value) == 1 else name_level(term.value)) or term.value
+        text = self._a.analyze(field.node)
         tests = list(filter(None, [self._test_text(text, term, is_level=True)]))
-        if (least := number_severity(name)) is None or not is_sent_name or term.operator in (EXACT, REGEX):
+        if term.field == SEVERITY_TEXT or term.operator in (EXACT, REGEX):
             return tests
-        if numbers is None or not numbers.type.is_integer:
+        numbers = self._fields.columns.get(SEVERITY_NUMBER)
+        least = self._words.ask(term, _number_level)
+        if least is None or numbers is None or not numbers.type.is_integer:
             return tests
         most = least + (_NUMBERS_PER_LEVEL - 1) * (least % _NUMBERS_PER_LEVEL == 1)
 
         def compare(symbol: str, number: int) -> Expression:
             return self._call(f"op_{symbol}", self._a.analyze(numbers.node), Literal(number, numbers.type))
 
-        if is_ordering:
+        if term.operator in ORDERINGS:
             return [compare(term.operator, least if term.operator in (">=", "<") else most)]
-        is_unnamed = self._call("op_is_distinct_from", self._compare_text(text, "like", "*"), _TRUE)
+        is_unnamed = self._call("op_is_distinct_from", self._compare_text(text, "like", term, _spell_any_value), _TRUE)
         return [*tests, compare("=", least), _all_of([compare(">", least), compare("<=", most), is_unnamed])]
 
     def _has_words(self, field: Field) -> bool:
@@ -347,8 +377,10 @@ class RowTests:
 
     def _test_typed(self, field: Field, term: Term, *, is_wanted: bool) -> Expression | None:
         """Return the test of a column or sub-column, or None if the term's value makes no sense for its type."""
-        a, node, kind = self._a, field.node, innermost(field.type).kind
-        if _is_any_value(term):
+        a = self._a
+        node = field.node
+        kind = innermost(field.type).kind
+        if self._words.ask(term, _is_any_value):
             return a.analyze(tree.IsNull(node, is_negated=True))
         if term.operator == ":" and self._has_words(field):
             return self._find_words(node, term, is_wanted=is_wanted)
@@ -357,7 +389,7 @@ class RowTests:
         value = a.analyze(node)
         if value.type.kind == TypeKind.TEXT and self._fields.is_level(field) and term.operator in (":", REGEX):
             # In other tables than logs, a level may be anything, such as the floors "b" and "B".
-            if self._fields.is_record or self._fields.is_of_logs or _names_severity(term):
+            if self._fields.is_record or self._fields.is_of_logs or self._words.ask(term, _names_severity):
                 return self._test_text(value, term, is_level=True)
         if self._wants_words(term) and kind in _PROSE_KINDS:
             is_text = value.type.kind == TypeKind.TEXT
@@ -373,9 +405,17 @@ class RowTests:
 
     def _compare(self, node: tree.Node, kind: DataType, term: Term) -> Expression | None:
         """Return the comparison of a field, or of any element of an array. Raises CrateError for a wrong value."""
-        a, element, depth = self._a, innermost(kind), int(kind.kind == TypeKind.ARRAY)
-        is_number, operator = NUMBER.fullmatch(term.value) is not None, "=" if term.operator == ":" else term.operator
-        constant: tree.Node = tree.StringLiteral(term.value)
+        a = self._a
+        element = innermost(kind)
+        depth = int(kind.kind == TypeKind.ARRAY)
+        operator = "=" if term.operator == ":" else term.operator
+        if kind == TEXT and operator == "=" and not term.has_wildcards:
+            return a.analyze(tree.Binary("=", node, self._words.spell(get_value, term)))
+        if element.is_numeric and not term.has_wildcards and not self._words.matches(term, NUMBER):
+            return None
+        # From here on, the value itself decides the types of the comparison, and whether it is valid.
+        value = self._words.read(term)
+        constant: tree.Node = tree.StringLiteral(value)
         if element.kind == TypeKind.OBJECT or (term.has_wildcards and operator in ORDERINGS):
             return None
         if depth and kind.element != element:
@@ -386,20 +426,19 @@ class RowTests:
             if depth:
                 # LIKE ANY would read the elements as patterns, so they are joined with a control character.
                 joined = a.call("array_to_string", [a.analyze(node), Literal("\x1f", TEXT)], node)
-                regex = r"[^\x1f]*".join(map(re.escape, term.value.split("*")))
+                regex = r"[^\x1f]*".join(map(re.escape, value.split("*")))
                 return a.call("_postgres_match", [joined, Literal(rf"(?:\A|\x1f){regex}(?:\Z|\x1f)", TEXT)], node)
-            pattern = tree.StringLiteral(term.value.translate(_LIKE_SYMBOLS))
+            pattern = tree.StringLiteral(value.translate(_LIKE_SYMBOLS))
             return a.analyze(tree.Like(node, pattern, None, is_negated=False, is_insensitive=False))
-        if element.kind == TypeKind.IP and "/" in term.value and operator == "=" and not depth:
+        if element.kind == TypeKind.IP and "/" in value and operator == "=" and not depth:
             evaluate_expression(a.analyze(tree.Binary("<<", _ANY_ADDRESS, constant)), NO_COLUMNS, NO_STATEMENT)
             return a.analyze(tree.Binary("<<", node, constant))
-        if element.kind == TypeKind.TEXT and is_number and operator in ORDERINGS:
+        if element.kind == TypeKind.TEXT and NUMBER.fullmatch(value) and operator in ORDERINGS:
             # Many programs log numbers as strings, and "90" is not more than "500".
-            node, constant = tree.CastNode(node, tree.TypeName("double", depth=depth), is_try=True), _read_number(term)
+            node = tree.CastNode(node, tree.TypeName("double", depth=depth), is_try=True)
+            constant = _read_number(value)
         elif element.is_numeric:
-            if not is_number:
-                return None
-            constant = _read_number(term)
+            constant = _read_number(value)
         elif element.kind != TypeKind.TEXT:
             a.context.fold([cast_to(a.context, a.analyze(constant), element)])
         if depth:
@@ -415,11 +454,52 @@ def _all_of(tests: Sequence[Expression]) -> Expression:
     return build_balanced_tree("op_and", list(tests))
 
 
-def _spell_as_json(term: Term) -> list[Term]:
-    """Return a term, and for a number like ``1e-05`` or ``9.50`` also the text that an object has for it."""
-    if not _FRACTION.fullmatch(term.value):
-        return [term]
-    return list(dict.fromkeys([term, replace(term, value=msgspec.json.encode(float(term.value)).decode())]))
+def _spell_as_json(term: Term) -> str:
+    """Return the text that an object has for a number like ``1e-05`` or ``9.50``, and any other value as it is."""
+    return msgspec.json.encode(float(term.value)).decode() if _FRACTION.fullmatch(term.value) else term.value
+
+
+def _spell_any_value(_term: Term) -> str:
+    return "*"
+
+
+def _spell_within_field(term: Term) -> str:
+    return term.value.replace(SEPARATOR, INNER_SEPARATOR)
+
+
+def _is_changed_by(term: Term, spelling: _Spelling) -> bool:
+    return spelling(term) != term.value
+
+
+def _looks_like_field_value(term: Term) -> bool:
+    return bool(_FIELD_VALUE.search(term.value)) and not re.search(r"[\s:=<>]", term.value)
+
+
+def _is_rounded_as_double(term: Term) -> bool:
+    return bool(INTEGER.fullmatch(term.value)) and float(term.value) != int(term.value)
+
+
+def _begins_number(term: Term) -> bool:
+    return bool(NUMBER.fullmatch(term.value.rstrip("*") if term.has_wildcards else term.value))
+
+
+def _has_asterisk(term: Term) -> bool:
+    return "*" in term.value
+
+
+def _has_inner_wildcard(term: Term) -> bool:
+    return term.has_wildcards and "*" in term.value.strip("*")
+
+
+def _is_visible(term: Term) -> bool:
+    return term.value.isprintable() and not is_blank(term)
+
+
+def _number_level(term: Term) -> int | None:
+    """Return OpenTelemetry's number for a level such as ``warn`` or ``40``, or None if the term names no level."""
+    if term.operator in ORDERINGS and len(term.value) == 1:
+        return number_severity(term.value)  # The digits of syslog count downwards, so they cannot be compared.
+    return number_severity(name_level(term.value) or term.value)
 
 
 def _names_severity(term: Term) -> bool:
@@ -435,9 +515,9 @@ def is_blank(term: Term) -> bool:
     return not (term.value.replace("*", "") if term.has_wildcards else term.value).strip()
 
 
-def _read_number(term: Term) -> tree.Node:
-    digits = tree.NumberLiteral(term.value.lstrip("+-"))
-    return tree.Unary("-", digits) if term.value.startswith("-") else digits
+def _read_number(value: str) -> tree.Node:
+    digits = tree.NumberLiteral(value.lstrip("+-"))
+    return tree.Unary("-", digits) if value.startswith("-") else digits
 
 
 def _has_tokens(analyzer: AnalyzerDefinition, text: str) -> bool:

@@ -1,11 +1,13 @@
 """Analyzes ``search`` and ``search_record`` into MATCH and tests of rows, so that no later step knows of them.
 
 What the predicate becomes depends on the text. If that is a parameter, the plan has only a placeholder, and the session
-compiles the statement again for each value (``SessionView.search_texts``).
+asks for another plan once it has the value (``SessionView.search_texts``). For example, ``timeout -service:api``
+becomes ``MATCH(body, 'timeout') AND (service = 'api') IS DISTINCT FROM TRUE``.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -20,11 +22,11 @@ from cratepy.model.plan.walk import has_columns, subexpressions, transform
 from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.matching import add_index_lookup, find_index_analyzer, may_lack_row
-from cratepy.sql.analyze.expression.search_fields import Fields
+from cratepy.sql.analyze.expression.matching import add_index_lookup, find_index_analyzer, may_lack_row, spell_terms
+from cratepy.sql.analyze.expression.search_fields import Fields, SearchedSchema, find_searched_schema
 from cratepy.sql.analyze.expression.search_tests import PLAIN_ANALYZERS, RowTests, is_blank, record_for_highlight
 from cratepy.sql.parse import tree
-from cratepy.sql.parse.search_readings import read_despite, read_search
+from cratepy.sql.parse.search_readings import Reading, list_terms, read_despite, read_search
 from cratepy.sql.parse.search_syntax import AllOf, AnyOf, Condition, Not, Term, parse_search
 from cratepy.types.data_types import (
     BOOLEAN,
@@ -41,7 +43,18 @@ def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         raise UnsupportedFeature(f"search cannot be used in {a.clause}")
     placeholder = a.call(node.name[-1], [a.analyze(argument) for argument in node.arguments], node)
     assert isinstance(placeholder, Call)
-    column, text = node.arguments[0], placeholder.arguments[1]
+    record_for_highlight(a, node.arguments[0], None)
+    argument = placeholder.arguments[1]
+    text = _compute_text(a, argument)
+    if text is None:
+        return placeholder
+    if text.value is None:
+        return Literal(None, BOOLEAN)
+    return _analyze_text(a, node, text.value, argument)
+
+
+def _compute_text(a: ExpressionAnalyzer, text: Expression) -> Literal | None:
+    """Return the text of a search, or None if it needs parameters whose values are not known yet."""
     if has_columns(text):
         raise UnsupportedFeature("The text of search must be a constant or a parameter")
     parameters = [part for part in subexpressions(text) if isinstance(part, Parameter)]
@@ -50,47 +63,61 @@ def analyze_search(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     known = dict(a.context.session.search_texts)
     if unknown := {parameter.index for parameter in parameters} - set(known):
         a.context.search_parameters |= unknown
-        record_for_highlight(a, column, None)
-        return placeholder
+        return None
+    if parameters and not isinstance(text, Parameter):
+        a.context.search_words.is_reusable = False
     text = transform(
         text, lambda child: Literal(known[child.index], child.type) if isinstance(child, Parameter) else child
     )
     (text,) = a.context.fold([text])
     if not isinstance(text, Literal):
         raise UnsupportedFeature("The text of search must be a constant or a parameter")
-    record_for_highlight(a, column, None)
-    if text.value is None:
-        return Literal(None, BOOLEAN)
-    spend_steps(len(text.value))
+    return text
+
+
+def _analyze_text(a: ExpressionAnalyzer, node: tree.Function, text: str, argument: Expression) -> Expression:
+    """Parse the text of a search, which is the value of ``argument``, and translate it."""
+    column = node.arguments[0]
+    words = a.context.search_words
     is_stored = bool(a.context.open_views) or (a.context.is_ddl and not a.context.stores_rows)
     is_record = node.name[-1] == SEARCH_RECORD
-    fields = Fields(a, column, is_record=is_record, is_basic=is_stored and not is_record)
-    if fields.is_basic:
-        condition, notices = _read_stored_search(a, column, text.value, fields)
+    schema = find_searched_schema(a, column)
+    fields = Fields(schema, is_record=is_record, is_basic=is_stored and not is_record)
+
+    parse = partial(_parse, schema, is_record=is_record, is_stored=is_stored)
+    condition, notices = _read_stored_search(a, schema, text, fields) if fields.is_basic else parse(text)
+    if isinstance(argument, Parameter):
+        condition = words.hide_parameter(argument.index, (condition, notices), parse)
     else:
-        condition, notices = read_search(text.value, fields, is_record=is_record, is_stored=is_stored)
+        condition = words.hide(condition)
+
     tests = RowTests(a, column, fields, is_filter=id(node) in a.filter_operands)
+    translator = _Translator(a, column, fields, tests)
     try:
-        expression = _Translator(a, column, fields, tests).translate(condition)
+        expression = translator.translate(condition)
     except InvalidSearch as error:
         if is_record or is_stored:
             raise
-        condition, notices = read_despite(error, text.value, fields, is_stored=False)
-        expression = _Translator(a, column, fields, tests).translate(condition)
+        words.is_reusable = False
+        condition, notices = read_despite(error, text, fields, is_stored=False)
+        expression = translator.translate(words.hide(condition))
     if not a.context.open_views:
         a.context.notices.extend(dict.fromkeys((*notices, *tests.notices)))
     return expression
 
 
-def _read_stored_search(
-    a: ExpressionAnalyzer, column: tree.Node, text: str, fields: Fields
-) -> tuple[Condition, list[str]]:
+def _parse(schema: SearchedSchema, text: str, *, is_record: bool, is_stored: bool) -> Reading:
+    spend_steps(len(text))
+    fields = Fields(schema, is_record=is_record, is_basic=False)
+    return read_search(text, fields, is_record=is_record, is_stored=is_stored)
+
+
+def _read_stored_search(a: ExpressionAnalyzer, schema: SearchedSchema, text: str, fields: Fields) -> Reading:
     """Parse the ``search`` of a view, and tell its author if the text means something else in a query."""
+    spend_steps(len(text))
     if a.context.open_views:
         return parse_search(text, fields, is_stored=True), []
-    in_query, notices = read_search(
-        text, Fields(a, column, is_record=False, is_basic=False), is_record=False, is_stored=True
-    )
+    in_query, notices = _parse(schema, text, is_record=False, is_stored=True)
     advice = "In a view, search has only the basic syntax and the declared names. Use search_record for the others"
     try:
         condition = parse_search(text, fields, is_stored=True)
@@ -103,7 +130,10 @@ class _Translator:
     """Translates the parsed text of one search into an expression."""
 
     def __init__(self, a: ExpressionAnalyzer, column: tree.Node, fields: Fields, tests: RowTests) -> None:
-        self._a, self._column, self._fields, self._tests = a, column, fields, tests
+        self._a = a
+        self._column = column
+        self._fields = fields
+        self._tests = tests
 
     def translate(self, search: Condition) -> Expression:
         """Return the expression for a search.
@@ -115,23 +145,29 @@ class _Translator:
         for conjunct in _list_conjuncts(search):
             test = self._tests.build(conjunct, is_wanted=True)
             lookup, is_exact = self._look_up(conjunct)
-            parts += [test] if lookup is None else [lookup] if is_exact else [lookup, test]
+            if lookup is not None:
+                parts.append(lookup)
+            if not is_exact:
+                parts.append(test)
         return build_balanced_tree("op_and", parts or [_TRUE])
 
     def _look_up(self, conjunct: Condition) -> tuple[Expression | None, bool]:
         """Return a MATCH that finds all rows of a condition or None, and whether it finds no others."""
-        a, first = self._a, _find_first_term(conjunct)
-        column = self._find_text(first) or self._column
+        a = self._a
+        column = self._find_text(next(list_terms(conjunct))) or self._column
         analyzer = find_index_analyzer(a, column) if a.clause in ("WHERE", "ON") else None
         if analyzer not in PLAIN_ANALYZERS or not a.context.target.has_match_formulas:
             return None, False
-        formula, is_exact = self._build_formula(conjunct, column, is_for_logs=analyzer == PLAIN_ANALYZERS[0])
-        if formula is None:
+        is_for_logs = analyzer == PLAIN_ANALYZERS[0]
+        indexed, is_exact = self._find_indexed_part(conjunct, column, is_for_logs=is_for_logs)
+        if indexed is None:
             return None, False
-        if formula.operator == "phrase":
-            kind = "phrase" if " " in formula.text else "best_fields"
-            return add_index_lookup(a, column, formula.text, kind), is_exact
-        return add_index_lookup(a, column, msgspec.json.encode(formula).decode(), FORMULA), is_exact
+        kind: str | None = FORMULA
+        if isinstance(indexed, Term):
+            kind, _ = a.context.search_words.ask(indexed, _describe_lookup, is_for_logs)
+        assert kind is not None
+        text = spell_terms(a, partial(_spell_lookup, indexed, is_for_logs=is_for_logs), *list_terms(indexed))
+        return add_index_lookup(a, column, text, kind), is_exact
 
     def _find_text(self, term: Term) -> tree.Node | None:
         """Return the one text in which a term looks for words, or None if it does something else."""
@@ -146,22 +182,30 @@ class _Translator:
             return self._column
         return None if find_index_analyzer(self._a, field.node) is None else field.node
 
-    def _build_formula(
+    def _find_indexed_part(
         self, condition: Condition, column: tree.Node, *, is_for_logs: bool
-    ) -> tuple[Formula | None, bool]:
-        """Return what the words of a column satisfy if the condition holds, or None, and whether that suffices."""
+    ) -> tuple[Condition | None, bool]:
+        """Return the part of a condition that the column's index can test, or None, and whether that suffices.
+
+        For ``a OR (b status:500)`` this is ``a OR b``, which does not suffice.
+        """
         if isinstance(condition, Term):
-            is_here = self._find_text(condition) == column
-            return _build_term_formula(condition, is_for_logs=is_for_logs) if is_here else (None, False)
+            if self._find_text(condition) != column:
+                return None, False
+            kind, is_exact = self._a.context.search_words.ask(condition, _describe_lookup, is_for_logs)
+            return (condition, is_exact) if kind else (None, False)
         operands = (condition.operand,) if isinstance(condition, Not) else condition.operands
-        parts = [self._build_formula(operand, column, is_for_logs=is_for_logs) for operand in operands]
-        known, is_exact = tuple(part for part, _ in parts if part is not None), all(exact for _, exact in parts)
-        if isinstance(condition, Not):
-            can_negate = is_exact and not may_lack_row(self._a, column)
-            return (Formula("not", "", known), True) if can_negate else (None, False)
-        if isinstance(condition, AnyOf):
-            return (Formula("or", "", known), is_exact) if len(known) == len(parts) else (None, False)
-        return (Formula("and", "", known), is_exact) if known else (None, False)
+        parts = [self._find_indexed_part(operand, column, is_for_logs=is_for_logs) for operand in operands]
+        indexed = tuple(part for part, _ in parts if part is not None)
+        is_exact = all(is_part_exact for _, is_part_exact in parts)
+        match condition:
+            case Not() if is_exact and not may_lack_row(self._a, column):
+                return Not(indexed[0]), True
+            case AnyOf() if len(indexed) == len(parts):
+                return AnyOf(indexed), is_exact
+            case AllOf() if indexed:
+                return AllOf(indexed), is_exact
+        return None, False
 
 
 def _list_conjuncts(condition: Condition) -> list[Condition]:
@@ -170,10 +214,31 @@ def _list_conjuncts(condition: Condition) -> list[Condition]:
     return [condition]
 
 
-def _find_first_term(condition: Condition) -> Term:
-    while not isinstance(condition, Term):
-        condition = condition.operand if isinstance(condition, Not) else condition.operands[0]
-    return condition
+def _describe_lookup(term: Term, is_for_logs: bool, /) -> tuple[str | None, bool]:
+    """Return the type of the MATCH that finds a term, or None if it has no words, and whether that MATCH suffices."""
+    formula, is_exact = _build_term_formula(term, is_for_logs=is_for_logs)
+    if formula is None:
+        return None, False
+    if formula.operator != "phrase":
+        return FORMULA, is_exact
+    return "phrase" if " " in formula.text else "best_fields", is_exact
+
+
+def _spell_lookup(indexed: Condition, *terms: Term, is_for_logs: bool) -> str:
+    """Return the text of the MATCH for a condition. ``terms`` are its terms with their values, from left to right."""
+    remaining = iter(terms)
+
+    def build(condition: Condition) -> Formula:
+        if isinstance(condition, Term):
+            formula, _ = _build_term_formula(next(remaining), is_for_logs=is_for_logs)
+            assert formula is not None
+            return formula
+        if isinstance(condition, Not):
+            return Formula("not", "", (build(condition.operand),))
+        return Formula("or" if isinstance(condition, AnyOf) else "and", "", tuple(map(build, condition.operands)))
+
+    formula = build(indexed)
+    return formula.text if formula.operator == "phrase" else msgspec.json.encode(formula).decode()
 
 
 def _build_term_formula(term: Term, *, is_for_logs: bool) -> tuple[Formula | None, bool]:

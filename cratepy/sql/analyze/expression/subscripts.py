@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from cratepy.errors import (
@@ -12,6 +13,7 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys, undeclared_key_type
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.plan.expressions import (
     Call,
@@ -250,7 +252,9 @@ def _declared_field_type(
     if object_type.policy == "dynamic" and a.context.allows_unknown_keys:
         a.context.uses_unknown_keys = True
         return UNDEFINED
-    if object_type.policy == "dynamic" and may_have_undeclared_keys(a, object_type):
+    if object_type.policy == "dynamic" and may_have_undeclared_keys(
+        a.context.tables_with_conflicts.values(), object_type
+    ):
         return undeclared_key_type(object_type)
     inner = ", ".join(f'"{field.name}" {field.type.name.upper()}' for field in object_type.fields)
     shown = f"OBJECT({object_type.policy.upper()})" + (f" AS ({inner})" if inner else "")
@@ -273,14 +277,9 @@ def _is_computed(a: ExpressionAnalyzer, value: Expression) -> bool:
     return not computed_ids.isdisjoint(column_ids(value))
 
 
-def may_have_undeclared_keys(a: ExpressionAnalyzer, object_type: DataType) -> bool:
-    """Return True if the type is that of an object in a table of the statement that keeps keys beyond its limit."""
-    columns = (
-        column
-        for table in a.context.tables_with_conflicts.values()
-        if keeps_undeclared_keys(table)
-        for column in table.columns
-    )
+def may_have_undeclared_keys(tables: Iterable[TableDefinition], object_type: DataType) -> bool:
+    """Return True if the type is that of an object in one of these tables that keeps keys beyond its limit."""
+    columns = (column for table in tables if keeps_undeclared_keys(table) for column in table.columns)
     return any(innermost(kind) == object_type for column in columns for _, kind in types_by_keys(column.type))
 
 
