@@ -42,6 +42,7 @@ from cratepy import limits
 from cratepy.errors import CopiesBehind, TooManyRequests
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.table_values import read_table_setting
+from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.background import Pause, Task, TaskSupervisor
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.tasks import run_in_thread
@@ -316,9 +317,9 @@ class Refresher:
         #: The running jobs by (kind, shard), so that a long flush or merge blocks nothing else and is not started
         #: twice.
         self._running: set[tuple[str, int]] = set()
-        self._small_merges = trio.CapacityLimiter(1)
-        self._big_merges = trio.CapacityLimiter(1)
-        self._idle_changes = trio.CapacityLimiter(1)
+        self._small_merges = limit_threads("small merges", 1)
+        self._big_merges = limit_threads("large merges", 1)
+        self._idle_changes = limit_threads("idle copies", 1)
         #: When all active shards are checked next.
         self._next_round_at = -math.inf
 
