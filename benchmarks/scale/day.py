@@ -120,6 +120,8 @@ def _measure_day(nodes: Sequence[Node], options: Options, *, load: int, targets:
     for table in ("prometheus.samples", "otel.logs"):
         nodes[0].sql(f"DROP TABLE IF EXISTS {table}")
     nodes[0].sql(f"SET GLOBAL ingest.grouped_targets = '{targets}'")
+    if load > 1:  # This day is too short for tables to grow, which the part "heavy" measures.
+        nodes[0].sql("SET GLOBAL ingest.number_of_shards = 0")
     traffic, day_s = _Traffic(options, load), options.scrapes * SCRAPE_S
     with contextlib.ExitStack() as stack:
         urls = (f"http://127.0.0.1:{node.http_port}" for node in nodes)

@@ -23,6 +23,7 @@ class Options:
     #: Below 0.03, the generator of TPC-H repeats primary keys at some factors.
     node_factor: float = 0.03
     hosts: int = 50
+    heavy_hosts: int = 200
     past_scrapes: int = 20
     scrapes: int = 2
     exchange_rows: int = clicks.ROWS

@@ -15,6 +15,7 @@ from benchmarks.machine_data.servers import cpu_seconds
 from benchmarks.scale import metrics
 from benchmarks.scale.day import compare_days
 from benchmarks.scale.growing import compare_cluster_sizes
+from benchmarks.scale.heavy_table import compare_heavy_table
 from benchmarks.scale.one_host import compare_one_host
 from benchmarks.scale.options import Options
 from cratepy.resources import machine
@@ -101,5 +102,6 @@ PARTS: Final[dict[str, Callable[[Options], list[Claim]]]] = {
     "shards": _measure_shards,
     "tpch": _measure_tpch,
     "day": compare_days,
+    "heavy": compare_heavy_table,
     "clusters": compare_cluster_sizes,
 }

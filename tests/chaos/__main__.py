@@ -158,12 +158,13 @@ class Run:
         self._has_policy = "policy" not in without
         self._subscriber = None if "subscriber" in without else Subscriber(directory, [*REPLICAS], drills.failures)
         optional = (check for part, check in OPTIONAL.items() if part not in without)
-        self._checks = (*CHECKS, *COLD_CHECKS, "rewrites", "scrapes", *optional)
+        self._checks = (*CHECKS, *COLD_CHECKS, "rewrites", "scrapes", "grown tables", *optional)
         others = [
             Activity(self._prices.rewrite, REWRITE_PAUSE_S, creates_shards=True),
             Activity(self._prices.write, WRITE_PAUSE_S),
             Activity(self._events.write, WRITE_PAUSE_S, creates_shards=True),
             Activity(self._samples.write, WRITE_PAUSE_S),
+            Activity(self._samples.grow, REWRITE_PAUSE_S, creates_shards=True),
             Activity(self._archive.write, WRITE_PAUSE_S),
             Activity(self._archive.read, WATCH_PAUSE_S),
             Activity(self._archive.move, MOVE_PAUSE_S),

@@ -13,7 +13,7 @@ from contextlib import closing
 from typing import Final
 
 from harness import prometheus
-from harness.processes import Node
+from harness.processes import Node, polls
 from tests.chaos.answers import ANSWER_TIMEOUT_S, Unknown
 from tests.chaos.ledgers import Period
 from tests.chaos.linearizability import NEVER
@@ -26,6 +26,10 @@ FIRST_SECOND: Final = 1_704_067_200
 _PODS: Final = 80
 #: This many of the pods get new names after every ten scrapes.
 _REPLACED_PODS: Final = 10
+_GROWTH_WAIT_S: Final = 20
+_COUNT_SHARDS: Final = (
+    "SELECT number_of_shards FROM sys.auto_shards WHERE table_schema = 'side' AND partition_ident <> ''"
+)
 
 
 def list_samples(scrape: int) -> dict[str, float]:
@@ -54,6 +58,7 @@ class Samples:
         self._is_grouped = is_grouped
         if is_grouped:
             session.ask("SET GLOBAL ingest.grouped_targets = 'pod-1, pod-2, pod-3'")
+        session.ask("SET GLOBAL ingest.number_of_shards = 0")
         self._send(session.nodes[0], 0)
         session.ask(f"ALTER TABLE {SAMPLES} SET (\"unassigned.node_left.delayed_timeout\" = '5s')")
 
@@ -62,6 +67,19 @@ class Samples:
         self._send(session.chance.choice(session.nodes), number + 1)
         if session.chance.random() < 1 / 3:
             self._send(session.chance.choice(session.nodes), max(number - session.chance.randrange(20), 0))
+
+    def grow(self, session: Session, _number: int) -> None:
+        """Shrink the partition to one shard, and let the master resize it for the load of the scrapes."""
+        partition = f"{SAMPLES} PARTITION (time_partition = {FIRST_SECOND * 1000})"
+        session.ask(f"ALTER TABLE {partition} SET (number_of_shards = 1) WITH (timeout = '30s')")
+        session.ask("SET GLOBAL cluster.auto_shards.interval = '500ms', cluster.auto_shards.rows_per_second = 40")
+        try:
+            session.ask(f"ALTER TABLE {SAMPLES} SET (auto_shards = true)")
+            if session.read(_COUNT_SHARDS) == [[1]]:
+                numbers = (session.read(_COUNT_SHARDS) for _ in polls(_GROWTH_WAIT_S, interval_s=0.5))
+                self._counts["grown tables"] += any(rows and rows[0][0] > 1 for rows in numbers)
+        finally:
+            session.read(f"ALTER TABLE {SAMPLES} RESET (auto_shards)")  # No shard may be created while a disk is lost.
 
     def _send(self, node: Node, scrape: int) -> None:
         """Send a scrape once. Raises Unknown, or AssertionError for a reply after which an agent would drop it."""

@@ -558,3 +558,36 @@ def test_cold_partitions_work_through_a_rolling_upgrade_and_their_repository_get
         first.sql("DROP TABLE logs")
         first.sql("DROP REPOSITORY r")
         assert cold_tables.list_kinds(store) == ["identity", "index"]
+
+
+def test_tables_of_agents_grow_only_once_all_nodes_are_upgraded(tmp_path):
+    def send_lines(node, schema, step):
+        lines = [(FINE_NS + step, f"step {step}")] * 40
+        assert send(node, "otlp", schema, lines)[0] == 200
+
+    numbers = "SELECT table_schema, number_of_shards FROM information_schema.table_partitions ORDER BY 1"
+    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
+        first, second, last = cluster.nodes
+        wait_for(first, "green")
+        for node in (first, second):
+            upgrade(cluster, [node])
+        for node in (first, last):
+            send_lines(node, "mixed", 0)
+        with pytest.raises(SqlError, match="until all nodes"):
+            first.sql("ALTER TABLE mixed.logs SET (auto_shards = true)")
+        wait_for(first, "green")
+        upgrade(cluster, [last])
+        send_lines(first, "upgraded", 0)
+        assert first.sql(numbers)["rows"] == [["mixed", 3], ["upgraded", 1]]
+        first.sql("ALTER TABLE mixed.logs SET (auto_shards = true)")
+        first.sql("SET GLOBAL cluster.auto_shards.interval = '500ms', cluster.auto_shards.rows_per_second = 1")
+        for step, _ in enumerate(polls(120, interval_s=0.1), 1):
+            send_lines(last, "upgraded", step)
+            if first.sql(numbers)["rows"][1] == ["upgraded", 3]:
+                break
+        assert first.sql(numbers)["rows"] == [["mixed", 3], ["upgraded", 3]]
+        for schema in ("mixed", "upgraded"):
+            send_lines(second, schema, 0)
+            first.sql(f"REFRESH TABLE {schema}.logs")
+            assert first.sql(f"SELECT count(*) FROM {schema}.logs WHERE body = 'step 0'")["rows"] == [[40]]
+        goes_on()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import shutil
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -17,6 +18,7 @@ from tests.simulation.database.cluster import REPOSITORY_PATH, Cluster
 from tests.simulation.database.disks import Disks
 from tests.simulation.database.layouts import DAY_MS
 from tests.simulation.nodes.node import ConnectionLost
+from tests.simulation.nodes.postgres_tools import run_tool
 from tests.simulation.nodes.protocol_clients import Refused
 from tests.simulation.nodes.serving import ServingProcess
 from tests.simulation.nodes.world import World
@@ -134,8 +136,9 @@ def test_writers_that_outrun_the_resize_are_slowed_down_until_it_ends() -> None:
     async def script(cluster: Cluster) -> None:
         await cluster.sql("CREATE TABLE t (id INT) WITH (auto_shards = true)")
         await cluster.sql(GROW_QUICKLY)
+        await cluster.sql("SET GLOBAL cluster.auto_shards.interval = '50ms'")
         delays = []
-        with mock.patch.multiple(limits, CHANGE_PAGE_BYTES=100, MIRROR_CHECKPOINT_S=0.5):
+        with mock.patch.multiple(limits, CHANGE_PAGE_BYTES=400, MIRROR_CHECKPOINT_S=0.2):
             for count in itertools.count(1):
                 assert count < 300, "the resize never catches up"
                 await cluster.sql("INSERT INTO t SELECT * FROM generate_series(1, 100)")
@@ -146,5 +149,21 @@ def test_writers_that_outrun_the_resize_are_slowed_down_until_it_ends() -> None:
         assert max(delays) > delays[-1] == 0
         await cluster.sql("REFRESH TABLE t")
         assert await cluster.sql("SELECT count(*) FROM t") == [[100 * count]]
+
+    run(script)
+
+
+@pytest.mark.long
+@pytest.mark.skipif(not shutil.which("pg_dump"), reason="needs pg_dump: apt-get install -y postgresql-client")
+def test_a_dump_keeps_the_setting_and_the_number_of_shards() -> None:
+    async def script(cluster: Cluster) -> None:
+        await cluster.sql("CREATE TABLE t (id INT) CLUSTERED INTO 2 SHARDS WITH (auto_shards = true)")
+        await send(cluster, encode_lines("line", 0))
+        dump = await run_tool(cluster.processes[0], ["pg_dump"])
+        await cluster.sql("DROP TABLE t, otel.logs")
+        await run_tool(cluster.processes[0], ["psql", "-Xq", "-vON_ERROR_STOP=1"], script=dump)
+        assert await list_shards(cluster, "t") == [2]
+        assert await list_shards(cluster, "logs") == [1, 1]
+        assert await count_lines(cluster) == {"line": 40}
 
     run(script)

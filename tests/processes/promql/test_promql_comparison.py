@@ -14,12 +14,14 @@ import subprocess
 import urllib.error
 import urllib.parse
 import urllib.request
+from collections import Counter
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
-from harness.processes import START_TIMEOUT_S, free_ports, polls
+from harness.processes import START_TIMEOUT_S, Cluster, free_ports, polls
 from harness.prometheus import HEADERS, compress
 from tests import effort
 from tests.promql import samples
@@ -119,6 +121,35 @@ def test_random_queries_get_the_answers_of_prometheus(
     nodes[0].sql(f"DROP TABLE {tables}")
     assert not failures, f"{len(failures)} answers differ:\n" + "\n".join(sorted(failures, key=len)[:10])
     assert filled > count * len(datasets) / 2, "most queries should have a result"
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
+def test_a_table_gives_the_answers_of_prometheus_while_it_grows(
+    prometheus: str, datasets: dict[int, samples.Dataset], tmp_path: Path
+) -> None:
+    with Cluster(tmp_path) as cluster:
+        first = cluster.nodes[0]
+        for message in _encode_parts(datasets):
+            _write(f"{first.url}/api/v1/write", message)
+        first.sql("REFRESH TABLE prometheus.samples, prometheus.histograms")
+        first.sql("SET GLOBAL cluster.auto_shards.interval = '500ms', cluster.auto_shards.rows_per_second = 1")
+        times = first.sql("SELECT min(time) FROM prometheus.samples GROUP BY time_partition")["rows"]
+        fewest = "SELECT min(number_of_shards) FROM sys.auto_shards WHERE table_name = 'samples'"
+        generators = itertools.cycle([Generator(dataset, seed) for seed, dataset in datasets.items()])
+        answers = Counter[int]()
+        for number, _ in enumerate(polls(600, interval_s=0)):
+            node = cluster.nodes[number % 3]
+            # The load is rows that are rewritten as they are, so that the answers stay the same.
+            node.sql("UPDATE prometheus.samples SET value = value WHERE time = ANY(?)", [[time for (time,) in times]])
+            asked = next(generators).request()
+            found, wanted = (_ask(f"{url}/api/v1/{asked.path}", asked) for url in (node.url, prometheus))
+            assert not find_difference(found, wanted, is_ordered=asked.is_ordered), asked.form
+            answers[node.sql(fewest)["rows"][0][0]] += 1
+            if answers[3] == 100:
+                break
+        assert answers[1] > 0
+        assert answers[3] == 100
 
 
 def test_differences_are_noticed() -> None:

@@ -51,12 +51,20 @@ class Setup:
     has_small_buffers: bool = False
     #: Whether all inserts into tables of series go into heads, as only the large requests of agents do otherwise.
     fills_heads: bool = False
+    #: Whether tables have ``auto_shards``, and are resized by the master during the steps that follow their writes.
+    grows: bool = False
 
 
 def draw_setup(seed: int, nodes: int | None = None) -> Setup:
     nodes = nodes or (3 if seed % _THREE_NODES_EVERY == _THREE_NODES_EVERY - 1 else 1)
     chance = Random(f"setup {seed}")
-    return Setup(seed, nodes, has_small_buffers=chance.random() < 0.3, fills_heads=chance.random() < 0.5)
+    return Setup(
+        seed,
+        nodes,
+        has_small_buffers=chance.random() < 0.3,
+        fills_heads=chance.random() < 0.5,
+        grows=nodes > 1 and chance.random() < 0.5,
+    )
 
 
 class Generator:

@@ -24,9 +24,10 @@ from tests.simulation.database.choices import Choices
 from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.disks import Disks
 from tests.simulation.database.generator import Generator, Setup
+from tests.simulation.database.growth import GROW_EARLY, counting_rows_as_load
 from tests.simulation.database.model import Database
 from tests.simulation.database.pairs import Touch, find_touch
-from tests.simulation.database.steps import cold, faults, maintenance, rollups
+from tests.simulation.database.steps import cold, faults, maintenance, rollups, tables
 from tests.simulation.database.steps.retention import PAUSE_RETENTION
 from tests.simulation.database.steps.rules import check_rules
 from tests.simulation.database.steps.step import Inapplicable, MustRefuse, Step
@@ -101,6 +102,8 @@ class _Run:
             stack.enter_context(_watch_logs(self._world, is_recorded=logs))
             if history.setup.has_small_buffers:
                 stack.enter_context(mock.patch.multiple(limits, **_SMALL_BUFFERS))
+            if history.setup.grows:
+                stack.enter_context(counting_rows_as_load())
             if history.setup.fills_heads:
                 stack.enter_context(mock.patch.object(limits, "FEW_ROWS_MAX", 0))
                 stack.enter_context(inserting_into_heads())
@@ -114,10 +117,10 @@ class _Run:
     async def _run_steps(self, steps: Iterable[Step]) -> None:
         limits.DISK_WATCH_S = _DISK_WATCH_S  # type: ignore[misc]  # The world has patched it, and restores it.
         await self._cluster.start()
-        shards = min(2, self._database.nodes)
-        await self._cluster.sql(
-            f"{PAUSE_RETENTION}, ingest.partition_interval = day, ingest.number_of_shards = {shards}"
+        shards = (
+            GROW_EARLY if self._history.setup.grows else f"ingest.number_of_shards = {min(2, self._database.nodes)}"
         )
+        await self._cluster.sql(f"{PAUSE_RETENTION}, ingest.partition_interval = day, {shards}")
         for step in steps:
             await self._take(step, is_closing=False)
         for step in self._list_closing_steps():
@@ -151,6 +154,8 @@ class _Run:
             await cold.prepare_for(step, self._cluster)
             is_done = await self._run_step(step, must_refuse=after is before)
             self._database = after if is_done else before
+            if is_done and self._history.setup.grows and isinstance(step, tables.CreateTable):
+                await self._cluster.sql(f"ALTER TABLE {table} SET (auto_shards = true)")
             await self._check(table, columns)
         if scope.cancelled_caught:
             raise Violation(f"{type(step).__name__} does not end")
