@@ -43,13 +43,20 @@ def _one_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 @pytest.fixture(scope="module")
-def cluster(request: pytest.FixtureRequest) -> Cluster:
+def cluster(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """A shared cluster of three nodes, or of one in the short form of a module that is marked ``one_node``.
 
     Tests create their own tables under unique names.
     """
     is_single = not effort.is_long and request.node.get_closest_marker("one_node") is not None
-    return request.getfixturevalue("_one_node" if is_single else "_three_nodes")
+    shared = request.getfixturevalue("_one_node" if is_single else "_three_nodes")
+    if not is_single and request.path.parent.name in ("agents", "promql"):
+        # The few rows of a test would otherwise stay in one shard, and no request would reach several nodes.
+        shared.nodes[0].sql("SET GLOBAL ingest.number_of_shards = 0")
+        yield shared
+        shared.nodes[0].sql("RESET GLOBAL ingest.number_of_shards")
+    else:
+        yield shared
 
 
 @pytest.fixture(scope="package")

@@ -104,6 +104,8 @@ def test_new_partitions_get_fewer_shards_only_after_a_whole_quiet_day() -> None:
         master.run(16, 10, interval_s=3600)
         assert master["t"].shards == 3
     master.run(12, 10, interval_s=3600)
+    assert master["t"].shards == 2, "that day began with the end of the last peak"
+    master.run(24, 10, interval_s=3600)
     assert master["t"].shards == 1
 
 

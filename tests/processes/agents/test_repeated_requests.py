@@ -150,6 +150,7 @@ def test_retries_through_killed_nodes_store_every_line_once(tmp_path: Path) -> N
             deliver(protocol, lines)
 
     with Cluster(tmp_path) as cluster, ThreadPoolExecutor(len(PROTOCOLS)) as threads:
+        cluster.nodes[0].sql("SET GLOBAL ingest.number_of_shards = 0")
         senders = [threads.submit(keep_sending, protocol) for protocol in PROTOCOLS]
         try:
             for node in cluster.nodes:

@@ -95,6 +95,8 @@ def test_random_queries_get_the_answers_of_prometheus(
     def ask_node(number: int, asked: Request) -> dict[str, Any]:
         return _ask(f"{nodes[number % len(nodes)].url}/api/v1/{asked.path}?schema={SCHEMA}", asked)
 
+    nodes[0].sql("SET GLOBAL ingest.number_of_shards = 0")
+    request.addfinalizer(lambda: nodes[0].sql("RESET GLOBAL ingest.number_of_shards"))
     if grouped:
         nodes[0].sql(f"SET GLOBAL ingest.grouped_targets = '{grouped}'")
         request.addfinalizer(lambda: nodes[0].sql("RESET GLOBAL ingest.grouped_targets"))
