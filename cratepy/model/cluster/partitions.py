@@ -14,6 +14,7 @@ import base64
 import struct
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import field
+from itertools import islice
 from typing import Any, Final
 
 import msgspec
@@ -102,10 +103,26 @@ def _all_partitions(tables: _Tables) -> dict[str, Partitions]:
     known, found = last[0] if last else ({}, {})
     changed = _tables_with_other_partitions(known, tables)
     if changed:
-        found = {uuid: partitions for uuid, partitions in found.items() if uuid not in changed}
-        found.update(_index_partitions(tables, changed))
+        found = dict(found)
+        appended = _find_appended(known, tables)
+        if appended is None:
+            for uuid in changed:
+                found.pop(uuid, None)
+        for uuid, new in _index_partitions(appended or tables, changed).items():
+            old = found.get(uuid, NO_PARTITIONS)
+            found[uuid] = Partitions({**old.by_values, **new.by_values}, {**old.by_oid, **new.by_oid})
     _RECENT_STATES[:] = [(tables, found), *last[: _RECENT_STATES_MAX - 1]]
     return found
+
+
+def _find_appended(old: _Tables, new: _Tables) -> _Tables | None:
+    """Return the new entries if they come last and no other definition has changed, as when a day begins."""
+    changes = compare_tables(old, new)
+    appended = {uuid: new[uuid] for uuid in changes.changed if uuid not in old}
+    is_altered = any(old[uuid].definition is not new[uuid].definition for uuid in changes.changed if uuid in old)
+    if changes.removed or is_altered or list(islice(new, len(old), None)) != list(appended):
+        return None
+    return appended
 
 
 def _tables_with_other_partitions(old: _Tables, new: _Tables) -> set[str]:

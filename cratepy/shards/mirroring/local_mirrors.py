@@ -17,6 +17,7 @@ from cratepy.errors import CrateError
 from cratepy.model.catalog.mirrors import MirrorSource
 from cratepy.model.cluster.commands import MirrorReport, ReportMirrors
 from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.model.cluster.view_dependencies import find_rollups_above
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.background import Pause, Task
@@ -51,6 +52,7 @@ class LocalMirrors:
     ) -> None:
         self._cluster = cluster
         self._store = store
+        self._sources = TableFindings(lambda table: table.definition.mirror_of)
         self._clock = clock
         self._running: dict[Shard, ShardMirror] = {}
         #: Limits the pages in flight per subscription, so that a hanging publisher does not block other mirrors.
@@ -85,13 +87,12 @@ class LocalMirrors:
         They belong to an enabled subscription or to a resize.
         """
         wanted = {}
-        for uuid, table in state.tables.items():
-            source = table.definition.mirror_of
+        for uuid, source in self._sources.update(state.tables).items():
             if source is None or source.is_outdated:
                 continue
             if source.subscription and not state.subscriptions[source.subscription].is_enabled:
                 continue
-            for routing in table.routing:
+            for routing in state.tables[uuid].routing:
                 copy, primary = self._store.shard(uuid, routing.shard), routing.primary
                 if copy is not None and primary is not None and primary.allocation_id == copy.allocation_id:
                     wanted[copy] = source, routing

@@ -21,6 +21,7 @@ from cratepy.model.catalog.mirrors import Resize
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import AdvanceResize
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.runtime.background import Pause, Task
 from cratepy.runtime.clock import Clock
 from cratepy.shards.primary.primary_routing import newer_than
@@ -43,6 +44,7 @@ class Resizer:
         #: When this node first saw each resize in its current step, as the master of ``_term``.
         self._since: dict[Resize, float] = {}
         self._term = 0
+        self._resized = TableFindings(lambda table: table.definition.running_resize)
 
     async def run(self) -> None:
         """Advance each running resize while this node is the master, until cancelled."""
@@ -51,7 +53,7 @@ class Resizer:
 
     async def _advance_all(self, nursery: trio.Nursery) -> Pause:
         state, now, tasks = self._cluster.state, self._clock.monotonic(), self._cluster.tasks
-        tables = (table.definition for table in state.tables.values())
+        tables = (state.tables[uuid].definition for uuid in self._resized.update(state.tables))
         running = {
             resize: table for table in tables if (resize := table.running_resize) and find_leader(state, table) is table
         }
