@@ -108,9 +108,10 @@ def test_the_copies_that_a_node_touches_do_not_depend_on_its_old_partitions(old_
     assert counts == {"ticks": 0, "and a scrape": 0, "and a write": 1, "and a new partition": 2, "a restart": 3}
 
 
-def test_today_is_served_while_old_partitions_open_and_queries_of_those_wait_however_many_they_are() -> None:
+def test_today_is_served_while_old_partitions_open_and_queries_and_snapshots_of_those_wait() -> None:
     async def script(world: World) -> None:
-        await _load(world, 6)
+        await _load(world, 8)
+        await world.living[0].sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
         open_shard: Callable[..., object] = ShardStore.open_shard
 
         def open_slowly(store: ShardStore, definition: Any, *arguments: Any, **options: Any) -> object:
@@ -127,7 +128,10 @@ def test_today_is_served_while_old_partitions_open_and_queries_of_those_wait_how
             await trio.sleep(2)
             assert await fetch(node, f"SELECT sum(n) FROM t WHERE day = {_TODAY_MS}") == [(2,)]
             assert len(node.statements.store.shards()) == 2
-            assert await fetch(node, f"SELECT sum(n) FROM t WHERE day < {_TODAY_MS}") == [(6,)]
+            await node.sql("CREATE SNAPSHOT r.s ALL")
+            assert await fetch(node, f"SELECT sum(n) FROM t WHERE day < {_TODAY_MS}") == [(8,)]
+        await wait_until(lambda: not any(snapshot.is_running for snapshot in node.cluster.state.snapshots.values()))
+        assert await fetch(node, "SELECT state FROM sys.snapshots") == [("SUCCESS",)]
 
     run_scenario(script, nodes=1)
 
@@ -154,20 +158,33 @@ def test_a_damaged_old_copy_is_found_and_replaced_although_nothing_reads_it() ->
     run_scenario(script, nodes=2)
 
 
-def test_a_backfill_leaves_its_earlier_days_idle() -> None:
+def test_a_backfill_leaves_its_earlier_days_idle_even_if_it_is_faster_than_their_flushes() -> None:
     async def script(world: World) -> None:
         (node,) = world.living
         world.sync_s = 0.001
         await _create(node)
-        for age in range(12, 0, -1):
+        for age in range(20, 0, -1):
             await _insert(node, 0, age)
-            await trio.sleep(2)
-            assert len(node.statements.store.active_shards()) <= 5
+            await trio.sleep(0.5)
+            assert len(node.statements.store.active_shards()) <= 10
+        await trio.sleep(10)
+        assert len(node.statements.store.active_shards()) <= 5
         assert not any(shard.was_woken for shard in node.statements.store.shards())
-        assert await fetch(node, "SELECT sum(n) FROM t") == [(24,)]
+        assert await fetch(node, "SELECT sum(n) FROM t") == [(40,)]
 
     async def run_with_real_times(world: World) -> None:
-        with mock.patch.multiple(limits, SHARD_INACTIVE_S=300, ACTIVE_SHARDS_SOFT_MAX=500, BACKFILL_PARTITIONS=3):
+        make_idle = Shard.make_idle
+
+        def make_idle_slowly(shard: Shard, **options: bool) -> bool:
+            world.threads.sleep(1.5)
+            return make_idle(shard, **options)
+
+        with (
+            mock.patch.multiple(
+                limits, SHARD_INACTIVE_S=300, ACTIVE_SHARDS_SOFT_MAX=500, BACKFILL_PARTITIONS=3, BACKFILL_BACKLOG_MAX=1
+            ),
+            mock.patch.object(Shard, "make_idle", make_idle_slowly),
+        ):
             await script(world)
 
     run_scenario(run_with_real_times, nodes=1)

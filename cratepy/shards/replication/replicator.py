@@ -26,6 +26,7 @@ from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, T
 from cratepy.model.cluster.table_changes import compare_tables
 from cratepy.runtime.background import Pause, Task
 from cratepy.runtime.clock import Clock
+from cratepy.shards.lifecycle.old_partitions import OldPartitions
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability, primary_changed_error
 from cratepy.shards.readers import ShardReaders
@@ -58,6 +59,10 @@ REPLICA_WATCH_S: Final = 0.25
 #: How long a relocating primary may block writes, and how long it waits for writes in flight before the handover.
 HANDOVER_S: Final = 2.0
 HANDOVER_DRAIN_S: Final = 0.5
+
+#: A node that returns opens its replicas in the order in which their primaries ask. Those of idle, old partitions ask
+#: this much later, so that the current partitions have their replicas back first.
+OLD_REPLICA_DELAY_S: Final = 0.5
 
 _Key = tuple[str, int]
 
@@ -100,6 +105,7 @@ class Replicator:
             clock=clock,
             on_written=self._stale_copy_cleaner.add,
         )
+        self._old_partitions = OldPartitions(clock)
         self._recovery_throttle = RecoveryThrottle(cluster)
         self._primaries: dict[_Key, _Primary] = {}
         #: The primaries on which a caller may be waiting for replicas.
@@ -155,7 +161,7 @@ class Replicator:
         tasks, self._changed = self._cluster.tasks, trio.Event()
         links, self._new_links = self._new_links, []
         for link in links:
-            nursery.start_soon(link.run, tasks)
+            nursery.start_soon(self._run_link, link)
         resigned, self._demoted = self._demoted, []
         for copy in resigned:
             nursery.start_soon(
@@ -167,6 +173,13 @@ class Replicator:
                 tasks.complete, Task.REPLICATION_ROLES, partial(self._hand_over, link), f"copy {link.allocation_id}"
             )
         return Pause(until=self._changed.wait)
+
+    async def _run_link(self, link: ReplicaLink) -> None:
+        shard = link.group.shard
+        is_resting = shard.is_idle and shard.last_seq_no >= 0
+        if is_resting and self._old_partitions.find_age_ms(self._cluster.state, shard.table_uuid):
+            await trio.sleep(OLD_REPLICA_DELAY_S)
+        await link.run(self._cluster.tasks)
 
     # --- cluster states ---
 
