@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import importlib
 import logging
 
 import pytest
 
 from cratepy.server.auth.refused_logins import RefusedLogins
-from cratepy.server.monitoring.logs import NodeLogFormatter
+from cratepy.server.monitoring.logs import JsonLogFormatter, NodeLogFormatter
 from tests.fake_clock import FakeClock
 from tests.named_limits import limits
 
@@ -29,3 +30,21 @@ def test_refused_logins_are_counted_when_there_are_many(caplog: pytest.LogCaptur
     clock.advance(60)
     logins.add("", "again")
     assert caplog.messages[-2:] == ["5 more logins were refused", "refused a login from this machine: again"]
+
+
+@pytest.mark.parametrize("formatter", [NodeLogFormatter, JsonLogFormatter])
+@pytest.mark.parametrize(
+    ("module", "printed"),
+    [
+        ("runtime.background", "background"),
+        ("statements.audit.queue", "server.audit.queue"),
+        ("telemetry.alerts.evaluation", "server.rules.evaluation"),
+        ("telemetry.ingest.endpoint", "server.ingest.endpoint"),
+        ("upkeep.backups.upkeep", "server.backups.upkeep"),
+        ("upkeep.retention.retention_schedule", "server.retention_schedule"),
+        ("upkeep.views.refresh", "server.views.refresh"),
+    ],
+)
+def test_a_module_that_has_moved_keeps_its_name_in_the_log(formatter, module, printed):
+    record = logging.makeLogRecord({"name": importlib.import_module(f"cratepy.{module}").__name__, "msg": ""})
+    assert f"cratepy.{printed}" in formatter("n").format(record)
