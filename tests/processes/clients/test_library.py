@@ -25,6 +25,8 @@ from harness.processes import START_TIMEOUT_S, Cluster, Node, free_ports, polls,
 from tests.named_limits import limits
 from tests.processes.examples import ROOT, find_examples
 
+pytestmark = pytest.mark.one_node
+
 EXAMPLES = find_examples((ROOT / "docs/guides/python.md").read_text())
 #: Starts a cluster in a thread that ends, forks a child that outlives it, and then waits to be interrupted or killed.
 PARENT = """
@@ -53,7 +55,7 @@ except KeyboardInterrupt:
 
 @pytest.fixture
 def db(cluster, request):
-    with cratepy.connect(cluster.nodes[1].url, schema=request.node.originalname[:40]) as database:
+    with cratepy.connect(cluster.nodes[-1].url, schema=request.node.originalname[:40]) as database:
         yield database
 
 

@@ -19,6 +19,8 @@ import cratepy
 from cratepy.library.frames import encode_streams
 from tests.processes.frame_types import check_manual
 
+pytestmark = pytest.mark.one_node
+
 DAY, TIME = datetime.date(2024, 10, 27), datetime.time(2, 30, 0, 123456)
 NAIVE, SPAN = datetime.datetime.combine(DAY, TIME), datetime.timedelta(days=-1, microseconds=1)
 #: The second of the two times that the clocks of Vienna showed this, and the same instant in UTC.

@@ -18,6 +18,7 @@ import pytest
 
 from harness.processes import Cluster, Node, polls, tail, wait_until_ended
 from tests.effort import choose
+from tests.processes.lower_limits import make_patcher
 
 pytestmark = pytest.mark.linux
 
@@ -55,6 +56,7 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
         node.sql("REFRESH TABLE t")
         node.stop()
         node.processes = 2
+        node.patcher = choose(short=make_patcher(PROCESS_HUNG_S=6), long=())
         node.start()
         wait_for_rows_on(node, ["node-1", "node-1/1"])
         yield node

@@ -5,8 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 
 import psycopg
+import pytest
 
 from harness.processes import Cluster
+
+pytestmark = pytest.mark.one_node
 
 
 def test_skipped_rows_are_reported_over_both_protocols(cluster: Cluster, tmp_path: Path) -> None:

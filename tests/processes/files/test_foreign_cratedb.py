@@ -21,6 +21,8 @@ import pytest
 from cratepy.outbound.database_client import DatabaseAddress, connect
 from harness.processes import SqlError
 
+pytestmark = pytest.mark.one_node
+
 
 def _sized(data):
     return struct.pack(">i", len(data)) + data

@@ -8,6 +8,8 @@ import duckdb
 import psycopg
 import pytest
 
+pytestmark = pytest.mark.one_node
+
 TABLE = "CREATE TABLE said (id int, name text, x double precision, d timestamp)"
 ROWS = (
     """INSERT INTO said VALUES (1, 'Ann', 1.6, '2024-01-31 10:00:00'), (2, 'bob', NULL, '2024-03-01 23:30:00'), (3, """

@@ -15,8 +15,17 @@ from harness.processes import Cluster, peak_memory_mib, polls
 from tests import effort
 from tests.named_limits import limits
 from tests.processes.jobs import figure
+from tests.processes.lower_limits import make_patcher
 
-ROWS = 400_000
+#: The gate divides the tables, their blocks and the sizes at which a node changes its plans by this.
+SCALE = effort.choose(short=4, long=1)
+SCALED_LIMITS = (
+    "ARRAY_EXECUTOR_ROWS_MAX BROADCAST_ROWS_MAX EAGER_SCAN_ROWS_MAX EARLY_GROUPING_ROWS_MIN GATHERED_GROUPS_MAX "
+    "INDEXED_SCAN_ROWS_MIN NEAR_ROWS_MAX ONE_PARTITION_ROWS_MAX SEGMENT_BLOCK_ROWS SMALL_FRAGMENT_ROWS_MAX"
+)
+ROWS = 400_000 // SCALE
+TEXTS = 100_003 // SCALE
+LOG_ROWS = 300_000 // SCALE
 SETUP = (
     (
         "CREATE TABLE facts (id bigint PRIMARY KEY, k int, far bigint, x double precision, s text, "
@@ -24,7 +33,7 @@ SETUP = (
     ),
     f"""INSERT INTO facts SELECT n, nullif(n * 7919 % 5000 - 100, 7), (n % 1000 - 500) * 18000000000000000,
     nullif(n * 104729 % 99991, 5),
-        'text number ' || (n * 31 % 100003), n % 5000 FROM generate_series(1::bigint, {ROWS}::bigint) g(n)""",
+        'text number ' || (n * 31 % {TEXTS}), n % 5000 FROM generate_series(1::bigint, {ROWS}::bigint) g(n)""",
     "CREATE TABLE kinds (k int PRIMARY KEY, far bigint, name text)",
     (
         "INSERT INTO kinds SELECT n, (n % 500) * 18000000000000000, 'kind ' || n % 700 "
@@ -38,10 +47,10 @@ SETUP = (
     *(
         f"""INSERT INTO logs SELECT n, nullif('a browser with a long name ' || n * 7 % 301,
         'a browser with a long name 3'), 'level ' || n % 23,
-        (n % 256 - 100)::smallint, CASE WHEN n % 50 > 0 OR n < 100000
+        (n % 256 - 100)::smallint, CASE WHEN n % 50 > 0 OR n < {LOG_ROWS // 3}
         THEN ('2024-0' || n % 9 + 1 || '-11')::date END, (n % 11 - 2) / 4.0
         FROM generate_series({first}, {last}) g(n)"""
-        for first, last in ((1, 300_000), (300_001, 300_040))
+        for first, last in ((1, LOG_ROWS), (LOG_ROWS + 1, LOG_ROWS + 40))
     ),
     "DELETE FROM logs WHERE id % 1000 = 1",
 )
@@ -60,7 +69,7 @@ QUERIES = [
             "k IN (1.5, 2)",
             "x BETWEEN 3 AND 9",
             "x > 99988",
-            "s LIKE 'text number 9999%'",
+            "s LIKE 'text number 2222%'",
             "s = 'none'",
             "k = 1 OR k = 3",
         )
@@ -95,13 +104,13 @@ QUERIES = [
             "coalesce(agent, 'none') IN ('none', 'a browser with a long name 300')",
             "status IN (-100, 155, 0, 2, 4, 6, 8, 10, 12, 14, 16) AND id > status",
             "abs(status) > 150 AND level >= 'level 2'",
-            "price BETWEEN 0 AND 0.25 AND price <> 0.25 AND id < 200000",
+            f"price BETWEEN 0 AND 0.25 AND price <> 0.25 AND id < {200_000 // SCALE}",
             "day < '2024-02-11' AND level LIKE '%1'",
             "day IS NULL AND NOT level LIKE '%1%'",
             "CASE WHEN id > 0 THEN true ELSE 1 / status > 0 END AND level LIKE '%22'",
             "status <> 0 AND 1000 % status = 1 AND level LIKE '%22'",
             "level LIKE 'none%'",
-            "level = 'level 7' AND id BETWEEN 70000 AND 300020 AND price > 0",
+            f"level = 'level 7' AND id BETWEEN {70_000 // SCALE} AND {LOG_ROWS + 20} AND price > 0",
             "agent IN ('a browser with a long name 3', 'a browser with a long name 7') AND status <= 0 AND id % 2 = 0",
             "level IN ('none', 'level 22') AND level = 'level 22' AND status IN (1, 2, 3)",
         )
@@ -136,8 +145,11 @@ MANY_GROUPS = "SELECT count(*), max(n) FROM (SELECT id, s, count(*) AS n FROM fa
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    with Cluster(tmp_path_factory.mktemp("large"), size=1, settings=("memory.limit=512mb",)) as cluster:
-        (node,) = cluster.nodes
+    cluster = Cluster(tmp_path_factory.mktemp("large"), size=1, settings=("memory.limit=512mb",))
+    (node,) = cluster.nodes
+    if SCALE > 1:
+        node.patcher = make_patcher(**{name: getattr(limits, name) // SCALE for name in SCALED_LIMITS.split()})
+    with cluster:
         for statement in SETUP:
             node.sql(re.sub(r"/\*|\*/", "", statement))
             node.sql("REFRESH TABLE " + ("logs" if "logs" in statement else "facts"))
@@ -174,7 +186,7 @@ def test_all_access_paths_give_the_same_answer(session, duck, sql):
     ("path", "sql"),
     [
         ("row_selection", "SELECT * FROM facts WHERE k = 44"),
-        ("row_selection", "SELECT * FROM facts WHERE s LIKE 'text number 9999%'"),
+        ("row_selection", "SELECT * FROM facts WHERE s LIKE 'text number 2222%'"),
         ("row_selection", "SELECT sum(id) FROM logs WHERE level IN ('level 1', 'level 2') AND price > 1.5"),
         ("row_selection", "SELECT sum(id) FROM logs WHERE agent LIKE '%name 1_'"),
         ("leading_rows", "SELECT * FROM facts ORDER BY s LIMIT 5"),
@@ -192,15 +204,17 @@ def test_a_limit_stops_the_selection_of_rows(session):
 
 
 def test_min_and_max_read_only_the_blocks_that_hold_them_unless_those_rows_were_deleted(session):
-    session.execute("CREATE TABLE ticks AS SELECT n, -n / 2.0::float8 AS x FROM generate_series(1, 600000) g(n)")
+    rows = 600_000 // SCALE
+    kept = rows - 1_000
+    session.execute(f"CREATE TABLE ticks AS SELECT n, -n / 2.0::float8 AS x FROM generate_series(1, {rows}) g(n)")
     session.execute("REFRESH TABLE ticks")
     sql = "SELECT max(n), min(x) FROM ticks"
-    assert figure(session, sql, "read") <= limits.SEGMENT_BLOCK_ROWS
-    assert session.execute(sql).fetchall() == [(600_000, -300_000)]
-    session.execute("DELETE FROM ticks WHERE n > 599000")
-    assert session.execute(sql).fetchall() == [(599_000, -299_500)]
+    assert figure(session, sql, "read") <= limits.SEGMENT_BLOCK_ROWS // SCALE
+    assert session.execute(sql).fetchall() == [(rows, -rows / 2)]
+    session.execute(f"DELETE FROM ticks WHERE n > {kept}")
+    assert session.execute(sql).fetchall() == [(kept, -kept / 2)]
     session.execute("INSERT INTO ticks VALUES (NULL, 'NaN'), (NULL, '-Infinity')")
-    assert str(session.execute("SELECT max(n), min(x), max(x) FROM ticks").fetchall()) == "[(599000, -inf, nan)]"
+    assert str(session.execute("SELECT max(n), min(x), max(x) FROM ticks").fetchall()) == f"[({kept}, -inf, nan)]"
 
 
 def test_a_value_that_fails_a_condition_or_a_key_still_fails_the_statement(session):
@@ -213,10 +227,10 @@ def test_a_grouped_with_query_used_twice_is_computed_once_per_statement(session)
     sql = TWICE + "SELECT n FROM g WHERE n = (SELECT max(n) FROM g)"
     for _ in range(2):
         assert session.execute(f"EXPLAIN ANALYZE {sql.format(0)}").fetchall()[-1][0].count("Aggregate[Partial]") == 1
-    answers = [session.execute(sql.format("%s"), [least], prepare=True).fetchall() for least in (0, 300_039)]
-    assert answers[0] != answers[1] == [(300_040,)]
+    answers = [session.execute(sql.format("%s"), [least], prepare=True).fetchall() for least in (0, LOG_ROWS + 39)]
+    assert answers[0] != answers[1] == [(LOG_ROWS + 40,)]
     session.execute("SET closed_access_paths = 'shared_groups'")
-    assert figure(session, sql.format(0), "read") > 500_000
+    assert figure(session, sql.format(0), "read") > 500_000 // SCALE
 
 
 @pytest.mark.parametrize("table", ["facts", "parts"])
@@ -250,7 +264,7 @@ def test_statistics_need_no_analyze(session):
     sql = "SELECT n_distinct, histogram_bounds FROM pg_stats WHERE tablename = 'facts' AND attname = 'k'"
     assert session.execute(sql).fetchall() == [(5000, ["-100", "4899"])]
     sparse = "SELECT n_distinct FROM pg_stats WHERE tablename = 'facts' AND attname IN ('far', 's') ORDER BY attname"
-    assert [n for (n,) in session.execute(sparse)] == pytest.approx([1000, 100_003], rel=0.2)
+    assert [n for (n,) in session.execute(sparse)] == pytest.approx([1000, TEXTS], rel=0.2)
     ((plan,),) = session.execute("EXPLAIN (COSTS true) SELECT id FROM facts WHERE k >= 0 AND k < 500")
     assert int(re.search(r"rows=(\d+)", plan)[1]) == pytest.approx(ROWS / 10, rel=0.1)
 
@@ -274,7 +288,7 @@ def test_statistics_need_no_analyze(session):
 )
 @pytest.mark.sampled(4)
 def test_a_query_spills_under_a_small_memory_limit(session, duck, sql):
-    session.execute(f'SET "memory.operation_limit" = {12 * 2**20}')
+    session.execute(f'SET "memory.operation_limit" = {effort.choose(short=6, long=12) * 2**20}')
     assert session.execute(sql).fetchall() == duck.execute(sql).fetchall()
     assert figure(session, sql, "spilled") > 0
 
@@ -338,8 +352,9 @@ def test_an_operator_that_cannot_spill_names_the_limit_and_its_setting(session):
 
 def test_a_window_holds_no_more_rows_than_fit(session):
     session.execute('SET "memory.operation_limit" = 2000000')
-    sql = "SELECT max(n) FROM (SELECT count(id) OVER () AS n FROM facts WHERE id % {} = 1) w"
-    assert session.execute(sql.format(97_000)).fetchall() == [(5,)]
+    rows = f"facts, generate_series(1, {SCALE})"  # The smallest memory limit does not shrink with the table.
+    sql = f"SELECT max(n) FROM (SELECT count(id) OVER () AS n FROM {rows} WHERE id % {{}} = 1) w"
+    assert session.execute(sql.format(97_000 // SCALE)).fetchall() == [(5 * SCALE,)]
     with pytest.raises(psycopg.Error, match="2000000 bytes"):
         session.execute(sql.format(2))
 
@@ -384,7 +399,7 @@ def lines(node, duck):
     )
     node.sql("CREATE TABLE lines (n int, k int, line text INDEX USING FULLTEXT) CLUSTERED INTO 2 SHARDS")
     duck.execute("CREATE TABLE lines (n int, k int, line text)")
-    rows = effort.choose(short=300_000, long=700_000)  # Each shard has at least three blocks.
+    rows = effort.choose(short=300_000 // SCALE, long=700_000)  # Each shard has at least three blocks.
     for statement in (
         f"INSERT INTO lines SELECT n, n % 7, {words} FROM generate_series(1, {rows}) g(n)",
         f"DELETE FROM lines WHERE n % 1001 = 0 OR n > {rows - 10}",
@@ -400,13 +415,13 @@ def lines(node, duck):
     "sql",
     [
         "SELECT count(*) FROM lines WHERE {}",
-        "SELECT count(*) FROM (SELECT 1 FROM lines WHERE {} LIMIT 70000) s",
+        f"SELECT count(*) FROM (SELECT 1 FROM lines WHERE {{}} LIMIT {70_000 // SCALE}) s",
         "SELECT count(n) FROM (SELECT n FROM lines WHERE {} AND k = 1 LIMIT 9) s",
         "SELECT k, count(*), sum(n) FROM lines WHERE {} AND n > 1000 GROUP BY 1",
         "SELECT * FROM lines WHERE {} ORDER BY n DESC LIMIT 5",
-        "SELECT * FROM lines WHERE {} AND n % 100000 < 30 ORDER BY n LIMIT 50",
+        f"SELECT * FROM lines WHERE {{}} AND n % {100_000 // SCALE} < 30 ORDER BY n LIMIT 50",
         "SELECT * FROM lines WHERE {} ORDER BY line, n LIMIT 5",
-        "SELECT * FROM lines WHERE {} AND k = 1 AND n < 150000 AND n IS NOT NULL ORDER BY n DESC LIMIT 40",
+        f"SELECT * FROM lines WHERE {{}} AND k = 1 AND n < {LOG_ROWS // 2} AND n IS NOT NULL ORDER BY n DESC LIMIT 40",
         "SELECT min(n), max(n) FROM lines WHERE {} AND n > 1000",
         "SELECT k, max(n) FROM lines WHERE {} GROUP BY 1",
     ],

@@ -9,6 +9,8 @@ import pytest
 
 from harness.processes import Cluster, SqlError
 
+pytestmark = pytest.mark.one_node
+
 
 def test_a_generated_column_cannot_be_set_to_a_different_value(cluster: Cluster) -> None:
     node = cluster.nodes[0]

@@ -9,6 +9,8 @@ import pytest
 
 from harness.processes import Cluster
 
+pytestmark = pytest.mark.one_node
+
 VIEWS = {
     "joined": "AS SELECT * FROM syn.a NATURAL LEFT JOIN syn.b",
     "counted": '(k, "N") AS SELECT a.k, count(b.*) FROM syn.a NATURAL LEFT JOIN syn.b GROUP BY 1 -- a comment',
