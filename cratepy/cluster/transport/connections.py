@@ -19,7 +19,7 @@ from __future__ import annotations
 import inspect
 import logging
 from collections import deque
-from collections.abc import Awaitable, Callable, Container
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
 import msgspec
@@ -82,6 +82,7 @@ class Action:
     decoder: msgspec.msgpack.Decoder[Any]
     handler: Handler
     is_batched: bool = False
+    comes_in_bursts: bool = False
 
 
 def encode_error(error: CrateError | Condition) -> bytes:
@@ -132,7 +133,7 @@ class OutgoingConnection:
         ephemeral_id: str,
         is_legacy: bool = False,
         messages: int = 1,
-        batched_actions: Container[str] = (),
+        batched_actions: Mapping[str, Action] | None = None,
     ) -> None:
         self.peer_id = peer_id
         self.ephemeral_id = ephemeral_id
@@ -141,7 +142,7 @@ class OutgoingConnection:
         #: The protocol level that the peer supports; see :mod:`cratepy.protocols.node.capabilities`.
         self.messages = messages
         self.wire = wire
-        self._batched_actions = batched_actions
+        self._batched_actions = {} if batched_actions is None else batched_actions
         #: True if the last batched request was sent while others were in flight.
         self._was_busy = False
         self._next_number = 0
@@ -199,8 +200,9 @@ class OutgoingConnection:
 
         A batched request waits for the end of the turn if more are likely to follow. A lone writer does not pay for it.
         """
-        is_deferred = False
-        if action in self._batched_actions:
+        batched = self._batched_actions.get(action)
+        is_deferred = batched is not None
+        if batched is not None and not batched.comes_in_bursts:
             is_deferred = self._was_busy or bool(self._waiting)
             self._was_busy = bool(self._waiting)
         self.wire.send(Kind.REQUEST, number, encode_request(action, timeout_s * 1000, payload), is_deferred=is_deferred)
@@ -453,7 +455,8 @@ class IncomingConnection:
             self._reply_error(number, error, name)
             return
         if inspect.iscoroutine(answer):
-            self._held_replies.discard(number)  # A task may take long, or end without a reply.
+            if not action.comes_in_bursts:
+                self._held_replies.discard(number)  # A task may take long.
             scope = trio.CancelScope()
             self._running[number] = scope
             nursery.start_soon(self._run_handler, number, name, answer, scope, timeout_ms / 1000)
@@ -492,6 +495,7 @@ class IncomingConnection:
         except Exception as error:  # a bug in a handler fails this request, not the connection
             self._reply_error(number, error, name)
         finally:
+            self._held_replies.discard(number)  # It may have ended without a reply.
             self._release_handler(number)
 
     def _reply(self, number: int, answer: Any) -> None:

@@ -133,7 +133,7 @@ class Transport:
         self._bind_ports = bind_ports
         self._clock = clock
         self._actions: dict[str, Action] = {}
-        self._batched_actions: set[str] = set()
+        self._batched_actions: dict[str, Action] = {}
         self._decoders: dict[type, msgspec.msgpack.Decoder[Any]] = {}
         self._peers: dict[str, _Peer] = {}
         #: The number of open connections from each node.
@@ -146,19 +146,28 @@ class Transport:
 
     # --- setting up --------------------------------------------------------------------------------------------------
 
-    def register(self, action: str, request_type: type, handler: Handler, *, is_batched: bool = False) -> None:
+    def register(
+        self,
+        action: str,
+        request_type: type,
+        handler: Handler,
+        *,
+        is_batched: bool = False,
+        comes_in_bursts: bool = False,
+    ) -> None:
         """Register the handler for requests named ``action``. ``handler(source node id, request)`` returns a Struct or
         None.
 
         A synchronous handler must return within microseconds, possibly with a Future; a coroutine handler may
         wait. A CrateError or StaleRouting that it raises is re-raised on the requester. Any other exception is a bug:
         it is logged and reported as InternalError. The requests of actions that are ``is_batched`` travel together if
-        they are sent in one turn of the event loop, and so do their replies.
+        they are sent in one turn of the event loop, and so do their replies. A request on an idle connection leaves at
+        once, unless its action ``comes_in_bursts``, as the one does that each written shard sends to its replicas.
         """
         assert action not in self._actions, f"action {action} is registered twice"
-        self._actions[action] = Action(action, make_msgpack_decoder(request_type), handler, is_batched)
+        self._actions[action] = Action(action, make_msgpack_decoder(request_type), handler, is_batched, comes_in_bursts)
         if is_batched:
-            self._batched_actions.add(action)
+            self._batched_actions[action] = self._actions[action]
 
     def on_connect(self, callback: Callable[[str], None]) -> None:
         """Register a callback that gets the node id whenever a connection to a peer has been opened."""

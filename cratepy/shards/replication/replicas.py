@@ -124,7 +124,9 @@ class ReplicaHost:
         """Register the request handlers for recovery and replication messages from primaries."""
         transport = self._cluster.transport
         transport.register(START_RECOVERY, StartRecovery, self._on_start_recovery)
-        transport.register(REPLICATE_OPERATIONS, ReplicateOperations, self._on_replicate, is_batched=True)
+        transport.register(
+            REPLICATE_OPERATIONS, ReplicateOperations, self._on_replicate, is_batched=True, comes_in_bursts=True
+        )
         transport.register(START_FILE_TRANSFER, StartFileTransfer, self._on_start_transfer)
         transport.register(FILE_CHUNK, FileChunk, self._on_file_chunk)
         transport.register(FINISH_FILE_TRANSFER, FinishFileTransfer, self._on_finish_transfer)
