@@ -290,6 +290,8 @@ WRITE_BATCHES_IN_FLIGHT_MAX: Final = 8
 WRITE_INLINE_ROWS: Final = 16
 #: The rows of an INSERT that is written as tuples on the event loop, at 15 to 30 µs a row.
 FEW_ROWS_MAX: Final = 64
+#: The values of an INSERT that is written as tuples on the event loop.
+FEW_ROWS_VALUES_MAX: Final = 1_024
 #: The largest batch, in bytes, that is written on the event loop.
 WRITE_INLINE_BYTES: Final = 256 * KIB
 #: Parameter values of a bulk request that are read on the event loop, at a µs each or less; more on a worker thread.

@@ -1,6 +1,6 @@
 """Runs the INSERT statements of one small request of an agent together, each as a job of its own.
 
-All their rows are handed to the shards first, and the request then waits once for all translogs.
+All their rows are completed first. The request then sends each node one message, and waits once for all translogs.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ class RowStatements:
         with running[0][1].scope() as scope:
             for _, job, _ in running[1:]:
                 job.add(scope)
-            await self._writer.wait_synced([started for _, _, started in running])
+            await self._writer.wait_together([started for _, _, started in running])
             for index, job, started in running:
                 if started.is_only_unsynced and not started.positions:
                     results[index] = result = BatchResult(len(started.rows), {}, set(), ())

@@ -162,6 +162,11 @@ def apply(state: ClusterState, command: Command, avoided: Collection[str] = ()) 
     """
     changed = _dispatch(state, command, avoided)
     check_schema_limits(state, changed, command)
+    if isinstance(command, CreatePartitions):
+        for other in command.others:
+            before = changed
+            changed = _dispatch(before, other, avoided)
+            check_schema_limits(before, changed, other)
     if isinstance(command, _CHANGES_OF_SOURCES):
         changed = materialized_views.notify_broken_views(state, changed)
     if isinstance(command, _DROPS_OF_RELATIONS):

@@ -31,6 +31,7 @@ from cratepy.errors import (
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.sequences import Sequences
 from cratepy.execution.writes.destinations import check_destinations
+from cratepy.execution.writes.new_partitions import create_partitions
 from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.planned_keys import rename_taken
 from cratepy.execution.writes.refused_rows import find_refused_inserts, has_refusing_partition, raise_passing_refusal
@@ -46,7 +47,6 @@ from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.steps import SequenceValuesNeeded, add_sequence_values
 from cratepy.execution.writes.schema_evolution import (
     SchemaEvolution,
-    create_partitions,
     definition_of,
     has_older_nodes,
     may_keep_fractions,

@@ -5,30 +5,32 @@ one is invalid or needs a new column or partition, nothing is done and the calle
 errors. The rows of all requests in a turn of the event loop share one write and one sync of each translog
 (:mod:`cratepy.shards.primary.durability`).
 
-A row that its shard does not take at once, because a buffer is full or a primary has moved, is written as part of a
-block afterwards.
+The rows of a shard that is on another node or has replicas become one batch with one request id, and the batches of
+all statements of a request share their messages. Rows that a local shard does not take at once, or whose partition has
+been dropped, are written as a block afterwards.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import field, replace
-from typing import Any, Final
+from typing import Any
 
 import pyarrow as pa
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, StaleRouting
+from cratepy.errors import CrateError, DuplicateKey, OutcomeUnknown, PartitionUnknown, ShardFailed
 from cratepy.execution.writes.block_writer import DUPLICATE_KEY_MESSAGE, BlockOutcome, BlockWriter, first_error
-from cratepy.execution.writes.routing.pending import PendingWrite, resolve_outcome
-from cratepy.execution.writes.routing.router import WriteRouter
+from cratepy.execution.writes.routing.first_writer import may_be_dropped_by_another
+from cratepy.execution.writes.routing.router import WriteReport, WriteRouter
+from cratepy.execution.writes.routing.shard_batches import RowWrites, ShardBatch
 from cratepy.execution.writes.rows.identity import TakeIds, set_ids, share_partition
 from cratepy.execution.writes.rows.layout import LayoutCache
 from cratepy.execution.writes.rows.program import RowInsert, compile_row_insert, insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.execution.writes.schema_evolution import definition_of
-from cratepy.execution.writes.single_changes import NEEDS_COLUMNS
+from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import resolve_shard_key
@@ -39,11 +41,6 @@ from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.rows.tuple_rows import TupleRows, tuples_to_batch
 from cratepy.storage.shard import Shard
 from cratepy.support.records import dataclass
-
-#: The values of an INSERT that is written as tuples on the event loop.
-FEW_ROWS_VALUES_MAX: Final = 1_024
-#: Up to this many tuples travel to other nodes one by one, which is cheaper than making a block of them.
-FEW_ROWS_SENT_SINGLY_MAX: Final = 8
 
 
 @dataclass(slots=True)
@@ -61,14 +58,15 @@ class StartedRows:
     #: The rows that they have decided, and those of them whose key exists.
     decided: list[int] = field(default_factory=list)
     duplicates: list[int] = field(default_factory=list)
-    #: The rows that are on their way to other primaries. Each outcome is 1, or 0 if the key exists.
-    pending: dict[int, PendingWrite] = field(default_factory=dict)
+    #: The rows for all other primaries, until they have their outcomes.
+    batches: list[ShardBatch] = field(default_factory=list)
+    errors: dict[int, CrateError] = field(default_factory=dict)
     unwritten: list[int] = field(default_factory=list)
 
     @property
     def is_only_unsynced(self) -> bool:
         """True if all rows are written as soon as :attr:`positions` are durable."""
-        return not (self.duplicates or self.pending or self.unwritten)
+        return not (self.duplicates or self.batches or self.errors or self.unwritten)
 
 
 class FewRowsWriter:
@@ -101,13 +99,13 @@ class FewRowsWriter:
         parameter_rows: Sequence[Sequence[Any]],
         ids: list[str] | None = None,
     ) -> StartedRows | Declined | None:
-        """Complete the plan's rows for each row of parameters, and hand them to their shards without waiting.
+        """Complete the plan's rows for each row of parameters, and write those that need no message.
 
         Return None if they are not few. Unless this returns StartedRows, nothing was written. ``ids`` take the place
         of generated ones, and a row whose id exists is skipped.
         """
         count = len(parameter_rows) * len(plan.rows or ())
-        if not 0 < count <= limits.FEW_ROWS_MAX or count * len(plan.targets) > FEW_ROWS_VALUES_MAX:
+        if not 0 < count <= limits.FEW_ROWS_MAX or count * len(plan.targets) > limits.FEW_ROWS_VALUES_MAX:
             return None
         if (insert := self.find_program(plan)) is None:
             return NEEDS_COLUMNS
@@ -115,33 +113,32 @@ class FewRowsWriter:
         rows = insert.build_rows(context, parameter_rows, take_ids)
         if rows is None or (shards := self._group_by_shard(insert, rows)) is None:
             return NEEDS_COLUMNS
-        started, state, others = StartedRows(plan, context, insert, rows, ids is not None), self._cluster.state, []
-        for shard_key, definition, shard, indexes in shards:
+        state = self._cluster.state
+        if may_be_dropped_by_another(state, insert.layout.definition.uuid):
+            return MUST_WAIT
+        started = StartedRows(plan, context, insert, rows, ids is not None)
+        for definition, shard, indexes in shards:
             copy, term = self._router.local_primary(state, definition, shard)
             if copy is None or copy.global_checkpoint is not None:
-                others.append((shard_key, indexes))
+                started.batches.append(_make_shard_batch(rows, definition, shard, indexes))
             else:
                 self._write_locally(started, copy, term, indexes)
-        is_sent_singly = count - len(started.decided) <= FEW_ROWS_SENT_SINGLY_MAX
-        for shard_key, indexes in others:
-            sent = self._send_singly(started, shard_key, indexes) if is_sent_singly else 0
-            started.unwritten += indexes[sent:]
         return started
 
     def _group_by_shard(
         self, insert: RowInsert, rows: TupleRows
-    ) -> list[tuple[int, TableDefinition, int, list[int]]] | None:
-        """Return each shard's key, definition, number and rows, or None if a partition is missing or blocked."""
+    ) -> list[tuple[TableDefinition, int, list[int]]] | None:
+        """Return each shard's definition, number and rows, or None if a partition is missing or blocked."""
         state, table = self._cluster.state, insert.layout.definition
-        shards: dict[int, tuple[int, TableDefinition, int, list[int]]] = {}
+        shards: dict[int, tuple[TableDefinition, int, list[int]]] = {}
         try:
             for index in range(len(rows)):
                 if (shard_key := insert.shard_key_of(state, *rows.at(index))) not in shards:
                     definition, shard = resolve_shard_key(state, table, shard_key)
                     check_blocks(definition, "INSERT")
                     if not index and definition.shards == 1 and share_partition(insert.layout, rows):
-                        return [(shard_key, definition, shard, list(range(len(rows))))]
-                    shards[shard_key] = shard_key, definition, shard, []
+                        return [(definition, shard, list(range(len(rows))))]
+                    shards[shard_key] = definition, shard, []
                 shards[shard_key][-1].append(index)
         except CrateError:
             return None
@@ -159,28 +156,13 @@ class FewRowsWriter:
         if not all(are_new):
             started.duplicates += [index for index, is_new in zip(indexes, are_new, strict=True) if not is_new]
 
-    def _send_singly(self, started: StartedRows, shard_key: int, indexes: list[int]) -> int:
-        """Start single-row writes of a shard's rows, up to the first that has to wait. Return their number."""
-        if len({started.rows.ids[index] for index in indexes}) < len(indexes):
-            return 0  # One request can overtake another, and only a block keeps the order of the rows of one key.
-        definition = started.insert.layout.definition
-        for sent, index in enumerate(indexes):
-            try:
-                pending = self._router.write_row_nowait(
-                    definition, shard_key, "insert", *started.rows.at(index), _count
-                )
-            except (CrateError, StaleRouting):
-                return sent
-            if pending is None:
-                return sent
-            started.pending[index] = pending
-        return len(indexes)
-
-    async def wait_synced(self, statements: Sequence[StartedRows]) -> None:
-        """Wait for the local translogs of several statements together, which wakes the event loop only once.
+    async def wait_together(self, statements: Sequence[StartedRows]) -> None:
+        """Send the batches of several statements in shared messages, and wait once for all local translogs.
 
         `finish` reports a failure for the rows that it concerns.
         """
+        if len(self._cluster.state.nodes) > 1:
+            await self._write_batches(statements)
         try:
             await self._primary.wait_durable([position for started in statements for position in started.positions])
         except OutcomeUnknown:
@@ -188,26 +170,51 @@ class FewRowsWriter:
         for started in statements:
             started.positions.clear()
 
+    async def _write_batches(self, statements: Sequence[StartedRows]) -> None:
+        """Write the batches of some statements durably, and record the outcomes of their rows."""
+        # The local translogs are synced while the messages travel.
+        positions = [position for started in statements for position in started.positions]
+        self._primary.when_all_durable(positions, lambda _failure: None)
+        running = []
+        for started in statements:
+            try:
+                running.append((started, await self._router.start(started.batches)))
+            except CrateError as error:
+                started.errors.update((row, error) for batch in started.batches for row in batch.positions or ())
+                started.batches.clear()
+        await self._router.finish([batches for _, batches in running], waits_for_group=True)
+        for started, batches in running:
+            self._record_report(started, batches.report)
+            started.batches.clear()
+
+    def _record_report(self, started: StartedRows, report: WriteReport) -> None:
+        """Sort the rows that their shards have not written. Those of a dropped partition will create it again."""
+        started.duplicates += report.refused
+        for batch in started.batches if report.errors else ():
+            definition = batch.writes.definition
+            is_dropped = definition.partition is not None and self._cluster.state.current(definition.uuid) is None
+            for row in batch.positions or ():
+                error = report.errors.get(row)
+                if isinstance(error, PartitionUnknown) or (is_dropped and isinstance(error, ShardFailed)):
+                    started.unwritten.append(row)
+                elif error is not None:
+                    started.errors[row] = error
+
     async def finish(self, started: StartedRows) -> BlockOutcome:
         """Wait until the rows are durable, write those that are left, and return the outcome of each.
 
         Raises CrateError if an upsert fails midway, so that the outcomes are not known.
         """
-        outcome = BlockOutcome(len(started.rows), started.insert.layout)
+        if started.batches:
+            await self._write_batches([started])
+        outcome = BlockOutcome(len(started.rows), started.insert.layout, started.errors)
         duplicates, unwritten = started.duplicates, started.unwritten
         if started.positions:
             try:
                 await self._primary.wait_durable(started.positions)
             except OutcomeUnknown as error:
-                outcome.errors, duplicates = dict.fromkeys(started.decided, error), []
-        for index, pending in started.pending.items():
-            try:
-                count = await resolve_outcome(await pending.wait())
-            except CrateError as error:
-                outcome.errors[index] = error
-            else:
-                if not count:
-                    (unwritten if count is None else duplicates).append(index)
+                outcome.errors.update(dict.fromkeys(started.decided, error))
+                duplicates = [row for row in duplicates if row not in outcome.errors]
         if started.insert.change is not None:
             unwritten += duplicates
         elif started.insert.skips_duplicates or started.has_given_ids:
@@ -238,5 +245,9 @@ class FewRowsWriter:
             outcome.skipped.update(indexes[row] for row in rest.skipped)
 
 
-def _count(is_refused: bool) -> int:
-    return 0 if is_refused else 1
+def _make_shard_batch(rows: TupleRows, definition: TableDefinition, shard: int, indexes: list[int]) -> ShardBatch:
+    """Return the batch of one shard's rows. Several rows need Arrow, because one record must hold a request's rows."""
+    taken = rows.take(indexes)
+    values = taken.at(0)[1] if len(taken) == 1 else tuples_to_batch(taken.schema, taken.values)
+    writes = RowWrites(definition=definition, kind="insert", ids=taken.ids, shards=(shard,), rows=values)
+    return ShardBatch(shard, indexes, writes)

@@ -7,7 +7,7 @@ column or key another type.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping
 
 import trio
 
@@ -16,10 +16,8 @@ from cratepy.cluster.metadata.table_commands import add_columns
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import (
-    BadRequest,
     ColumnValidation,
     CrateError,
-    Obstacle,
     PeerUnavailable,
     PublicationTimeout,
     RelationUnknown,
@@ -33,8 +31,8 @@ from cratepy.model.catalog.inferred_changes import Author, InferredChange
 from cratepy.model.catalog.inferred_types import find_widened
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
 from cratepy.model.catalog.source_keys import choose_source_key
-from cratepy.model.cluster.commands import AddColumns, CreatePartitions, NewPartition
-from cratepy.model.cluster.partitions import PartitionValues, tables_with_shards
+from cratepy.model.cluster.commands import AddColumns
+from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.primary.write_requests import LARGE_INTEGERS, LargeIntegers
@@ -64,21 +62,6 @@ def may_widen_numerics(cluster: ClusterService) -> bool:
 def may_keep_fractions(cluster: ClusterService) -> bool:
     """Return True unless a reachable node would round a fraction that is kept under a key of long integers."""
     return lowest_protocol_level(cluster) >= Capability.KEPT_FRACTIONS
-
-
-async def create_partitions(
-    cluster: ClusterService, definition: TableDefinition, missing: Sequence[PartitionValues], new_id: Callable[[], str]
-) -> None:
-    """Ask the master to create the missing partitions in one cluster state change.
-
-    Raises BadRequest if there are too many.
-    """
-    partitions = tuple(NewPartition(new_id(), values) for values in missing)
-    try:
-        await cluster.submit(CreatePartitions(table_uuid=definition.uuid, partitions=partitions))
-    except BadRequest as error:
-        error.obstacle = Obstacle.SHARD_LIMIT
-        raise
 
 
 class SchemaEvolution:

@@ -88,6 +88,8 @@ class CreatePartitions(msgspec.Struct, frozen=True, tag_field="$", tag="create_p
 
     table_uuid: str
     partitions: tuple[NewPartition, ...]
+    #: The commands for the other tables of the same request. All are applied, or none.
+    others: tuple[CreatePartitions, ...] = ()
 
 
 class DropPartitions(msgspec.Struct, frozen=True, tag_field="$", tag="drop_partitions", kw_only=True):

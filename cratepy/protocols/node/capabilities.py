@@ -102,6 +102,8 @@ class Capability(IntEnum):
     SESSION_ROLES = 19  # Obeys the settings ``role`` and ``rollback_after_writes`` of a user.
     AUTO_SHARDS = 20  # Answers ``shard/loads``, and keeps and obeys ``TableDefinition.growth``.
     UNCHANGED_SHARDS = 20  # Lists the manifests of its flushed primaries for a snapshot.
+    SHARED_WRITES = 20  # Takes the rows of several tables in a ``NodeWrite``, and their partitions in one command.
+    FRAGMENT_WARNINGS = 20  # Replies to ``job/fragment`` with the warnings of PromQL.
 
 
 #: The protocol level of this node.

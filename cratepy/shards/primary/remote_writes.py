@@ -53,6 +53,8 @@ logger = logging.getLogger(__name__)
 
 #: Up to this many rows of one message from another node, which arrive complete, are written on the event loop.
 WRITE_REMOTE_INLINE_ROWS: Final = 250
+#: The most batches in such a message. Each takes about 0.2 ms, however few rows it has.
+WRITE_REMOTE_INLINE_BATCHES: Final = 16
 
 _Reply = TypeVar("_Reply")
 #: A batch of references to series takes as long as this many ordinary rows, and one more for so many references.
@@ -88,17 +90,16 @@ class RemoteWrites:
         known = self._operations.get(request.op_id)
         if known is not None:
             return known
-        write = _Write(request, self._decode_alone(request), self._remember(request.op_id))
+        write = _Write(request, self._decode(request), self._remember(request.op_id))
         if self._may_inline([write]) and self._write_nowait(write):
             return write.outcome
         return self._write_in_task([write], write.outcome)
 
     def write_batches(self, request: NodeWrite) -> Future[NodeWritten] | Awaitable[NodeWritten]:
         """Apply the writes of one message like `write`, and reply once each has its outcome."""
-        schema = None if request.schema is None else self._schemas.decode(request.schema)
         # Everything is decoded first, so that a malformed message leaves no request id without an outcome.
         batches = [
-            _decode_shared(write, id_array, schema) if write.references_schema is None else self._decode_alone(write)
+            self._decode(write, id_array, request.schema)
             for write, id_array in zip(request.writes, request.id_arrays, strict=True)
         ]
         outcomes, writes = [], []
@@ -114,21 +115,29 @@ class RemoteWrites:
         reply = _collect_replies(outcomes)
         return self._write_in_task(writes, reply) if writes else reply
 
-    def _decode_alone(self, request: ShardWrite) -> WriteBatch:
-        """Return the batch of a write that has a message or a schema of its own."""
+    def _decode(
+        self, request: ShardWrite, id_array: bytes | None = None, shared_schema: bytes | None = None
+    ) -> WriteBatch:
+        """Return the batch of a write. The other arguments come from the `NodeWrite` that it is a part of, if any."""
+        ids = request.ids if id_array is None else decode_ids(id_array)
         if request.rows is None:
-            return _make_batch(request, request.ids, None)
+            return _make_batch(request, ids, None)
         if request.references_schema is not None:
-            ids = decode_references(request.rows, self._schemas.decode(request.references_schema))
-            return _make_batch(request, ids, ids.rows)
+            series_ids = decode_references(request.rows, self._schemas.decode(request.references_schema))
+            return _make_batch(request, series_ids, series_ids.rows)
         if request.series is not None:
             return _decode_series(request)
-        if request.schema is None:
-            return _make_batch(request, request.ids, decode_rows(request.rows))
-        return _make_batch(request, request.ids, decode_tuple_row(request.rows, self._schemas.decode(request.schema)))
+        if request.schema is not None:
+            return _make_batch(request, ids, decode_tuple_row(request.rows, self._schemas.decode(request.schema)))
+        if shared_schema is None:
+            return _make_batch(request, ids, decode_rows(request.rows))
+        schema = self._schemas.decode(request.batch_schema or shared_schema)
+        return _make_batch(request, ids, pa.ipc.read_record_batch(pa.py_buffer(request.rows), schema))
 
     def _may_inline(self, writes: Sequence[_Write]) -> bool:
         """Return True if the writes together are so small that a worker thread would cost more than they do."""
+        if len(writes) > WRITE_REMOTE_INLINE_BATCHES:
+            return False
         rows = size = 0
         for write in writes:
             count = len(write.batch.ids)
@@ -291,15 +300,6 @@ class RemoteWrites:
                 break
             self._operations.popitem(last=False)
         return outcome
-
-
-def _decode_shared(request: ShardWrite, id_array: bytes | None, schema: pa.Schema | None) -> WriteBatch:
-    """Return the batch of one write in a `NodeWrite`, whose ordinary rows all have this schema."""
-    if request.series is not None:
-        return _decode_series(request)
-    ids = request.ids if id_array is None else decode_ids(id_array)
-    rows = None if request.rows is None else pa.ipc.read_record_batch(pa.py_buffer(request.rows), schema)
-    return _make_batch(request, ids, rows)
 
 
 def _decode_series(request: ShardWrite) -> WriteBatch:

@@ -1,6 +1,6 @@
 """Defines the messages between nodes for shard writes, reads by id, counts and refreshes.
 
-The first attempt of a write sends a node the batches of all its shards in one ``shard/write_batches``. A single row, a
+The first attempt of a request sends a node the batches of all tables in one ``shard/write_batches``. A single row, a
 retry, and a batch for a node of an earlier version travel alone in ``shard/write``. Rows are Arrow IPC in a bytes
 field, so that they are copied only once. A single tuple row travels as its values, which takes a tenth of the time.
 The SQL values of reads travel as msgpack. A reply's ``status`` says what the sender should do next, so that conditions
@@ -59,6 +59,8 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     series_key: SeriesKey | None = None
     #: If this is set, ``rows`` holds references to series with this schema.
     references_schema: bytes | None = None
+    #: The schema of Arrow ``rows`` in a `NodeWrite`, if it is not that of the message.
+    batch_schema: bytes | None = None
 
 
 class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):
@@ -74,7 +76,7 @@ class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):
 class NodeWrite(msgspec.Struct, frozen=True, kw_only=True):
     """The first attempts of several shard writes to the primaries of one node. Each keeps its own request id.
 
-    The ``rows`` of each write are an Arrow IPC message without its schema, which is ``schema`` for all of them. If the
+    Arrow ``rows`` are an IPC message without its schema, which is ``schema`` unless the write has its own. If the
     item of ``id_arrays`` for a write is not None, it holds the write's ids (see `encode_ids`) in place of ``ids``.
     """
 

@@ -1,4 +1,4 @@
-"""Sends the first attempts of a write's shard batches in one message to each node.
+"""Sends the first attempts of shard batches in one message to each node, whatever their tables are.
 
 Every batch keeps its own request id and its own outcome. This module never retries: a batch that is not confirmed goes
 on alone with that id (:mod:`cratepy.execution.writes.routing.attempts`), as if its first attempt had travelled alone.
@@ -7,7 +7,8 @@ on alone with that id (:mod:`cratepy.execution.writes.routing.attempts`), as if 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import field, replace
+from functools import partial
 from typing import Final
 
 import msgspec
@@ -20,15 +21,16 @@ from cratepy.execution.writes.routing.attempts import (
     ATTEMPT_ERRORS,
     FailedAttempt,
     PrimaryTarget,
+    WriteRequestBuilder,
     check_write_reply,
     find_remote_primary,
-    make_series_write,
     make_shard_write,
 )
 from cratepy.execution.writes.routing.reference_backoff import ReferenceBackoff
 from cratepy.execution.writes.routing.shard_batches import ShardBatch, encode_series, lacks_encoding
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.clock import Clock
+from cratepy.runtime.future import Future
 from cratepy.shards.primary.series_messages import refer_to_series
 from cratepy.shards.primary.write_requests import (
     WRITE_BATCHES,
@@ -40,15 +42,61 @@ from cratepy.shards.primary.write_requests import (
 )
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.support.records import dataclass
 
 #: Bytes of rows in one message with the batches of several shards. A larger batch is sent alone.
 WRITE_MESSAGE_BYTES: Final = 16 * limits.MIB
 
 
+@dataclass(slots=True)
+class FirstAttempt:
+    """A shard batch, and what `NodeWriter.send` has done with it."""
+
+    batch: ShardBatch
+    #: The node of its primary, or None if it cannot share a message.
+    node_id: str | None = None
+    #: Its ``done`` reply or its failure. This is None as long as it has not been sent.
+    outcome: Future[ShardWritten | FailedAttempt] | None = None
+
+
+@dataclass(slots=True)
+class _Message:
+    """A `NodeWrite` that is being filled. The lists have an item for each batch."""
+
+    attempts: list[FirstAttempt] = field(default_factory=list)
+    writes: list[ShardWrite] = field(default_factory=list)
+    id_arrays: list[bytes | None] = field(default_factory=list)
+    schema: bytes | None = None
+    row_count: int = 0
+    size_bytes: int = 0
+
+    def has_room(self, batch: ShardBatch, write: ShardWrite) -> bool:
+        """Return True if the message would have no more rows than the largest batch may, and not too many bytes."""
+        return (
+            self.row_count + len(batch.writes.ids) <= limits.WRITE_BATCH_ROWS
+            and self.size_bytes + _count_bytes(write) <= WRITE_MESSAGE_BYTES
+        )
+
+    def shares_schema(self, write: ShardWrite) -> bool:
+        return self.schema is None or write.batch_schema in (None, self.schema)
+
+    def add(self, attempt: FirstAttempt, write: ShardWrite, id_array: bytes | None) -> None:
+        if write.batch_schema is not None and self.shares_schema(write):
+            self.schema = write.batch_schema
+            write = msgspec.structs.replace(write, batch_schema=None)
+        self.attempts.append(attempt)
+        self.writes.append(write)
+        self.id_arrays.append(id_array)
+        self.row_count += len(attempt.batch.writes.ids)
+        self.size_bytes += _count_bytes(write)
+
+
 class NodeWriter:
     """Groups shard batches by the nodes of their primaries, and sends each group as one message."""
 
-    def __init__(self, *, cluster: ClusterService, clock: Clock) -> None:
+    def __init__(self, *, cluster: ClusterService, clock: Clock, requests: WriteRequestBuilder) -> None:
+        self._requests = requests
         self._cluster = cluster
         self._clock = clock
         self._backoff = ReferenceBackoff()
@@ -64,112 +112,101 @@ class NodeWriter:
             return replace(batch, references=refer_to_series(batch.writes.ids))
         return encode_series(batch)
 
-    def group(self, batches: Sequence[ShardBatch]) -> tuple[list[tuple[str, list[ShardBatch]]], list[ShardBatch]]:
-        """Return the node and the batches of each message, and the batches that have to be sent alone.
+    def send(self, attempts: Sequence[FirstAttempt]) -> None:
+        """Send the batches that can be sent now, without waiting, and set their ``node_id`` and ``outcome``.
 
-        Those are single rows, and batches whose primary is not ready or is on a node of an earlier version. A message
-        has no more rows than the largest batch may have.
+        A batch stays unsent if its primary is not ready, if its node is too old for it, or if that node's connection
+        cannot take more. A row that has no other to travel with needs no shared message either.
         """
-        messages: list[tuple[str, list[ShardBatch]]] = []
-        alone: list[ShardBatch] = []
-        open_messages: dict[str, tuple[list[ShardBatch], int]] = {}
-        for batch in batches:
-            writes = batch.writes
-            is_single_row = batch.positions is None and len(writes.ids) == 1
-            target = None if is_single_row else find_remote_primary(self._cluster, writes.definition, batch.shard)
-            if target is None or self._cluster.transport.message_version(target.node_id) < Capability.NODE_WRITES:
-                alone.append(batch)
-                continue
-            members, rows = open_messages.get(target.node_id, ([], limits.WRITE_BATCH_ROWS))
-            if rows + len(writes.ids) > limits.WRITE_BATCH_ROWS:
-                members, rows = [], 0
-                messages.append((target.node_id, members))
-            members.append(batch)
-            open_messages[target.node_id] = members, rows + len(writes.ids)
-        return messages, alone
-
-    async def send(
-        self, node_id: str, batches: Sequence[ShardBatch]
-    ) -> list[tuple[ShardBatch, ShardWritten | FailedAttempt | None]]:
-        """Make the first attempt of the batches, and return each with its ``done`` reply or its failed attempt.
-
-        A batch has None if it was not sent, because its primary has moved since `group` or the message was full.
-        """
-        state, sent_at = self._cluster.state, self._clock.monotonic()
-        request, sent, unsent = self._build_request(node_id, batches)
-        outcomes: list[tuple[ShardBatch, ShardWritten | FailedAttempt | None]] = [(batch, None) for batch in unsent]
-        if not sent:
-            return outcomes
-        for batch, write, reply in zip(sent, request.writes, await self._request(node_id, request), strict=True):
-            try:
-                if isinstance(reply, Exception):
-                    raise reply
-                outcomes.append((batch, check_write_reply(reply, batch, node_id)))
-                if batch.references is not None:
-                    self._backoff.record_success(_name(batch))
-            except ATTEMPT_ERRORS as error:
-                if isinstance(error, UnknownSeries):
-                    self._backoff.record_refusal(_name(batch))
-                outcomes.append((batch, FailedAttempt(op_id=write.op_id, state=state, sent_at=sent_at, error=error)))
-        return outcomes
-
-    def _build_request(
-        self, node_id: str, batches: Sequence[ShardBatch]
-    ) -> tuple[NodeWrite, list[ShardBatch], list[ShardBatch]]:
-        """Return a message for the node, the batches that are in it, and those that are not."""
-        sent: list[ShardBatch] = []
-        unsent: list[ShardBatch] = []
-        shard_writes: list[ShardWrite] = []
-        id_arrays: list[bytes | None] = []
-        schema, size = None, 0
-        for batch in batches:
-            ids, rows = batch.writes.ids, batch.writes.rows
+        if len(attempts) == 1 and len(attempts[0].batch.writes.ids) == 1:
+            return
+        by_node: dict[str, list[tuple[FirstAttempt, PrimaryTarget]]] = {}
+        for attempt in attempts:
+            batch = attempt.batch
             target = find_remote_primary(self._cluster, batch.writes.definition, batch.shard)
-            if target is None or target.node_id != node_id or size >= WRITE_MESSAGE_BYTES:
-                unsent.append(batch)
-                continue
-            if (series := batch.references or batch.encoded_series) is not None:
-                batch_bytes = sum(map(len, series))
-                needed = Capability.SERIES_ROWS if batch.references is None else Capability.SERIES_REFERENCES
-                if self._cluster.transport.message_version(node_id) < needed or (
-                    sent and size + batch_bytes > WRITE_MESSAGE_BYTES
-                ):
-                    unsent.append(batch)
-                    continue
-                size += batch_bytes
-                id_arrays.append(None)
-                shard_writes.append(_make_first_series_write(batch, target, self._clock.new_id()))
-                sent.append(batch)
-                continue
-            encoded = None
-            if rows is not None:
-                assert isinstance(rows, pa.RecordBatch), "a tuple row is sent alone"
-                # The batches of one write are parts of one record batch.
-                schema = schema or rows.schema.serialize().to_pybytes()
-                encoded = rows.serialize().to_pybytes()
-                if sent and size + len(encoded) > WRITE_MESSAGE_BYTES:
-                    unsent.append(batch)
-                    continue
-                size += len(encoded)
-            is_array = isinstance(ids, IdArray) and len(ids) >= limits.WRITE_ARRAY_IDS_ROWS
-            id_arrays.append(encode_ids(IdArray.of(ids)) if is_array else None)
-            op_id = self._clock.new_id()
-            shard_writes.append(make_shard_write(batch, target, op_id, ids=[] if is_array else list(ids), rows=encoded))
-            sent.append(batch)
-        return NodeWrite(writes=shard_writes, schema=schema, id_arrays=id_arrays), sent, unsent
+            if target is not None and self._cluster.transport.message_version(target.node_id) >= _find_level(batch):
+                attempt.node_id = target.node_id
+                by_node.setdefault(target.node_id, []).append((attempt, target))
+        for node_id, addressed in by_node.items():
+            self._send_to_node(node_id, addressed)
 
-    async def _request(self, node_id: str, request: NodeWrite) -> list[ShardWritten | Exception]:
-        """Send a message, and return the reply or the error of each write in it."""
+    def _send_to_node(self, node_id: str, addressed: Sequence[tuple[FirstAttempt, PrimaryTarget]]) -> None:
+        """Send batches to one node in as few messages as hold them, up to the number that may be in flight."""
+        takes_any_schemas = self._cluster.transport.message_version(node_id) >= Capability.SHARED_WRITES
+        messages_left = limits.WRITE_BATCHES_IN_FLIGHT_MAX
+        message = _Message()
+        for attempt, target in addressed:
+            write, id_array = self._make_write(attempt.batch, target)
+            fits = message.has_room(attempt.batch, write) and (takes_any_schemas or message.shares_schema(write))
+            if message.writes and not fits:
+                messages_left -= 1
+                if not self._try_send(node_id, message) or not messages_left:
+                    return
+                message = _Message()
+            message.add(attempt, write, id_array)
+        self._try_send(node_id, message)
+
+    def _make_write(self, batch: ShardBatch, target: PrimaryTarget) -> tuple[ShardWrite, bytes | None]:
+        """Return the request for a batch with a new request id, and its ids if they travel as an array."""
+        op_id = self._clock.new_id()
+        ids = batch.writes.ids
+        rows = batch.writes.rows
+        if batch.references is not None:
+            write = make_shard_write(batch, target, op_id, ids=[], rows=batch.references.body)
+            return msgspec.structs.replace(write, references_schema=batch.references.schema), None
+        if batch.encoded_series is not None or isinstance(rows, TupleRow):
+            return self._requests.make(batch, target, op_id), None
+        id_array = None
+        if isinstance(ids, IdArray) and len(ids) >= limits.WRITE_ARRAY_IDS_ROWS:
+            id_array = encode_ids(ids)
+            ids = []
+        write = make_shard_write(batch, target, op_id, ids=list(ids), rows=None)
+        if rows is not None:
+            assert isinstance(rows, pa.RecordBatch), "rows of series have been encoded"
+            schema = rows.schema.serialize().to_pybytes()
+            write = msgspec.structs.replace(write, rows=rows.serialize().to_pybytes(), batch_schema=schema)
+        return write, id_array
+
+    def _try_send(self, node_id: str, message: _Message) -> bool:
+        """Send a message, whose reply completes the outcomes of its batches. Return False if it was not sent."""
+        state = self._cluster.state
+        sent_at = self._clock.monotonic()
+        request = NodeWrite(writes=message.writes, schema=message.schema, id_arrays=message.id_arrays)
+        reply = self._cluster.transport.request_nowait(node_id, WRITE_BATCHES, request, reply_type=NodeWritten)
+        if reply is None:
+            return False
+
+        def read_outcome(
+            index: int, batch: ShardBatch, op_id: str, written: NodeWritten, error: BaseException | None
+        ) -> ShardWritten | FailedAttempt:
+            if isinstance(error, CrateError):
+                # The node failed on the message as a whole. A retry of each write finds out whether it was applied.
+                error = PeerUnavailable(node_id, sent=True)
+            answer = error or self._read_reply(written.replies[index], batch, node_id)
+            if isinstance(answer, ShardWritten):
+                return answer
+            assert isinstance(answer, ATTEMPT_ERRORS)
+            return FailedAttempt(op_id=op_id, state=state, sent_at=sent_at, error=answer)
+
+        for index, attempt in enumerate(message.attempts):
+            attempt.outcome = reply.then(partial(read_outcome, index, attempt.batch, message.writes[index].op_id))
+        return True
+
+    def _read_reply(
+        self, reply: ShardWritten | tuple[str, str], batch: ShardBatch, node_id: str
+    ) -> ShardWritten | Exception:
+        """Return the reply for one batch if it is ``done``, and otherwise its error."""
+        if not isinstance(reply, ShardWritten):
+            return error_from_wire(*reply)
         try:
-            written: NodeWritten = await self._cluster.transport.request(
-                node_id, WRITE_BATCHES, request, reply_type=NodeWritten, timeout_s=limits.REQUEST_TIMEOUT_S
-            )
-        except CrateError:
-            # The node failed on the message as a whole. A retry of each write finds out whether it was applied.
-            return [PeerUnavailable(node_id, sent=True)] * len(request.writes)
+            check_write_reply(reply, batch, node_id)
         except ATTEMPT_ERRORS as error:
-            return [error] * len(request.writes)
-        return [reply if isinstance(reply, ShardWritten) else error_from_wire(*reply) for reply in written.replies]
+            if isinstance(error, UnknownSeries):
+                self._backoff.record_refusal(_name(batch))
+            return error.with_traceback(None)  # Its frames would keep the rows until a collection of cycles.
+        if batch.references is not None:
+            self._backoff.record_success(_name(batch))
+        return reply
 
 
 def lacks_first_encoding(batch: ShardBatch) -> bool:
@@ -181,8 +218,16 @@ def _name(batch: ShardBatch) -> tuple[str, int]:
     return batch.writes.definition.uuid, batch.shard
 
 
-def _make_first_series_write(batch: ShardBatch, target: PrimaryTarget, op_id: str) -> ShardWrite:
-    if batch.references is None:
-        return make_series_write(batch, target, op_id)
-    request = make_shard_write(batch, target, op_id, ids=[], rows=batch.references.body)
-    return msgspec.structs.replace(request, references_schema=batch.references.schema)
+def _find_level(batch: ShardBatch) -> Capability:
+    """Return what a node needs in order to take a batch in a `NodeWrite`."""
+    if isinstance(batch.writes.rows, TupleRow):
+        return Capability.SHARED_WRITES
+    if batch.references is not None:
+        return Capability.SERIES_REFERENCES
+    if batch.encoded_series is not None:
+        return Capability.SERIES_ROWS
+    return Capability.NODE_WRITES
+
+
+def _count_bytes(write: ShardWrite) -> int:
+    return len(write.rows or b"") + len(write.series or b"")

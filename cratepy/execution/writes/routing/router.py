@@ -11,8 +11,10 @@ A local primary is written directly, without encoding or another task. Each othe
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import field
 from functools import partial
+from typing import Final
 
 import trio
 
@@ -27,7 +29,7 @@ from cratepy.execution.writes.routing.attempts import (
     has_enough_copies,
 )
 from cratepy.execution.writes.routing.first_writer import may_be_dropped_by_another
-from cratepy.execution.writes.routing.node_writes import NodeWriter, lacks_first_encoding
+from cratepy.execution.writes.routing.node_writes import FirstAttempt, NodeWriter, lacks_first_encoding
 from cratepy.execution.writes.routing.pending import (
     OutcomeOf,
     PendingWrite,
@@ -43,6 +45,7 @@ from cratepy.execution.writes.routing.shard_batches import (
     resolve_partition,
     split_by_shard,
 )
+from cratepy.execution.writes.routing.write_group import SharedStep
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import KeepTable
 from cratepy.model.cluster.partitions import find_resize_successor, resolve_shard_key
@@ -55,6 +58,8 @@ from cratepy.storage.operations import WriteBatch, WriteResult
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.shard import Shard
 from cratepy.support.records import dataclass
+
+_SENDING: Final = SharedStep[FirstAttempt]()
 
 
 @dataclass(slots=True)
@@ -93,14 +98,21 @@ class _LocalBatch:
 
 
 @dataclass(frozen=True, slots=True)
+class StartedBatches:
+    """The shard batches of one write, of which those for local primaries are in their translogs."""
+
+    logged: list[tuple[_LocalBatch, WriteResult]]
+    unsent: list[ShardBatch]
+    #: The outcomes of the rows. It is complete after `WriteRouter.finish`.
+    report: WriteReport
+
+
+@dataclass(frozen=True, slots=True)
 class StartedWrite:
-    """A write that is split by shard, and whose rows for local primaries are in their translogs."""
+    """A write that a worker thread has started."""
 
     writes: RowWrites
-    local: list[_LocalBatch]
-    results: list[WriteResult | CrateError | StaleRouting]
-    #: The batches that have yet to be sent.
-    remote: list[ShardBatch]
+    batches: StartedBatches
 
 
 class WriteRouter:
@@ -111,7 +123,7 @@ class WriteRouter:
         self._primary = primary
         self._clock = clock
         self._requests = WriteRequestBuilder(cluster)
-        self._nodes = NodeWriter(cluster=cluster, clock=clock)
+        self._nodes = NodeWriter(cluster=cluster, clock=clock, requests=self._requests)
 
     def start_local_write(
         self, writes: RowWrites, *, only_if_new: bool = False, has_new_ids: bool = False
@@ -126,7 +138,7 @@ class WriteRouter:
         if not self._primary.has_capacity or may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             return None
         try:
-            local, remote = self._split_local_and_remote(writes)
+            local, remote = self._split_local_and_remote(self._split(writes))
         except PartitionUnknown:
             return None
         if remote and only_if_new:
@@ -146,7 +158,7 @@ class WriteRouter:
             )
             batches.append((local_batch.copy, batch))
         remote = list(map(self._nodes.encode, remote))
-        return StartedWrite(writes, local, self._primary.write_on_current_thread(batches), remote)
+        return StartedWrite(writes, _sort_results(local, self._primary.write_on_current_thread(batches), remote))
 
     async def write(
         self, writes: RowWrites, *, wants_versions: bool = False, started: StartedWrite | None = None
@@ -158,46 +170,65 @@ class WriteRouter:
         """
         if may_be_dropped_by_another(self._cluster.state, writes.definition.uuid):
             await self._cluster.submit(KeepTable(writes.definition.uuid))
-        report = WriteReport()
+        batches = await self.start(self._split(writes)) if started is None else started.batches
         if wants_versions:
-            report.versions = [None] * len(writes.ids)
-        logged: list[tuple[_LocalBatch, WriteResult]] = []
-        if started is None:
-            local, remote = self._split_local_and_remote(writes)
-        else:
-            local, remote = started.local, list(started.remote)
+            batches.report.versions = [None] * len(writes.ids)
+        await self.finish([batches], waits_for_group=writes.kind == "insert")
+        return batches.report
+
+    async def start(self, shard_batches: Sequence[ShardBatch]) -> StartedBatches:
+        """Write those batches of one write that have local primaries. The caller must then call `finish`.
+
+        Raises CrateError, having written nothing, if the write buffer stays full.
+        """
+        local, remote = self._split_local_and_remote(shard_batches)
+        results = []
         if local:
-            if started is None:
-                results = await self._primary.write_all(
-                    [(local_batch.copy, local_batch.batch) for local_batch in local]
-                )
-            else:
-                results = started.results
-            for local_batch, result in zip(local, results, strict=True):
-                match result:
-                    case WriteResult():
-                        logged.append((local_batch, result))
-                    case StaleRouting():
-                        remote.append(local_batch.shard_batch)
-                    case CrateError():
-                        _record_error(report, local_batch.shard_batch, result)
-        if not remote:
-            await self._finish_local(logged, report)
-            return report
-        if any(map(lacks_first_encoding, remote)):
-            remote = await trio.to_thread.run_sync(list, map(self._nodes.encode, remote))
-        messages, alone = self._nodes.group(remote)
+            results = await self._primary.write_all([(local_batch.copy, local_batch.batch) for local_batch in local])
+        return _sort_results(local, results, remote)
+
+    async def finish(self, started: Sequence[StartedBatches], *, waits_for_group: bool) -> None:
+        """Send the remaining batches of some writes together, and complete the report of each write.
+
+        With ``waits_for_group``, the other statements of the request share the messages too. That includes those to
+        the replicas of local primaries, which are sent once a writer waits for them.
+        """
+        attempts: list[tuple[FirstAttempt, WriteReport]] = []
+        for batches in started:
+            unsent = batches.unsent
+            if any(map(lacks_first_encoding, unsent)):
+                unsent = await trio.to_thread.run_sync(list, map(self._nodes.encode, unsent))
+            attempts += [(FirstAttempt(shard_batch), batches.report) for shard_batch in unsent]
+        sending = [attempt for attempt, _ in attempts]
+        if waits_for_group and len(self._cluster.state.nodes) > 1:
+            sending = await _SENDING.gather(sending)
+        self._nodes.send(sending)
+        waits = self._list_remote_waits(attempts) if attempts else []
+        if not waits:
+            await self._finish_local(started)
+        elif len(waits) == 1 and not any(batches.logged for batches in started):
+            await waits[0]()
+        else:
+            # A node that hangs must not delay the retries for the others.
+            async with trio.open_nursery() as nursery:
+                for wait in waits:
+                    nursery.start_soon(wait)
+                await self._finish_local(started)
+
+    def _list_remote_waits(
+        self, attempts: Sequence[tuple[FirstAttempt, WriteReport]]
+    ) -> list[Callable[[], Awaitable[None]]]:
+        """Return what remains to be done for each node, and for each batch that has to be sent alone."""
         in_flight = trio.Semaphore(limits.WRITE_BATCHES_IN_FLIGHT_MAX)
-        if len(messages) == 1 and not alone and not logged:
-            await self._write_node_batches(*messages[0], report, in_flight)
-            return report
-        async with trio.open_nursery() as nursery:
-            for node_id, shard_batches in messages:
-                nursery.start_soon(self._write_node_batches, node_id, shard_batches, report, in_flight)
-            for shard_batch in alone:
-                nursery.start_soon(self._write_shard_batch, shard_batch, report, in_flight)
-            await self._finish_local(logged, report)
-        return report
+        waits: list[Callable[[], Awaitable[None]]] = []
+        by_node: dict[str, list[tuple[FirstAttempt, WriteReport]]] = {}
+        for attempt, report in attempts:
+            if attempt.node_id is None:
+                waits.append(partial(self._write_shard_batch, attempt.batch, report, in_flight))
+            else:
+                by_node.setdefault(attempt.node_id, []).append((attempt, report))
+        waits += [partial(self._finish_node, of_node, in_flight) for of_node in by_node.values()]
+        return waits
 
     def write_row_nowait(
         self,
@@ -313,18 +344,17 @@ class WriteRouter:
             sent_at=sent_at,
         )
 
-    async def _finish_local(self, logged: list[tuple[_LocalBatch, WriteResult]], report: WriteReport) -> None:
-        """Wait until the local batches are durable, and record their outcomes in the report."""
-        if not logged:
-            return
+    async def _finish_local(self, started: Sequence[StartedBatches]) -> None:
+        """Wait until the local batches are durable, and record their outcomes in their reports."""
+        logged = [(local, result, batches.report) for batches in started for local, result in batches.logged]
         try:
-            await self._primary.wait_durable([(local_batch.copy, result.position) for local_batch, result in logged])
+            await self._primary.wait_durable([(local.copy, result.position) for local, result, _ in logged])
         except OutcomeUnknown:
-            for local_batch, result in logged:
-                await self._finish_one_local(local_batch, result, report)
+            for local, result, report in logged:
+                await self._finish_one_local(local, result, report)
         else:
-            for local_batch, result in logged:
-                _record_reply(report, local_batch.shard_batch, make_done_reply(result))
+            for local, result, report in logged:
+                _record_reply(report, local.shard_batch, make_done_reply(result))
 
     async def _finish_one_local(self, local_batch: _LocalBatch, result: WriteResult, report: WriteReport) -> None:
         """Wait for one local batch to be durable after the combined wait has failed, and record its outcome.
@@ -343,15 +373,17 @@ class WriteRouter:
         else:
             _record_reply(report, local_batch.shard_batch, make_done_reply(result))
 
-    def _split_local_and_remote(self, writes: RowWrites) -> tuple[list[_LocalBatch], list[ShardBatch]]:
-        """Split a write by shard, and return the batches for writable primaries on this node, and all the others.
+    def _split(self, writes: RowWrites) -> list[ShardBatch]:
+        """Split a write by partition and shard. Raises PartitionUnknown."""
+        state = self._cluster.state
+        return [resolve_partition(shard_batch, state) for shard_batch in split_by_shard(writes)]
 
-        Raises PartitionUnknown.
-        """
+    def _split_local_and_remote(self, batches: Sequence[ShardBatch]) -> tuple[list[_LocalBatch], list[ShardBatch]]:
+        """Return the batches for writable primaries on this node, and all the others."""
         local: list[_LocalBatch] = []
         remote: list[ShardBatch] = []
         state, now = self._cluster.state, self._clock.monotonic()
-        for shard_batch in [resolve_partition(shard_batch, state) for shard_batch in split_by_shard(writes)]:
+        for shard_batch in batches:
             copy, term = self.local_primary(state, shard_batch.writes.definition, shard_batch.shard)
             if copy is None:
                 remote.append(shard_batch)
@@ -377,21 +409,28 @@ class WriteRouter:
             return None, 0
         return (copy, routing.primary_term) if may_decide_writes(self._cluster, copy) else (None, 0)
 
-    async def _write_node_batches(
-        self, node_id: str, shard_batches: list[ShardBatch], report: WriteReport, in_flight: trio.Semaphore
+    async def _finish_node(
+        self, attempts: Sequence[tuple[FirstAttempt, WriteReport]], in_flight: trio.Semaphore
     ) -> None:
-        """Send batches to a node in one message, retry those that it does not confirm, and record all outcomes."""
-        async with in_flight:
-            outcomes = await self._nodes.send(node_id, shard_batches)
-        rest = []
-        for shard_batch, outcome in outcomes:
-            if isinstance(outcome, ShardWritten):
-                _record_reply(report, shard_batch, outcome)
-            else:
-                rest.append(partial(self._write_shard_batch, shard_batch, report, in_flight, failed=outcome))
-        if rest:
+        """Record the outcomes of one node's batches, and retry alone those that it does not confirm.
+
+        Batches that have found no room follow as the earlier ones are confirmed, and go alone after any failure.
+        """
+        alone = []
+        while sent := [(attempt.batch, attempt.outcome, report) for attempt, report in attempts if attempt.outcome]:
+            attempts = [(attempt, report) for attempt, report in attempts if attempt.outcome is None]
+            for shard_batch, pending, report in sent:
+                outcome = await pending.wait()
+                if isinstance(outcome, ShardWritten):
+                    _record_reply(report, shard_batch, outcome)
+                else:
+                    alone.append(partial(self._write_shard_batch, shard_batch, report, in_flight, failed=outcome))
+            if not alone:
+                self._nodes.send([attempt for attempt, _ in attempts])
+        alone += [partial(self._write_shard_batch, attempt.batch, report, in_flight) for attempt, report in attempts]
+        if alone:
             async with trio.open_nursery() as nursery:
-                for write in rest:
+                for write in alone:
                     nursery.start_soon(write)
 
     async def _write_shard_batch(
@@ -443,6 +482,22 @@ class WriteRouter:
                 report.refused[position] = again.refused[at]
             elif report.versions:
                 report.versions[position] = again.versions[at]
+
+
+def _sort_results(
+    local: Sequence[_LocalBatch], results: Sequence[WriteResult | CrateError | StaleRouting], remote: list[ShardBatch]
+) -> StartedBatches:
+    """Return what remains of a write after its local primaries have logged or refused their batches."""
+    started = StartedBatches([], remote, WriteReport())
+    for local_batch, result in zip(local, results, strict=True):
+        match result:
+            case WriteResult():
+                started.logged.append((local_batch, result))
+            case StaleRouting():
+                started.unsent.append(local_batch.shard_batch)
+            case CrateError():
+                _record_error(started.report, local_batch.shard_batch, result)
+    return started
 
 
 def _single_row_batch(

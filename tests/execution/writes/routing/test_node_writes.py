@@ -23,7 +23,7 @@ from tests.execution.writes.fakes import Cluster, context, error_of, open_cluste
 from tests.named_limits import limits
 
 #: Rows that are written on the event loop, on a thread, and with their ids in an array.
-_COUNTS = [3 * (limits.FEW_ROWS_SENT_SINGLY_MAX + 2), 60, 900]
+_COUNTS = [30, 60, 900]
 
 
 @pytest.fixture(autouse=True)
@@ -54,10 +54,10 @@ def _actions(cluster: Cluster) -> list[str]:
     return [action for _, action, _ in cluster.first.transport.requests]
 
 
-@pytest.mark.parametrize("count", _COUNTS)
+@pytest.mark.parametrize("count", [6, *_COUNTS])
 def test_a_node_gets_one_message_and_each_row_its_own_outcome(tmp_path: Path, count: int) -> None:
     async def check(cluster: Cluster) -> None:
-        first = max(count // 3, limits.FEW_ROWS_SENT_SINGLY_MAX + 1)
+        first = count // 3
         assert await _insert(cluster, first) == first
         assert await _insert(cluster, count, conflict=ConflictAction()) == count - first
         assert (_actions(cluster), sorted(cluster.rows())) == ([WRITE_BATCHES] * 2, _rows(count))
