@@ -132,6 +132,10 @@ class TableBatch:
     sent: SentRecords | None = None
     #: The ids that the writer has made from ``sent``. A row whose id exists is skipped.
     ids: RecordIds | None = None
+    #: See `TupleBatch`.
+    point_columns: tuple[str, ...] = ()
+    #: True if the rows have been tried as tuples in vain.
+    needs_columns: bool = False
 
 
 @dataclass(slots=True, kw_only=True)
@@ -150,6 +154,8 @@ class TupleBatch:
     point_columns: tuple[str, ...] = ()
     #: True if some of those rows lack some of the other columns.
     has_gaps: bool = False
+    #: See `TableBatch`.
+    derived: frozenset[str] = frozenset()
     #: See `TableBatch`. Rows with ``sent`` need their positions.
     positions: Sequence[int] | None = None
     sent: SentRecords | None = None

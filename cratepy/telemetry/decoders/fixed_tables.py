@@ -289,6 +289,7 @@ class RecordCollector:
             list_columns=lambda: {name: table.columns[name].arrow for name in names},
             rows=tuples,
             to_batch=to_batch,
+            derived=table.derived,
             positions=positions,
         )
 

@@ -29,15 +29,18 @@ class WritePlan:
     #: The memory of the slices themselves, and the most that writing them takes at one time.
     held_bytes: int
     work_bytes: int
+    #: The number of tables that may be written at the same time.
+    table_count: int
     #: The rows that are left out because each alone needs too much memory: their table, positions and error.
     refused: list[tuple[RelationName, np.ndarray, BodyTooLarge]]
 
 
-def plan_write(batches: Sequence[TableBatch], *, bytes_max: int) -> WritePlan:
+def plan_write(batches: Sequence[TableBatch], *, bytes_max: int, small_tables_max: int = 0) -> WritePlan:
     """Return slices that can be written with ``bytes_max`` of memory.
 
     Half of that is shared by the tables that are written at the same time, so that two large requests can overlap. A
-    single row may take all of it. Raises BodyTooLarge if no row fits, or if the rows are too large together.
+    single row may take all of it. Up to ``small_tables_max`` tables are written at the same time if they fit into that
+    half too. Raises BodyTooLarge if no row fits, or if the rows are too large together.
     """
     tables = min(len({batch.table for batch in batches}), limits.INGEST_CONCURRENT_TABLES_MAX)
     slice_bytes = bytes_max // (2 * max(tables, 1))
@@ -62,10 +65,14 @@ def plan_write(batches: Sequence[TableBatch], *, bytes_max: int) -> WritePlan:
             refused.append((batch.table, positions[too_large], too_large_for_memory(bytes_max, "The row")))
     if refused and not slices:
         raise refused[0][2]
+    sizes = sorted(largest.values(), reverse=True)
+    if sum(sizes[:small_tables_max]) <= bytes_max // 2:
+        tables = max(tables, small_tables_max)
     return WritePlan(
         batches=slices,
         held_bytes=sum(measure_held_bytes(batch.rows) + 8 * batch.rows.num_rows for batch in batches),
-        work_bytes=min(int(sum(sorted(largest.values())[-tables:])), bytes_max),
+        work_bytes=min(int(sum(sizes[:tables])), bytes_max),
+        table_count=max(tables, 1),
         refused=refused,
     )
 

@@ -66,6 +66,10 @@ UNSIZED_REPLY_MEMORY_BYTES: Final = 64 * limits.MIB
 UNSIZED_REPLIES_MIN: Final = 8
 #: A reply that has found no memory waits for at least its pool divided by this, and is then built again.
 REBUILT_REPLY_MEMORY_FRACTION: Final = 4
+#: The tables of a request that share their messages, if the node has the memory to write them at the same time.
+INGEST_GROUP_TABLES_MAX: Final = 64
+#: Each of those tables is a job, so with more requests than this the groups have ``INGEST_CONCURRENT_TABLES_MAX``.
+INGEST_GROUP_REQUESTS_MAX: Final = 32
 #: The memory for decoding a byte of text, a blank or control character, and each separator, as line protocol takes it.
 _TEXT_FACTOR, _BLANK_BYTES = 5, 35
 _SEPARATOR_BYTES: Final = {"\n": 350, ",": 100, "=": 70, '"': 45, "\\": 25}
@@ -413,7 +417,8 @@ class Call:
                 outcome.is_complete = True
                 return
         load, work = self.load, Allowance(self.load.work)
-        make_plan = partial(plan_write, batches, bytes_max=work.bytes_max)
+        tables_max = INGEST_GROUP_TABLES_MAX if load.request_count <= INGEST_GROUP_REQUESTS_MAX else 0
+        make_plan = partial(plan_write, batches, bytes_max=work.bytes_max, small_tables_max=tables_max)
         is_quick = is_quick_to_plan(batches, bytes_max=work.bytes_max)
         plan = make_plan() if is_quick else await trio.to_thread.run_sync(make_plan)
         load.release(self.allowance, kept_bytes=plan.held_bytes)
@@ -426,7 +431,7 @@ class Call:
                         await load.wait_reserved(work, plan.work_bytes)
             if is_doubtful:
                 await try_batches(self.session, load.inserts, plan.batches, outcome, load.forecast)
-            await write_batches(self.session, load.inserts, plan.batches, outcome)
+            await write_batches(self.session, load.inserts, load.tuples, plan, outcome)
         finally:
             load.release(work)
 

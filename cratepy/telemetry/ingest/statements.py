@@ -1,7 +1,4 @@
-"""Runs one INSERT for a block in the sender's session, and sorts its rows by their outcomes.
-
-A few rows are run as rows of parameters, like those of ``tuples``, and all others as a batch.
-"""
+"""Runs one INSERT for a block in the sender's session, and sorts its rows by their outcomes."""
 
 from __future__ import annotations
 
@@ -15,7 +12,6 @@ import trio
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.results import BatchResult
-from cratepy.execution.writes.batches.batch_rows import list_rows
 from cratepy.execution.writes.planned_keys import list_planned_keys, rename_taken
 from cratepy.model.catalog.schema import (
     TableDefinition,
@@ -78,11 +74,7 @@ async def execute_insert(
     """Execute an INSERT, and add its warnings to the list. An error of the statement counts for every row."""
     try:
         compiled = await target.compile(insert)
-        result: BatchResult | None = None
-        if flat is not None and (parameters := list_rows(compiled.plan, rows, flat)) is not None:
-            (result,) = await session.insert_rows([(compiled, parameters, None if ids is None else ids.to_pylist())])
-        if result is None:
-            result = await session.insert_batch(compiled, rows, flat, ids=ids)
+        result = await session.insert_batch(compiled, rows, flat, ids=ids)
     except CrateError as error:
         return InsertOutcome([FailedRows(error, np.arange(len(rows)))], np.arange(0))
     warnings += [warning for warning in result.warnings if warning not in warnings]

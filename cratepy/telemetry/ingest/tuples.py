@@ -1,4 +1,4 @@
-"""Writes the few rows of a small request as tuples, without making Arrow arrays of them.
+"""Writes the few rows that a request has for a table as tuples, without the fixed cost of Arrow and a thread.
 
 That is possible for a table that has all their columns, with the types of their values, as one does that the protocol
 has created. The statement for given columns is prepared once for each user and cluster state. All other rows, and those
@@ -8,6 +8,7 @@ that have an error or whose key exists, are handed back as batches for ``writer`
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import orjson
@@ -16,7 +17,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.results import BatchResult
-from cratepy.execution.writes.batches.batch_rows import stores_unchanged
+from cratepy.execution.writes.batches.stored_types import stores_unchanged
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.decoding.batches import PARTITION_COLUMN, Outcome, TableBatch, TupleBatch
@@ -36,6 +37,8 @@ class _Prepared:
     compiled: CompiledStatement | None = None
     #: The indexes of the columns of objects.
     objects: tuple[int, ...] = ()
+    #: The descending indexes of the derived columns that the table lacks.
+    omitted: tuple[int, ...] = ()
     #: True if several rows of one point may be written as one, because no rule of the table could tell.
     may_join_rows: bool = False
 
@@ -56,7 +59,7 @@ class TupleWriter:
         version = state.version, state.master_id
         statements, sent, rest = [], [], []
         for batch in batches:
-            key = batch.table, batch.shape, view_key
+            key = batch.table, batch.shape, batch.has_gaps, view_key
             prepared = self._prepared.get(key, version) or self._prepared.put(
                 key, await _prepare(session, self._plans, batch), version
             )
@@ -64,7 +67,7 @@ class TupleWriter:
                 rest.append(batch.to_batch(range(len(batch.rows))))
                 continue
             rows, sources = _join_rows(batch) if batch.has_gaps and prepared.may_join_rows else (batch.rows, None)
-            statements.append((prepared.compiled, _decode_objects(rows, prepared.objects), batch.ids))
+            statements.append((prepared.compiled, _list_parameters(rows, prepared), batch.ids))
             sent.append((batch, sources))
         for (batch, sources), result in zip(sent, await session.insert_rows(statements), strict=True):
             count = len(batch.rows)
@@ -74,7 +77,7 @@ class TupleWriter:
                 count -= len(left)
             outcome.written_by_table[batch.table] = count
             outcome.written += count
-        return rest
+        return [replace(batch, needs_columns=True) for batch in rest]
 
 
 async def _prepare(session: Session, plans: InsertPlans, batch: TupleBatch) -> _Prepared:
@@ -82,21 +85,31 @@ async def _prepare(session: Session, plans: InsertPlans, batch: TupleBatch) -> _
     columns = batch.list_columns()
     try:
         table = find_table(session, batch.table)
-        if table is None or not all(stores_unchanged(table.column(name), kind) for name, kind in columns.items()):
+        if table is None or (batch.point_columns and not _takes_points_unchanged(table, batch, columns)):
             return _Prepared()
-        if batch.point_columns and not _takes_points_unchanged(table, batch.point_columns):
+        targets = tuple(name for name in columns if name not in batch.derived or table.column(name))
+        if not all(stores_unchanged(table.column(name), columns[name]) for name in targets):
             return _Prepared()
-        compiled = await plans.find(session, Insert(batch.table, tuple(columns), bool(table.primary_key)))
+        compiled = await plans.find(session, Insert(batch.table, targets, bool(table.primary_key)))
     except CrateError:
         return _Prepared()  # The batch gets the same error.
     objects = tuple(index for index, kind in enumerate(columns.values()) if kind is None)
-    return _Prepared(compiled, objects, _may_join_rows(table, columns, batch.point_columns))
+    omitted = tuple(index for index, name in enumerate(columns) if name not in targets)
+    return _Prepared(compiled, objects, omitted[::-1], _may_join_rows(table, columns, batch.point_columns))
 
 
-def _takes_points_unchanged(table: TableDefinition, point_columns: Sequence[str]) -> bool:
-    """Return True if a table has no declared column that a tag could fill, and no default for an absent field."""
+def _takes_points_unchanged(
+    table: TableDefinition, batch: TupleBatch, columns: Mapping[str, pa.DataType | None]
+) -> bool:
+    """Return True if the tags stay in their object, and no absent field has a default.
+
+    A tag would fill a declared column of its name, unless the row has a field for that column.
+    """
+    if any(kind is None and table.column(name) is None for name, kind in columns.items()):
+        return False
     declared = {column.name for column in table.columns if not (column.is_inferred or column.generated_sql)}
-    return declared.issubset(point_columns) and all(column.default_sql is None for column in table.columns)
+    filled = batch.point_columns if batch.has_gaps else columns
+    return declared.issubset(filled) and all(column.default_sql is None for column in table.columns)
 
 
 def _may_join_rows(table: TableDefinition, columns: Mapping[str, pa.DataType | None], point: Sequence[str]) -> bool:
@@ -124,12 +137,14 @@ def _join_rows(batch: TupleBatch) -> tuple[Sequence[Sequence[Any]], list[list[in
     return [joined for joined, _ in points.values()], [sources for _, sources in points.values()]
 
 
-def _decode_objects(rows: Sequence[Sequence[Any]], places: Sequence[int]) -> list[tuple[Any, ...]]:
-    """Return the rows with objects in place of their JSON texts. Rows with equal texts share their object."""
+def _list_parameters(rows: Sequence[Sequence[Any]], prepared: _Prepared) -> list[tuple[Any, ...]]:
+    """Return the statement's values of each row, with objects in place of JSON texts. Equal texts share an object."""
     columns: list[Iterable[Any]] = list(zip(*rows, strict=True))
-    for place in places:
+    for place in prepared.objects:
         texts = set(columns[place]) - {None}
         columns[place] = map(dict(zip(texts, map(orjson.loads, texts), strict=True)).get, columns[place])
+    for place in prepared.omitted:
+        del columns[place]
     return list(zip(*columns, strict=True))
 
 

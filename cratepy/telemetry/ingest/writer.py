@@ -1,7 +1,8 @@
 """Writes the decoded batches of one request as INSERT statements of the sender's session.
 
-The tables of a request are written concurrently, and the batches of one table in order. A row that its table will never
-accept is counted as refused, and the others are written. Any other error fails the request, so that it is sent again.
+The tables of a request are written concurrently, as a group that shares its messages, and the batches of one table in
+order. A row that its table will never accept is counted as refused, and the others are written. Any other error fails
+the request, so that it is sent again.
 
 A merge takes two steps. All rows are inserted with ``ON CONFLICT DO NOTHING``, which also adds new columns. The rows
 that were skipped, usually none, then go to ``merges``. Rows that senders repeat take only the second step, which then
@@ -10,7 +11,7 @@ writes only those that differ.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
 import numpy as np
@@ -19,6 +20,7 @@ import trio
 
 from cratepy import errors, limits
 from cratepy.errors import CrateError
+from cratepy.execution.writes.routing.write_group import WriteGroup
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import (
     TableDefinition,
@@ -26,6 +28,8 @@ from cratepy.model.catalog.schema import (
 from cratepy.protocols.decoding.batches import OnDuplicate, Outcome, TableBatch
 from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.statements.session.session import Session
+from cratepy.telemetry.decoders.slices import WritePlan
+from cratepy.telemetry.decoders.small_batches import to_tuples
 from cratepy.telemetry.ingest.blocks import Block, is_quick_to_prepare, list_positions, prepare_blocks
 from cratepy.telemetry.ingest.inserts import InsertPlans
 from cratepy.telemetry.ingest.merges import may_merge_at_once, merge_rows
@@ -42,46 +46,64 @@ from cratepy.telemetry.ingest.tables import (
     find_name_error,
     group_by_table,
 )
+from cratepy.telemetry.ingest.tuples import TupleWriter
 
 
-async def write_batches(session: Session, plans: InsertPlans, batches: Sequence[TableBatch], outcome: Outcome) -> None:
+async def write_batches(
+    session: Session, plans: InsertPlans, tuples: TupleWriter, plan: WritePlan, outcome: Outcome
+) -> None:
     """Write the batches, creating tables and columns as needed, and count their rows in the outcome.
 
     On return, all rows that were not refused are durable. If this raises CrateError, some rows may have been written.
     """
-    outcome.total = outcome.refused + outcome.written + sum(batch.rows.num_rows for batch in batches)
-    by_table = group_by_table(session, batches)
+    outcome.total = outcome.refused + outcome.written + sum(batch.rows.num_rows for batch in plan.batches)
+    by_table = group_by_table(session, plan.batches)
     for name in list(by_table):
         if (invalid := find_name_error(name)) is not None:
             for batch in by_table.pop(name):
                 outcome.refuse(list_positions(batch), invalid, table=name)
     excess = find_excess_tables(session, by_table)
-    waiting = ((name, table_batches) for name, table_batches in by_table.items() if name not in excess)
+    names = [name for name in by_table if name not in excess]
     failures: dict[RelationName, CrateError] = {}
 
-    async def write_tables() -> None:
+    async def write_table(name: RelationName) -> None:
         # A failure does not cancel the other tables, whose rows would then be written in part.
-        for name, table_batches in waiting:
-            table_outcome = Outcome(table=name)
-            try:
-                for batch in table_batches:
-                    await _write_batch(session, TargetTable(session, name, plans), batch, table_outcome)
-            except CrateError as error:
-                failures[name] = error
-            outcome.include(table_outcome)
-            if any(error.obstacle is None for error in failures.values()):
-                return
+        table_outcome = Outcome(table=name)
+        try:
+            for batch in by_table[name]:
+                small = to_tuples(batch)
+                for rest in [batch] if small is None else await tuples.write(session, [small], table_outcome):
+                    await _write_batch(session, TargetTable(session, name, plans), rest, table_outcome)
+        except CrateError as error:
+            failures[name] = error
+        outcome.include(table_outcome)
 
-    if len(by_table) == 1:
-        await write_tables()
-    else:
-        async with trio.open_nursery() as nursery:
-            for _ in range(min(len(by_table), limits.INGEST_CONCURRENT_TABLES_MAX)):
-                nursery.start_soon(write_tables)
+    for start in range(0, len(names), plan.table_count):
+        await _write_as_group(names[start : start + plan.table_count], write_table)
+        if any(error.obstacle is None for error in failures.values()):
+            break
     for name, error in (failures | excess).items():
         outcome.failed_table = name
         raise error
     outcome.is_complete = True
+
+
+async def _write_as_group(names: Sequence[RelationName], write: Callable[[RelationName], Awaitable[None]]) -> None:
+    """Write tables at the same time, so that they share their messages and the creation of their partitions."""
+    if len(names) == 1:
+        await write(names[0])
+        return
+    group = WriteGroup(len(names))
+
+    async def write_in_group(name: RelationName) -> None:
+        with group.join():
+            await write(name)
+
+    async with trio.open_nursery() as nursery:
+        for name in names:
+            nursery.start_soon(write_in_group, name)
+            # A small table is built on the event loop, so each one gets a turn of its own.
+            await trio.lowlevel.checkpoint()
 
 
 async def _write_batch(session: Session, target: TargetTable, batch: TableBatch, outcome: Outcome) -> None:

@@ -17,7 +17,7 @@ import orjson
 import pyarrow as pa
 
 from cratepy.errors import ConversionError, CrateError
-from cratepy.execution.writes.batches.batch_rows import SHARED_TEXTS, STORED_AS_GIVEN
+from cratepy.execution.writes.batches.stored_types import SHARED_TEXTS, STORED_AS_GIVEN
 from cratepy.execution.writes.batches.undeclared_labels import find_undeclared_labels, list_rows_of_labels
 from cratepy.execution.writes.rows.known_objects import KnownObjects
 from cratepy.execution.writes.rows.layout import TableLayout

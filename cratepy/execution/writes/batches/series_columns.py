@@ -14,8 +14,8 @@ from functools import partial
 import numpy as np
 import pyarrow as pa
 
-from cratepy.execution.writes.batches.batch_rows import STORED_AS_GIVEN
 from cratepy.execution.writes.batches.columns import expand_texts, is_json
+from cratepy.execution.writes.batches.stored_types import STORED_AS_GIVEN
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_block import BlockSeries
 from cratepy.model.catalog.schema import ColumnDefinition

@@ -69,7 +69,7 @@ _ANY_RESERVED: Final = "|".join(sorted(_RESERVED))
 _NOT_IN_COLUMN_NAMES: Final = re.compile(rf"[.\x00]|\[(?=['\d])|{AMBIGUOUS_PERCENT}|\A(?=(?:{_ANY_RESERVED})\Z).")
 SERIES_COLUMNS: Final = frozenset((_TAGS, _SERIES))
 _TAGS_TYPE: Final = pa.dictionary(pa.int32(), pa.json_())
-_DERIVED: Final = frozenset((_TAGS, _SERIES, _NANOS))
+DERIVED_COLUMNS: Final = frozenset((_TAGS, _SERIES, _NANOS))
 TIME_TYPE: Final = pa.timestamp("us", "UTC")
 #: The memory for one field of one line, whether the line has it or not.
 _CELL_BYTES: Final = 13
@@ -168,9 +168,10 @@ def make_batch(table: RelationName, rows: DecodedSeries, numbers: np.ndarray, fl
         rows=rows,
         on_duplicate=OnDuplicate.MERGE,
         positions=numbers,
-        derived=_DERIVED,
+        derived=DERIVED_COLUMNS,
         adapt=_adapt_to_table,
         flat=flat,
+        point_columns=OWN_COLUMNS,
     )
 
 

@@ -22,6 +22,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.protocols.decoding.batches import FlatRows, Outcome, TableBatch, TupleBatch, json_column, table_name
 from cratepy.protocols.decoding.decoded_rows import divide_columns
 from cratepy.telemetry.decoders.line_protocol.batches import (
+    DERIVED_COLUMNS,
     OWN_COLUMNS,
     SERIES_COLUMNS,
     TIME_TYPE,
@@ -191,4 +192,5 @@ def _arrange_lines(
         to_batch=measurement.to_batch,
         point_columns=OWN_COLUMNS,
         has_gaps=not is_uniform,
+        derived=DERIVED_COLUMNS,
     )
