@@ -14,8 +14,8 @@ runs. Modelled on CrateDB's ``PartitionResolver`` and ``GeneratedColumnExpander`
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple, assert_never
+from collections.abc import Hashable, Iterable, Sequence
+from typing import Final, NamedTuple, assert_never
 
 from cratepy.errors import CrateError
 from cratepy.functions.evaluate import evaluate_expression
@@ -28,16 +28,31 @@ from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.relations import PartitionColumn, Scan
 from cratepy.model.plan.rollup_reads import as_placeholder
 from cratepy.model.plan.walk import column_ids, subexpressions
-from cratepy.plan_analysis.bounds import Domain, compute_bounds
+from cratepy.plan_analysis.bounds import Domain, compute_bounds, evaluate_values
 from cratepy.plan_analysis.generated_partitions import GeneratedPartition, describe_generated
-from cratepy.plan_analysis.restrictions import AllOf, AnyOf, Restriction, Term, restrictions_of
+from cratepy.plan_analysis.restrictions import (
+    INEQUALITIES,
+    AllOf,
+    AnyOf,
+    Restriction,
+    Term,
+    required_parts,
+    restrictions_of,
+)
 from cratepy.plan_analysis.volatility import is_foldable, is_volatile
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.types.data_types import (
     IDENTICAL_KINDS,
 )
 
 #: Some partitions of one table, in the order of their creation.
 _Entries = Sequence[PartitionEntry]
+
+#: The partitions in the cached results of pruning by a period. A result counts as some partitions itself.
+PRUNED_PARTITIONS_CACHED_MAX: Final = 16_384
+_PERIOD_SIZE: Final = 16
+#: By a table and a period: all its partitions, and those that are left.
+_PERIODS: Final = Cache[Hashable, tuple[_Entries, _Entries]](CacheName.PARTITIONS, PRUNED_PARTITIONS_CACHED_MAX)
 
 
 def remaining_partitions(state: ClusterState, scan: Scan, context: StatementContext | None = None) -> list[str]:
@@ -48,7 +63,7 @@ def remaining_partitions(state: ClusterState, scan: Scan, context: StatementCont
     """
     entries = list_partition_entries(state, scan.table_uuid, scan.partition_columns)
     if scan.filter is not None:
-        entries = _Pruner(scan, context).keep(restrictions_of(scan), entries)
+        entries = _prune(scan, entries, context)
     uuids = []
     for entry in entries:
         partition = state.tables[entry.uuid].definition
@@ -56,6 +71,43 @@ def remaining_partitions(state: ClusterState, scan: Scan, context: StatementCont
             check_blocks(partition, "READ")
             uuids.append(entry.uuid)
     return uuids
+
+
+def _prune(scan: Scan, entries: _Entries, context: StatementContext | None) -> _Entries:
+    """Return the partitions in which a scan's filter may be true. Scans of the same period share the result."""
+    terms = None if context is None else derive(scan, _find_period_terms)
+    if not terms:
+        return _Pruner(scan, context).keep(restrictions_of(scan), entries)
+    period = []
+    for source, term in terms:
+        values = evaluate_values(term, context)
+        period.append((source, term.operator, None if values is None else tuple(values)))
+    key = (scan.table_uuid, *period)
+    known = _PERIODS.get(key)
+    # The list of a table's partitions is replaced whenever they change.
+    if known is None or known[0] is not entries:
+        known = entries, _Pruner(scan, context).keep(AllOf(tuple([term for _, term in terms])), entries)
+        _PERIODS.put(key, known, size=len(entries) + _PERIOD_SIZE)
+    return known[1]
+
+
+def _find_period_terms(scan: Scan) -> list[tuple[str, Term]] | None:
+    """Return the conditions such as ``ts >= $1`` with their columns' sources and units, or None if others may prune."""
+    columns = _find_pruning_columns(scan)
+    sources = {column.id: column.source for column in scan.columns}
+    terms = []
+    for part in required_parts(restrictions_of(scan)):
+        if not isinstance(part, Term) or part.is_constant:
+            return None
+        if column_ids(part.condition).isdisjoint([*columns.indexes, *columns.generated]):
+            continue
+        column = part.plain_column
+        if column is None or not column.type.is_timestamp or part.operator not in INEQUALITIES:
+            return None
+        if column.id in columns.indexes:
+            return None
+        terms.append((f"{sources[column.id]} {column.type.unit}", part))
+    return terms
 
 
 def filters_whole_partitions(scan: Scan) -> bool:

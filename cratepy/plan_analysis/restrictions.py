@@ -27,7 +27,7 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.functions.evaluate import PreparedExpression, prepare_expression
+from cratepy.functions.evaluate import PreparedExpression
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import (
     FALSE,
@@ -45,6 +45,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.relations import ExternalScan, Scan
 from cratepy.model.plan.walk import has_columns, subexpressions
+from cratepy.plan_analysis.time_arithmetic import prepare_constant
 from cratepy.plan_analysis.time_buckets import TimeBucket, as_time_bucket
 from cratepy.plan_analysis.volatility import is_foldable_function, is_volatile
 from cratepy.types.cast_rules import keeps_ticks
@@ -89,7 +90,7 @@ class Term(msgspec.Struct, frozen=True, dict=True):
     @cached_property
     def prepared_values(self) -> Sequence[PreparedExpression]:
         """The function that computes each of the values."""
-        return list(map(prepare_expression, self.values))
+        return list(map(prepare_constant, self.values))
 
     @property
     def plain_column(self) -> Column | None:
