@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from cratepy import limits
 
 #: The share of its time for which a thread may stand still while the event loop is working.
 GIVE_WAY_SHARE: Final = 0.4
+#: How long at once a thread stands still if no client waits for its work. A whole dashboard fits into that.
+GIVE_WAY_PATIENT_S: Final = 0.25
 #: The turns for which the event loop is watched after a thread has last offered that.
 GIVE_WAY_WATCHED_TURNS: Final = 200
 
@@ -25,6 +28,7 @@ class _Credit(threading.local):
 
     left_s = 0.0
     at = -float("inf")
+    is_patient = False
 
 
 class LoopPriority:
@@ -67,6 +71,15 @@ class LoopPriority:
         self._turns_left = 0
         self.before_io_wait(1)
 
+    @contextmanager
+    def being_patient(self) -> Iterator[None]:
+        """Let this thread save its share of waiting for a burst of requests, during work that takes seconds."""
+        self._credit.is_patient = True
+        try:
+            yield
+        finally:
+            self._credit.is_patient = False
+
     def give_way(self) -> None:
         """Wait while the loop is working, but only for a share of this thread's time. On the loop, do nothing."""
         if threading.get_ident() == self._loop_thread:
@@ -79,7 +92,8 @@ class LoopPriority:
         credit, now = self._credit, time.monotonic()
         if now < credit.at + limits.THREAD_SWITCH_S and credit.left_s < limits.THREAD_SWITCH_S:
             return
-        credit.left_s = min(credit.left_s + (now - credit.at) * GIVE_WAY_SHARE, limits.TURN_S)
+        credit_s_max = GIVE_WAY_PATIENT_S if credit.is_patient else limits.TURN_S
+        credit.left_s = min(credit.left_s + (now - credit.at) * GIVE_WAY_SHARE, credit_s_max)
         credit.at = now
         if credit.left_s >= limits.THREAD_SWITCH_S:
             if working.acquire(timeout=credit.left_s):

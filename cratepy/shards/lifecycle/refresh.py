@@ -49,6 +49,7 @@ from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.lifecycle.aging import PartitionAges
 from cratepy.shards.lifecycle.backfills import NewPartitions, RetirementBacklog
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.storage.text.fields import text_fields
 from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
@@ -57,6 +58,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
+#: A head that nobody searches is still refreshed this often, so that the first dashboard finds its samples sorted.
+UNSEARCHED_HEAD_REFRESH_S: Final = 60.0
 #: Setting ``refresh_interval``; CrateDB's default.
 REFRESH_INTERVAL_MS: Final = 1_000
 #: Setting ``translog.sync_interval``; CrateDB's default.
@@ -267,7 +270,7 @@ class Schedule:
             if (shard.wants_segment or are_lines_due) and not shard.is_build_deferred:
                 seen.has_lines_since = math.inf
                 due.build.append(shard)
-            elif is_awaited:
+            elif is_awaited or _has_unsorted_head(shard):
                 due.refresh.append(shard)
         if shard.is_replica:
             is_written = shard.has_unrefreshed_changes or now - seen.written_at < _REPLICA_WRITTEN_S
@@ -288,6 +291,13 @@ class Schedule:
             # of its own interval, twenty tables that were created at different times would cause twenty checks.
             return interval_s
         return seen.refreshed_at + interval_s - now
+
+
+def _has_unsorted_head(shard: Shard) -> bool:
+    """Return True if the next query would first have to sort many samples, because nobody has searched for long."""
+    if not shard.has_head or not shard.is_search_idle or not shard.is_older_than(UNSEARCHED_HEAD_REFRESH_S):
+        return False
+    return "refresh_interval" not in shard.definition.settings and not text_fields(shard.definition)
 
 
 class Refresher:

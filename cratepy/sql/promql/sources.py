@@ -16,10 +16,11 @@ no schema, ``precedence`` decides between the schemas that have the same metric.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from cratepy import limits
 from cratepy.errors import MissingPrivilege
 from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys, undeclared_key_type
 from cratepy.model.catalog.names import RelationName, quoted_name
@@ -29,6 +30,7 @@ from cratepy.model.catalog.table_blocks import is_read_protected
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.promql import NAME_LABEL, LabelMatcher, describe_omission
 from cratepy.model.plan.relations import METRIC_FIELDS
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.promql.line_sources import describe_fields, find_measurements
 from cratepy.sql.promql.otlp_sources import NEEDED_COLUMNS, describe_otlp_metrics
@@ -50,6 +52,11 @@ _DEFAULT_SCHEMAS: Final = dict.fromkeys(("samples", "histograms", "exemplars", "
 _SERIES_COLUMNS: Final = frozenset({"time", "metric", "labels"})
 #: The tables whose rows hold the names of their metrics, each with the columns of its values.
 _STORED: Final[Mapping[str, Sequence[str]]] = {"samples": ("value",), "histograms": HISTOGRAM_FIELDS, "metrics": ()}
+
+#: The answers of :func:`find_schemas_for_any_name`, and the latest state with the version that stands for it there.
+_SCHEMAS: Final = Cache[Hashable, Sequence[str]](CacheName.PROMQL_QUERIES, limits.PROMQL_PARSED_CHARS_MAX)
+_SCHEMAS_STATE: Final[list[object]] = [None, None]
+_ENTRY_CHARS: Final = 200
 
 #: How the warning of :func:`describe_untrusted` begins.
 UNTRUSTED_WARNING: Final = "The rule does not read"
@@ -140,15 +147,40 @@ def describe_untrusted(table: RelationName) -> str:
 def find_schemas_for_any_name(catalog: CatalogView, schemas: Sequence[str], metrics: Sequence[str]) -> Sequence[str]:
     """Return schemas in which a selector without a name has just the sources that each of these metrics has.
 
-    ``schemas`` are those that the query has chosen. Return none if the sources depend on the names.
+    ``schemas`` are those that the query has chosen. Return none if the sources depend on the names. Call this on
+    the event loop.
     """
+    # Each state gets a new version. The states themselves would stay in memory with their outdated answers.
+    if _SCHEMAS_STATE[0] is not catalog.state:
+        _SCHEMAS_STATE[:] = [catalog.state, object()]
+    version = _SCHEMAS_STATE[1]
+    chosen: Sequence[str] = ()
+    for metric in metrics:
+        # Each request asks this, and the answer takes a look at every table and partition.
+        key = (catalog.access.user, metric, *schemas)
+        known = _SCHEMAS.get(key, version)
+        if known is None:
+            known = _SCHEMAS.put(
+                key, _find_schemas(catalog, schemas, metric), version, size=len(str(key)) + _ENTRY_CHARS
+            )
+        chosen = known
+        if not chosen:
+            break
+    return chosen
+
+
+def _find_schemas(catalog: CatalogView, schemas: Sequence[str], metric: str) -> Sequence[str]:
     chosen = schemas
     if not schemas:
         stored = [name for table in _STORED for name in list_readable(catalog, (), table)]
         chosen = sorted({name.schema for name in stored})
-        if len(chosen) != 1 or stored != [name for table in _STORED for name in list_readable(catalog, chosen, table)]:
+        if not chosen or stored != [name for table in _STORED for name in list_readable(catalog, chosen, table)]:
             return ()
-        if any(find_measurements(catalog, (), [LabelMatcher(NAME_LABEL, "=", metric)]) for metric in set(metrics)):
+        # Named schemas are merged, in this order. That is right unless one of these tables yields to another.
+        groups = list(group_by_precedence(catalog, stored))
+        if any(group.preferred for group in groups) or [name for group in groups for name in group.tables] != stored:
+            return ()
+        if find_measurements(catalog, (), [LabelMatcher(NAME_LABEL, "=", metric)]):
             return ()
     return () if find_measurements(catalog, chosen, ()) else chosen
 

@@ -24,6 +24,7 @@ from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.head.series_codes import find_codes
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.segment.blocks import Layout
+from cratepy.types.data_types import TypeKind
 
 #: The rows of a head that scans read as one sorted segment. A refresh sorts at most so many again.
 HEAD_RANGE_ROWS_MAX: Final = 1_048_576
@@ -37,6 +38,10 @@ _READ_REFRESHES: Final = 32
 _EVICTED_TOGETHER: Final = 16
 #: The room in the cache that a series needs for all its codes, if it also has a value of its own.
 _CODED_SERIES_BYTES: Final = 400
+#: The columns and labels by which the first dashboard is likely to choose series. A head that no query has tested gets
+#: their codes once its series have so many rows each that coding them adds little to the cost of writing.
+_USUAL_TESTS: Final = (("metric", None), ("labels", "instance"), ("labels", "job"), ("tags", "host"))
+_CODED_ROWS_PER_SERIES: Final = 8
 
 
 class BufferPublisher:
@@ -84,10 +89,10 @@ class BufferPublisher:
         self._labeled_sources.update(head.labels.sources)
         for source in self._labeled_sources:
             head.labels.find_labels(source, head.series_count)
-        self._extend_codes(head)
+        self._extend_codes(head, layout)
         return segments
 
-    def _extend_codes(self, head: SeriesHead) -> None:
+    def _extend_codes(self, head: SeriesHead, layout: Layout) -> None:
         """Code the new series for what queries have tested in this head or the one before it.
 
         A panel that had to do so would outgrow the event loop, and its plan would then stay on threads for a while.
@@ -95,6 +100,13 @@ class BufferPublisher:
         if not any(tested is head.tested for tested in self._tested):
             self._tested = [*self._tested[-1:], head.tested]
         wanted = self._tested[0].union(self._tested[-1])
+        if not wanted and head.row_count >= max(_CODED_ROWS_PER_SERIES * head.series_count, limits.SEGMENT_BLOCK_ROWS):
+            sources = dict(layout.columns)
+            wanted = {
+                (sources[column], label)
+                for column, label in _USUAL_TESTS
+                if column in sources and (label is None or layout.types[sources[column]].kind is TypeKind.OBJECT)
+            }
         # Codes that the cache cannot keep would be built from the start by every refresh.
         if _CODED_SERIES_BYTES * head.series_count <= self._cache.indexes.bytes_max:
             for source, label in sorted(wanted, key=str):

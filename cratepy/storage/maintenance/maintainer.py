@@ -31,6 +31,7 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.errors import CopiesBehind, DiskFull, SegmentBuildFailed
+from cratepy.runtime.loop_priority import LOOP_PRIORITY
 from cratepy.storage import recovery
 from cratepy.storage.buffer.buffered_segment import LiveRange
 from cratepy.storage.buffer.segment_order import SegmentOrder
@@ -405,7 +406,9 @@ class ShardMaintainer:
             return self._write_segment(write, len(live)), SegmentOrder(live)
         contents = HeadContents(frozen, frozen.head, layout)
         write = partial(segment_files.write_head, core.files, core.directory, contents, layout=layout)
-        return self._write_segment(write, contents.row_count), contents.find_order()
+        # A small segment is built under a lock of the whole node, with which a thread must not stand still for long.
+        with LOOP_PRIORITY.being_patient() if contents.row_count > limits.SEGMENT_BLOCK_ROWS else nullcontext():
+            return self._write_segment(write, contents.row_count), contents.find_order()
 
     def _write_segment(self, write: Callable[..., Segment], rows: int) -> Segment | None:
         """Write and index the next segment unless it would have no rows. Remove its files on failure."""

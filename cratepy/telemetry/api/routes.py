@@ -30,6 +30,7 @@ _MODULES: Final = (
     "cratepy.telemetry.api.handlers",
     "cratepy.execution.promql.selectors",
     "cratepy.execution.promql.stages",
+    "cratepy.sql.promql.rule_scopes",
     "promql_parser",
     "numpy.ma",
 )

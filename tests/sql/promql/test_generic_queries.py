@@ -89,9 +89,15 @@ def test_a_name_is_a_parameter_only_while_it_does_not_choose_the_tables() -> Non
             await node.run(f"CREATE TABLE telegraf.mem {measurement}")
             assert find("mem_used") == find("mem_free", "telegraf") == []
             assert find("mem_free") == find("mem_used", "prometheus") == ["prometheus"]
-            for table in ("prometheus.metrics", "otel.metrics"):
-                await node.run(f"CREATE TABLE {table} (time timestamptz, metric text, kind text)")
-                assert find("mem_free") == []
-                await node.run(f"DROP TABLE {table}")
+            points = "(time timestamptz, metric text, kind text)"
+            await node.run(f"CREATE TABLE prometheus.metrics {points}")
+            assert find("mem_free") == []
+            await node.run("DROP TABLE prometheus.metrics")
+            await node.run(f"CREATE TABLE otel.metrics {points}")
+            assert find("mem_free") == ["otel", "prometheus"]
+            # With a writer of its own, that table yields the metrics that Prometheus has.
+            await node.run("CREATE USER collector")
+            await node.run("GRANT DML ON SCHEMA otel TO collector")
+            assert find("mem_free") == []
 
     trio.run(run)

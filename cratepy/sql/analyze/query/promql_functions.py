@@ -37,6 +37,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import conjunction
 from cratepy.model.settings.cluster_settings import REPLICA_LABEL
 from cratepy.plan_analysis.volatility import is_constant
+from cratepy.resources.work_budget import expect_work
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, compare
@@ -84,6 +85,8 @@ PROMQL_FUNCTIONS: Final = {
     "promql_series": (LABEL_SETS, (_LABELS,), (3,)),
 }
 LOOKBACK_MS: Final = 300_000
+#: About the nanoseconds that analyzing and planning the scan of a selector announce.
+_SCAN_NS: Final = 2_500_000
 #: The internal option with the `RuleScope` of a rule.
 RULE_OPTION: Final = "_rule"
 
@@ -167,6 +170,8 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
             wanted = [
                 scan._replace(source=replace(scan.source, has_unique_keys=False), precedence=None) for scan in wanted
             ]
+        # A compilation that will outgrow the event loop leaves it now, and not when most of it has to be repeated.
+        expect_work(_SCAN_NS * len(wanted))
         # The tables that yield to others come last, so they are the ones to be left out if there are too many.
         wanted.sort(key=lambda scan: scan.is_yielding)
         for source, precedence, selector, bounds, is_exclusive, is_yielding in wanted:
