@@ -37,7 +37,7 @@ def split_fields(given: SeriesInput, stored: NumberedRuns, context: Context) -> 
                 series_ids.append(stored.series[first_run + run_indexes] * field_count + field_index)
         first_run += len(runs.starts)
     used_ids, series = np.unique(np.concatenate(series_ids), return_inverse=True)
-    context.reserve(sum(column.nbytes for column in tags.columns.values()) * len(used_ids) // tags.count)
+    context.reserve(label_sets.count_bytes(tags) * len(used_ids) // tags.count)
     names = pa.array([field.name for field in given.fields], pa.string()).take(used_ids % field_count)
     labels = label_sets.with_column(label_sets.take(tags, used_ids // field_count), NAME, names)
     return NumberedRuns(field_parts, series, labels)

@@ -35,17 +35,18 @@ MakeTest = Callable[[LabelMatcher, str, str], ValueTest]
 Sources = Mapping[str, str | None]
 
 
-def check_metrics(source: str | None, matchers: Sequence[LabelMatcher]) -> Iterator[ValueTest]:
-    """Yield a test for the metrics that can have a selected name, unless that may be the one that any row has."""
-    name_matchers = tuple(matcher for matcher in matchers if matcher.name == NAME_LABEL)
-    if source is not None and not select_values(name_matchers, [otlp_names.TARGET_INFO]):
-        may_match = otlp_names.make_metric_test(name_matchers)
+def check_metrics(source: str | None, matchers: Sequence[LabelMatcher]) -> list[ValueTest]:
+    """Return a test for the metrics that can have a selected name, unless that may be the one that any row has."""
+    name_matchers = tuple([matcher for matcher in matchers if matcher.name == NAME_LABEL])
+    if source is None or select_values(name_matchers, [otlp_names.TARGET_INFO]):
+        return []
+    return [ValueTest(source=source, evaluate=partial(_may_have_name, name_matchers), name=("OTLP", name_matchers))]
 
-        def evaluate(metrics: pa.Array) -> np.ndarray:
-            spend_work(_METRIC_NS * len(metrics))
-            return np.array([may_match(metric or "") for metric in metrics.to_pylist()], bool)
 
-        yield ValueTest(source=source, evaluate=evaluate, name=("OTLP", name_matchers))
+def _may_have_name(matchers: Sequence[LabelMatcher], metrics: pa.Array) -> np.ndarray:
+    spend_work(_METRIC_NS * len(metrics))
+    may_match = otlp_names.make_metric_test(matchers)
+    return np.array([may_match(metric or "") for metric in metrics.to_pylist()], bool)
 
 
 def check_labels(sources: Sources, matchers: Sequence[LabelMatcher], make_test: MakeTest) -> Iterator[FindOptions]:

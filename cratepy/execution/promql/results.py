@@ -24,12 +24,12 @@ from cratepy.functions.promql import native
 from cratepy.functions.promql.arrays import expand_runs, to_offsets
 from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.label_json import print_label_sets
-from cratepy.functions.promql.labels import NAME, Labels
+from cratepy.functions.promql.labels import FEW_SERIES, NAME, Labels
 from cratepy.functions.promql.series import Context, Samples, filter_samples
 from cratepy.model.plan.promql import MATRIX, type_of
 from cratepy.model.plan.relations import ARRAYS, OutputColumn, SeriesEvaluation
 from cratepy.types.arrow import arrow_schema, arrow_type
-from cratepy.types.data_types import BIGINT, TEXT, TIMESTAMPTZ, array_of
+from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, TIMESTAMPTZ, array_of
 from cratepy.types.fixed_width import from_numpy
 from cratepy.types.string_arrays import take_string_views
 
@@ -37,13 +37,24 @@ from cratepy.types.string_arrays import take_string_views
 _POINT_BYTES: Final = 64
 #: The copies of the labels' values while they are sorted and printed with their names, which count from so many series.
 _LABEL_COPIES, _MEASURED_SERIES_MIN = 3, 1_000
-_HISTOGRAM_TYPES: Final = (arrow_type(array_of(BIGINT)), arrow_type(array_of(TEXT)))
+_TIMES: Final = arrow_type(array_of(BIGINT))
+_VALUES: Final = arrow_type(array_of(DOUBLE))
+_TEXTS: Final = arrow_type(array_of(TEXT))
+_NO_HISTOGRAMS: Final = (pa.nulls(FEW_SERIES, _TIMES), pa.nulls(FEW_SERIES, _TEXTS))
 
 
 def build_result_batches(samples: Samples, operator: SeriesEvaluation, context: Context) -> list[pa.RecordBatch]:
     """Return the rows for the series that have values. Those of a range query are ordered by their labels."""
     context.reserve(_POINT_BYTES * len(samples.times) + _measure_labels(samples.labels))
     lengths = samples.offsets[1:] - samples.offsets[:-1]
+    build_columns = _build_arrays if operator.output == ARRAYS else _build_points
+    is_ordered = samples.labels.is_sorted or samples.labels.count == 1
+    if (
+        is_ordered
+        and 0 < len(samples.times) <= limits.PROMQL_CHUNK_VALUES
+        and np.count_nonzero(lengths) == len(lengths)
+    ):
+        return [pa.RecordBatch.from_arrays(build_columns(samples), schema=_describe_columns(operator.columns)[0])]
     if operator.step is None and type_of(operator.expression) != MATRIX:
         # The order of an instant vector can have a meaning, as for ``sort(up)``.
         order = np.arange(len(lengths))
@@ -55,7 +66,6 @@ def build_result_batches(samples: Samples, operator: SeriesEvaluation, context: 
     # A batch has whole series, and about PROMQL_CHUNK_VALUES values.
     batch_numbers = lengths[order].cumsum() // limits.PROMQL_CHUNK_VALUES
     cuts = ((batch_numbers[1:] != batch_numbers[:-1]).nonzero()[0] + 1).tolist()
-    build_columns = _build_arrays if operator.output == ARRAYS else _build_points
     batches = []
     for start, end in pairwise([0, *cuts, len(order)]):
         context.check()
@@ -108,18 +118,23 @@ def _build_arrays(samples: Samples) -> list[pa.Array]:
     """Return the columns of ``promql_arrays``."""
     if samples.histograms is None:
         floats = samples
-        histograms = [pa.nulls(samples.labels.count, kind) for kind in _HISTOGRAM_TYPES]
+        histograms = _make_no_histograms(samples.labels.count)
     else:
         # One series can have both floats and native histograms. Each kind gets its own times.
         floats = filter_samples(samples, samples.histograms.slots < 0)
         others = filter_samples(samples, samples.histograms.slots >= 0)
         histograms = [
-            _to_lists(others, from_numpy(others.times, pa.int64())),
-            _to_lists(others, _print_histograms(others)),
+            _to_lists(others, from_numpy(others.times, pa.int64()), _TIMES),
+            _to_lists(others, _print_histograms(others), _TEXTS),
         ]
     times = from_numpy(floats.times, pa.int64())
     values = from_numpy(floats.values, pa.float64())
-    return [print_label_sets(samples.labels), _to_lists(floats, times), _to_lists(floats, values), *histograms]
+    return [
+        print_label_sets(samples.labels),
+        _to_lists(floats, times, _TIMES),
+        _to_lists(floats, values, _VALUES),
+        *histograms,
+    ]
 
 
 def _build_points(samples: Samples) -> list[pa.Array]:
@@ -137,8 +152,15 @@ def _build_points(samples: Samples) -> list[pa.Array]:
     ]
 
 
-def _to_lists(samples: Samples, items: pa.Array) -> pa.Array:
-    return pa.ListArray.from_arrays(from_numpy(samples.offsets.astype(np.int32), pa.int32()), items)
+def _to_lists(samples: Samples, items: pa.Array, kind: pa.DataType) -> pa.Array:
+    offsets = pa.py_buffer(samples.offsets.astype(np.int32))
+    return pa.Array.from_buffers(kind, samples.labels.count, [None, offsets], children=[items])
+
+
+def _make_no_histograms(count: int) -> list[pa.Array]:
+    if count <= FEW_SERIES:
+        return [nulls.slice(0, count) for nulls in _NO_HISTOGRAMS]
+    return [pa.nulls(count, kind) for kind in (_TIMES, _TEXTS)]
 
 
 def _print_histograms(samples: Samples) -> pa.Array:

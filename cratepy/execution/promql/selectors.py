@@ -10,7 +10,7 @@ The planner gives a selector a scan, whose filter repeats the times and the list
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -18,6 +18,7 @@ import numpy as np
 import pyarrow as pa
 from msgspec.structs import replace
 
+from cratepy import limits
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.promql import otlp_selection
 from cratepy.execution.promql.input_rows import InputRows, as_column, list_row_expressions
@@ -47,6 +48,7 @@ from cratepy.model.plan.walk import column_ids, operators
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path
 from cratepy.plan_analysis.bounds import evaluate_values
 from cratepy.plan_analysis.restrictions import Term, restrictions_of
+from cratepy.resources.caches import Cache, CacheName
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.series.reader import SeriesReader
 from cratepy.storage.series.selectors import (
@@ -67,6 +69,9 @@ _PREFIX: Final = re.compile(r"(?:[^\\.+*?()|\[\]{}^$](?![*?{(\\]))*")
 _LAST_CHARACTER: Final = "\U0010ffff"
 #: The rough time in nanoseconds for testing a value.
 _VALUE_NS: Final = 150
+#: The tests of recent matchers, each of which counts as so many characters beyond those of its value.
+_TESTS: Final = Cache[Hashable, ValueTest](CacheName.PROMQL_QUERIES, limits.PROMQL_PARSED_CHARS_MAX)
+_TEST_CHARS: Final = 300
 
 
 def bind_selectors(fragment: Relation) -> dict[int, BoundSelector | None]:
@@ -103,9 +108,6 @@ class BoundSelector:
             matcher.parameter: prepare_expression(operator.label_values[matcher.parameter])
             for matcher in self._matchers
             if matcher.parameter is not None
-        }
-        self._fixed_tests = {
-            matcher: self._make_test(matcher) for matcher in self._matchers if matcher.parameter is None
         }
         self._period_terms: list[Term] = []
         #: The indexes of the conditions that neither the period nor the matchers stand for.
@@ -188,14 +190,14 @@ class BoundSelector:
             filters = list_row_filters(ScanRequest(self._program, context), self._filter_indexes)
         if filters is None:
             return None
-        option_finders: list[FindOptions] = []
+        tests: Sequence[ValueTest]
+        option_finders: Sequence[FindOptions] = ()
         if self._given.layout == OTLP_POINTS:
             # Names and labels are computed from the metric and the attributes, so the tests only rule some series out.
-            tests = list(otlp_selection.check_metrics(self._field_sources["metric"], matchers))
-            option_finders += otlp_selection.check_labels(self._field_sources, matchers, _make_value_test)
+            tests = otlp_selection.check_metrics(self._field_sources["metric"], matchers)
+            option_finders = list(otlp_selection.check_labels(self._field_sources, matchers, _make_value_test))
         else:
-            made = [self._fixed_tests.get(matcher) or self._make_test(matcher) for matcher in matchers]
-            tests = [test for test in made if test is not None]
+            tests = [test for test in map(self._make_test, matchers) if test is not None]
         return SeriesSelector(
             columns=self._columns,
             first_time=first_time,
@@ -261,6 +263,11 @@ def _find_source(stored: Mapping[int, str], expression: Expression, kind: TypeKi
 
 def _make_value_test(matcher: LabelMatcher, source: str, label: str | None) -> ValueTest:
     """Return the test of a matcher for a column, or for a label of an object column."""
+    key = (matcher, source, label)
+    return _TESTS.get(key) or _TESTS.put(key, _build_value_test(*key), size=_TEST_CHARS + 3 * len(matcher.value))
+
+
+def _build_value_test(matcher: LabelMatcher, source: str, label: str | None) -> ValueTest:
     accepted = list_accepted(matcher)
     values = None
     prefix = ""

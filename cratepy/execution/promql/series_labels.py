@@ -24,7 +24,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import SeriesInput
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.resources.work_budget import run_to_fill_cache, spend_work
-from cratepy.storage.series.label_texts import split_label_objects, split_label_texts
+from cratepy.storage.series.label_texts import read_few_series, split_label_objects, split_label_texts
 from cratepy.storage.series.runs import Runs
 from cratepy.storage.series.sample_rows import SampleRows, read_array, read_values
 from cratepy.storage.series.selectors import SeriesColumns
@@ -87,9 +87,9 @@ def _number_once_in_each_origin(
     given: SeriesInput, parts: Sequence[Runs], statement: StatementContext, context: Context
 ) -> tuple[np.ndarray, Labels]:
     """Do what :func:`number_series` does for known runs, but read a series in only one of the blocks of a segment."""
-    origins = label_sets.number_keys([runs.rows.origin for runs in parts])
-    if origins[-1] == len(parts) - 1:
+    if len({runs.rows.origin for runs in parts}) == len(parts):
         return number_series(given, parts, statement, context)
+    origins = label_sets.number_keys([runs.rows.origin for runs in parts])
     run_counts = [len(runs.starts) for runs in parts]
     numbers = np.concatenate([runs.known.numbers for runs in parts if runs.known is not None])
     codes = _encode(from_numpy(numbers * len(parts) + origins.repeat(run_counts), pa.int64()))
@@ -116,6 +116,17 @@ def number_series(
 
     Series are numbered as they are found. The keys of ``given`` are columns, and there is at least one part.
     """
+    has_label_texts = isinstance(given.labels, Column) and given.labels.type.kind in (TypeKind.OBJECT, TypeKind.TEXT)
+    has_name_column = isinstance(given.name, Column) and given.name.type == TEXT
+    has_ids = len(given.keys) == 1 and given.keys[0].type == BIGINT
+    if has_label_texts and has_name_column and has_ids and max([len(runs.starts) for runs in parts]) <= FEW_SERIES:
+        return read_few_series(
+            parts,
+            key=as_column(given.keys[0]),
+            name=as_column(given.name),
+            labels=as_column(given.labels),
+            context=context,
+        )
     rows = [(runs.rows, runs.first_positions) for runs in parts]
     numbers: np.ndarray = np.zeros(sum([len(positions) for _, positions in rows]), np.int64)
     for index, key in enumerate(given.keys):
@@ -127,14 +138,12 @@ def number_series(
         if len(new := positions[is_first[start : start + len(positions)]]):
             firsts.append((part_rows, new))
         start += len(positions)
-    if isinstance(given.labels, Column) and given.labels.type.kind in (TypeKind.OBJECT, TypeKind.TEXT):
-        labels = split_label_texts(_read_strings(given.labels, firsts), context)
+    if has_label_texts:
+        labels = split_label_texts(_read_strings(as_column(given.labels), firsts), context)
     else:
         labels = split_label_objects(_evaluate(given.labels, firsts, statement, context), context)
-    if isinstance(given.name, Column) and given.name.type == TEXT:
-        names = _read_strings(given.name, firsts)
-        if names.type != pa.string():
-            names = names.cast(pa.string())
+    if has_name_column:
+        names = _read_strings(as_column(given.name), firsts).cast(pa.string())
     else:
         names = pa.array(_evaluate(given.name, firsts, statement, context), pa.string())
     return numbers, label_sets.with_column(
@@ -147,9 +156,7 @@ def _encode_key(key: Column, rows: Sequence[_FirstRows]) -> np.ndarray:
     if is_fixed_width(kind := arrow_type(key.type)):
         found = [part_rows.numbers(key, positions) for part_rows, positions in rows]
         if all(is_valid is None for _, is_valid in found):
-            keys = np.concatenate([values for values, _ in found])
-            is_few = len(keys) <= FEW_SERIES and key.type == BIGINT
-            return label_sets.number_keys(keys.tolist()) if is_few else _encode(from_numpy(keys, kind))
+            return _encode(from_numpy(np.concatenate([values for values, _ in found]), kind))
     if kind == pa.string_view():
         return _encode(_read_strings(key, rows))
     return _encode(pa.concat_arrays([read_array(part_rows, key, positions) for part_rows, positions in rows]))
@@ -161,9 +168,6 @@ def _encode(values: pa.Array) -> np.ndarray:
 
 def _read_strings(column: Column, rows: Sequence[_FirstRows]) -> pa.Array:
     parts = [read_array(part_rows, column, positions) for part_rows, positions in rows]
-    # The few strings of a small query are often plain already, and a cast costs more than reading them.
-    if len(parts) == 1 and parts[0].type == pa.string():
-        return parts[0]
     return pa.concat_arrays([strings.cast(pa.large_string()) for strings in parts])
 
 

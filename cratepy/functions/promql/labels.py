@@ -9,7 +9,7 @@ is made of them here. Groups, orders and printed texts are cached by that identi
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field
 from typing import Any, Final, TypeVar
 
@@ -45,6 +45,8 @@ _LONG_SET_BYTES: Final = 1_024
 #: The memory of a cache entry, and of an array beyond its data.
 _ENTRY_BYTES: Final = 1_024
 _ARRAY_BYTES: Final = 512
+#: The memory of a label in a dictionary, beyond its characters.
+_PAIR_BYTES: Final = 160
 #: The label sets that selectors have found, and what has been computed from them.
 SELECTIONS: Final[Cache[Hashable, Any]] = Cache(CacheName.PROMQL_SELECTIONS, PROMQL_SELECTION_BYTES)
 
@@ -68,12 +70,46 @@ class Labels:
         return pa.repeat(EMPTY, self.count) if found is None else found
 
 
+class _ListedColumns(Mapping[str, pa.Array]):
+    """The label sets of a few series as dictionaries, from which a column is made only when someone asks for it.
+
+    A host's panel groups, orders and prints its series without ever doing so.
+    """
+
+    __slots__ = ("_arrays", "sets")
+
+    def __init__(self, names: Iterable[str], sets: Sequence[dict[str, str]]) -> None:
+        """The names are sorted. Each of the ``sets`` is too, has no empty value, and is never changed."""
+        self._arrays: dict[str, pa.Array | None] = dict.fromkeys(names)
+        self.sets = sets
+
+    def __getitem__(self, name: str) -> pa.Array:
+        array = self._arrays[name]
+        if array is None:
+            array = self._arrays[name] = pa.array([label_set.get(name, "") for label_set in self.sets], pa.string())
+        return array
+
+    def __contains__(self, name: object) -> bool:
+        return name in self._arrays
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._arrays)
+
+    def __len__(self) -> int:
+        return len(self._arrays)
+
+
+def find_dicts(labels: Labels) -> Sequence[Mapping[str, str]] | None:
+    """Return what :func:`to_dicts` does if the label sets are held in that form, and otherwise None."""
+    return labels.columns.sets if type(labels.columns) is _ListedColumns else None
+
+
 def remember(labels: Labels, name: Hashable, compute: Callable[[], _T], measure: Callable[[_T], int]) -> _T:
     """Return what ``compute`` makes of some label sets, through the cache if they have an identity.
 
     ``measure`` returns the bytes of the result, which nobody may change.
     """
-    if labels.identity is None or labels.count <= 1:
+    if labels.identity is None or labels.count <= 1 or type(labels.columns) is _ListedColumns:
         return compute()
 
     def build() -> tuple[_T, int]:
@@ -86,6 +122,10 @@ def remember(labels: Labels, name: Hashable, compute: Callable[[], _T], measure:
 
 def count_bytes(labels: Labels) -> int:
     """Return the memory that label sets hold."""
+    if (sets := find_dicts(labels)) is not None:
+        # A character may take four bytes in a string, and as many in a column that is made later.
+        characters = sum([len("".join([*label_set, *label_set.values()])) for label_set in sets])
+        return 8 * characters + len(labels.columns) * (_ARRAY_BYTES + _PAIR_BYTES * len(sets))
     return sum([_ARRAY_BYTES + column.get_total_buffer_size() for column in labels.columns.values()])
 
 
@@ -107,6 +147,9 @@ def from_dicts(sets: Sequence[Mapping[str, str]], admit: Callable[[int], object]
     """
     names = sorted({name for label_set in sets for name in label_set})
     if len(names) <= _DENSE_NAMES_MAX:
+        if len(sets) <= FEW_SERIES:
+            ordered = [{name: value for name, value in sorted(label_set.items()) if value} for label_set in sets]
+            return Labels(len(sets), _ListedColumns(names, ordered))
         return Labels(
             len(sets), {name: pa.array([label_set.get(name, "") for label_set in sets], pa.string()) for name in names}
         )
@@ -126,6 +169,8 @@ def from_dicts(sets: Sequence[Mapping[str, str]], admit: Callable[[int], object]
 
 def to_dicts(labels: Labels) -> list[dict[str, str]]:
     """Return a dictionary for each series, ordered by name and without the missing labels."""
+    if (listed := find_dicts(labels)) is not None:
+        return list(map(dict, listed))
     names = sorted(labels.columns)
     if not 0 < len(names) <= _DENSE_NAMES_MAX:
         sets: list[dict[str, str]] = [{} for _ in range(labels.count)]
@@ -152,6 +197,12 @@ def quote(text: str) -> str:
 
 def take(labels: Labels, rows: Indexes) -> Labels:
     """Return the label sets of the given rows."""
+    if type(labels.columns) is _ListedColumns and len(rows) <= FEW_SERIES:
+        numbers = rows.tolist()
+        if numbers == list(range(labels.count)):
+            return labels
+        taken = _ListedColumns(labels.columns, [labels.columns.sets[number] for number in numbers])
+        return Labels(len(numbers), taken, labels.is_sorted and numbers == sorted(set(numbers)))
     is_ascending = len(rows) <= 1 or not np.count_nonzero(rows[1:] <= rows[:-1])
     if is_ascending and len(rows) == labels.count:
         return labels
@@ -172,6 +223,10 @@ def concat(parts: Sequence[Labels]) -> Labels:
     if len(parts) == 1:
         return parts[0]
     names = sorted({name for part in parts for name in part.columns})
+    listed = [part.columns.sets for part in parts if type(part.columns) is _ListedColumns]
+    if len(listed) == len(parts) and sum(map(len, listed)) <= FEW_SERIES:
+        sets = [label_set for part_sets in listed for label_set in part_sets]
+        return Labels(len(sets), _ListedColumns(names, sets))
     columns = {name: pa.concat_arrays([part.column(name) for part in parts]) for name in names}
     identities = [part.identity for part in parts]
     identity = None if None in identities else ("concat", *identities)
@@ -191,12 +246,19 @@ def drop(labels: Labels, names: Collection[str]) -> Labels:
 def _pick_columns(labels: Labels, names: Sequence[str]) -> Labels:
     if len(names) == len(labels.columns):
         return labels
+    if (sets := find_dicts(labels)) is not None:
+        picked = [{name: label_set[name] for name in names if name in label_set} for label_set in sets]
+        return Labels(labels.count, _ListedColumns(names, picked))
     identity = None if labels.identity is None else ("columns", labels.identity, *names)
     return Labels(labels.count, {name: labels.columns[name] for name in names}, identity=identity)
 
 
 def with_column(labels: Labels, name: str, values: pa.Array) -> Labels:
     """Add or replace one label."""
+    if (sets := find_dicts(labels)) is not None:
+        return from_dicts(
+            [{**label_set, name: value} for label_set, value in zip(sets, values.to_pylist(), strict=True)]
+        )
     return Labels(labels.count, {**labels.columns, name: values})
 
 
@@ -220,13 +282,17 @@ def number_keys(keys: Iterable[Hashable]) -> Indexes:
 
 def _find_groups(labels: Labels) -> tuple[Indexes, Indexes]:
     if labels.count <= FEW_SERIES:
-        ids = number_keys(zip(*[column.to_pylist() for column in labels.columns.values()], strict=True))
-    elif count_bytes(labels) > max(_LONG_SET_BYTES * labels.count, MIB):
+        keys = [tuple(label_set.items()) for label_set in find_dicts(labels) or to_dicts(labels)]
+        first_rows: dict[Hashable, int] = {}
+        for row, key in enumerate(keys):
+            first_rows.setdefault(key, row)
+        return _freeze(number_keys(keys)), _freeze(np.array(list(first_rows.values()), np.int64))
+    if count_bytes(labels) > max(_LONG_SET_BYTES * labels.count, MIB):
         ids = _number_long_sets(labels)
     else:
         columns = [column.view(pa.binary()) for column in labels.columns.values()]
-        keys = columns[0] if len(columns) == 1 else pc.binary_join_element_wise(*columns, _SEPARATOR)
-        ids = _number_values(keys)
+        joined = columns[0] if len(columns) == 1 else pc.binary_join_element_wise(*columns, _SEPARATOR)
+        ids = _number_values(joined)
     is_first: np.ndarray = np.ones(labels.count, np.bool_)
     np.greater(ids[1:], np.maximum.accumulate(ids)[:-1], out=is_first[1:])
     return _freeze(ids), _freeze(is_first.nonzero()[0])
@@ -250,6 +316,11 @@ def sort_distinct(labels: Labels) -> tuple[Indexes, Labels]:
     """Return the distinct label sets in Prometheus' order, preceded by the row that each given one has among them."""
     if labels.count == 1:
         return np.zeros(1, np.int64), labels
+    if (sets := find_dicts(labels)) is not None:
+        keys = [tuple(label_set.items()) for label_set in sets]
+        row_of_key = {key: row for row, key in enumerate(sorted(set(keys)))}
+        columns = _ListedColumns(labels.columns, list(map(dict, row_of_key)))
+        return np.array([row_of_key[key] for key in keys], np.int64), Labels(len(row_of_key), columns, is_sorted=True)
     ids, firsts = group(labels)
     distinct = take(labels, firsts)
     rows = order(distinct)

@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 from cratepy import limits
 from cratepy.errors import ParsingError
 from cratepy.functions.promql.arrays import Mask
-from cratepy.functions.promql.labels import Labels
+from cratepy.functions.promql.labels import Labels, find_dicts
 from cratepy.model.plan.promql import LabelMatcher
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.resources.work_budget import leave_event_loop, spend_work
@@ -40,8 +40,12 @@ _CHECKED: Final[Cache[str, bool]] = Cache(CacheName.PROMQL_QUERIES, limits.PROMQ
 def match_labels(labels: Labels, matchers: Sequence[LabelMatcher]) -> Mask:
     """Return which label sets satisfy all matchers."""
     is_match: np.ndarray = np.ones(labels.count, np.bool_)
+    sets = find_dicts(labels)
     for matcher in matchers if labels.count else ():
-        is_match &= match_values(labels.column(matcher.name), matcher)
+        if sets is not None and matcher.operator == "=":
+            is_match &= [label_set.get(matcher.name, "") == matcher.value for label_set in sets]
+        else:
+            is_match &= match_values(labels.column(matcher.name), matcher)
     return is_match
 
 

@@ -26,11 +26,12 @@ def print_value(value: float) -> str:
 
 def print_values(values: np.ndarray) -> list[bytes]:
     """Return the text of each value. There must be at least one."""
+    text = print_plainly(values)
+    texts = text.split(b",")
+    if b"e" not in text and b"n" not in text:
+        return texts  # No value has an exponent, and none is "null", which stands for NaN and the infinities.
     magnitudes = np.abs(values)
     is_plain = (magnitudes >= _PLAIN_MIN) & (magnitudes < _PLAIN_MAX) | (magnitudes == 0)
-    texts = print_plainly(values).split(b",")
-    if is_plain.all():
-        return texts
     distinct, codes = np.unique(values[~is_plain], return_inverse=True)
     others = np.array([print_value(value).encode() for value in distinct.tolist()], object)
     corrected = np.array(texts, object)

@@ -88,6 +88,12 @@ class ArrowPieces:
         ]
         return self._concatenate(parts).take(to_indexes(invert_order(order)))
 
+    def read_value(self, row: int) -> Any:
+        """Return one row of arrays as a Python value."""
+        pieces = self._pieces
+        first, _, piece = pieces[bisect_right(pieces, row, key=itemgetter(0)) - 1]
+        return piece[row - first].as_py()
+
 
 class NumberColumn:
     """A column of numbers, times or booleans in one NumPy array. A row that was never appended is NULL."""
@@ -201,6 +207,13 @@ class ArrowColumn:
         if is_valid is None:
             return self._values.take(places)
         return self._values.take(places[is_valid]).take(from_numpy(is_valid.cumsum() - 1, pa.int64(), is_valid))
+
+    def read_values(self, rows: np.ndarray, row_count: int) -> list[Any]:
+        """Return a few of the first ``row_count`` rows as Python values, which is quicker than a call of Arrow."""
+        places, is_valid = self._places.take_numbers(rows, row_count)
+        if is_valid is not None:
+            return list(self.take(rows, row_count).to_pylist())
+        return list(map(self._values.read_value, places.tolist()))
 
 
 class GrowingTable:

@@ -67,7 +67,7 @@ def find_codes(
     """Return the codes of a column or its label, for at least so many series, or None if the series lack it."""
     key = (head.identity, "codes", source, label)
     # The entry exists before it is filled, so that the panels of a dashboard do not each fill their own.
-    column: SeriesCodes = cache.get(key, lambda: (SeriesCodes(), _ENTRY_BYTES))
+    column: SeriesCodes = cache.find(key) or cache.get(key, lambda: (SeriesCodes(), _ENTRY_BYTES))
     while column.series_count < series_count:
         # The event loop must leave before it waits for a thread that is doing the same work.
         spend_bytes(_CODING_NS + _SERIES_NS * (series_count - column.series_count))

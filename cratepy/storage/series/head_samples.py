@@ -10,7 +10,7 @@ import pyarrow as pa
 
 from cratepy.model.plan.expressions import Column
 from cratepy.resources.work_budget import spend_work
-from cratepy.storage.head.growing_columns import GrowingTable, NumberColumn
+from cratepy.storage.head.growing_columns import ArrowColumn, GrowingTable, NumberColumn
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.rows.cells import cast_stored_column
 from cratepy.storage.series.sample_rows import Positions, encode_texts, encode_values
@@ -50,6 +50,13 @@ class HeadSamples:
             return pa.nulls(len(rows), arrow_type(column.type))
         stored = table.take_column(source, rows)
         return stored if stored.type == pa.string() else cast_stored_column(stored, arrow_type(column.type))
+
+    def list_strings(self, column: Column, positions: np.ndarray) -> list[str | None]:
+        """Return the strings or JSON texts of a few rows."""
+        source = self._sources[column.id]
+        table, rows = self._locate(source, positions)
+        stored = table.columns.get(source)
+        return stored.read_values(rows, table.row_count) if isinstance(stored, ArrowColumn) else [None] * len(rows)
 
     def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
         source = self._sources[column.id]

@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.chunks.column_cache import ColumnCache
-from cratepy.storage.head.series_codes import find_codes
+from cratepy.storage.head.series_codes import SeriesCodes, find_codes
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.series_directory import NO_NUMBERS
@@ -61,24 +61,54 @@ def find_series(
         column = find_codes(head, test.source, test.label, series_count, cache.indexes)
         if column is None:
             return None
+        if numbers is None and test.name is not None:
+            numbers = _list_passing(head, column, test, series_count, cache.indexes)
+            if numbers is None or not len(numbers):
+                return numbers
+            continue
         codes = column.codes[:series_count] if numbers is None else column.codes[numbers]
-        spend_work(_TEST_NS + len(codes))
-        if test.values is not None and len(test.values) == 1:
-            # job="api"
-            (value,) = test.values
-            passes = codes == column.codes_by_value.get(value, -1)
-        else:
-            # job=~"a.*" is evaluated once for each value.
-            passing_values = _test_values(head, column.values, test, cache.indexes)
-            if passing_values is None:
-                return None
-            if not np.count_nonzero(passing_values):
-                return NO_NUMBERS
-            passes = passing_values.take(codes)
+        passes = _mask_codes(head, column, codes, test, cache.indexes)
+        if passes is None:
+            return None
         numbers = passes.nonzero()[0] if numbers is None else numbers[passes]
         if not len(numbers):
             break
     return np.arange(series_count) if numbers is None else numbers
+
+
+def _list_passing(
+    head: SeriesHead, column: SeriesCodes, test: ValueTest, series_count: int, cache: ColumnCache
+) -> np.ndarray | None:
+    """Return those of the first series that pass a test with a name. Only series that are new since its last use are
+    looked at, so the name of a metric costs as little among a million series as among ten.
+    """
+    key = (head.identity, "series", test.source, test.label, test.name)
+    numbers: np.ndarray
+    tested_count, numbers = cache.find(key) or (0, NO_NUMBERS)
+    if tested_count > series_count:
+        return numbers[: numbers.searchsorted(series_count)]  # Another thread has seen later series.
+    if tested_count < series_count:
+        passes = _mask_codes(head, column, column.codes[tested_count:series_count], test, cache)
+        if passes is None:
+            return None
+        numbers = np.concatenate([numbers, passes.nonzero()[0] + tested_count])
+        cache.put(key, (series_count, numbers), size=numbers.nbytes + len(str(test.name)) + _ENTRY_BYTES)
+    return numbers
+
+
+def _mask_codes(
+    head: SeriesHead, column: SeriesCodes, codes: np.ndarray, test: ValueTest, cache: ColumnCache
+) -> np.ndarray | None:
+    """Return a mask of the codes whose values pass a test, or None if it cannot be evaluated."""
+    spend_work(_TEST_NS + len(codes))
+    if test.values is not None and len(test.values) == 1:
+        # job="api"
+        (value,) = test.values
+        passes: np.ndarray = codes == column.codes_by_value.get(value, -1)
+        return passes
+    # job=~"a.*" is evaluated once for each value.
+    passing_values = _test_values(head, column.values, test, cache)
+    return None if passing_values is None else passing_values.take(codes)
 
 
 def _test_values(head: SeriesHead, values: pa.Array, test: ValueTest, cache: ColumnCache) -> np.ndarray | None:

@@ -11,10 +11,14 @@ import pyarrow as pa
 
 from cratepy.errors import PromqlEvaluationError
 from cratepy.functions.promql import labels as label_sets
-from cratepy.functions.promql.labels import FEW_SERIES, Labels
+from cratepy.functions.promql.labels import FEW_SERIES, NAME, Labels
 from cratepy.functions.promql.series import Context
+from cratepy.model.plan.expressions import Column
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.segment.label_sets import parse_labels, split_labels, to_label_text
+from cratepy.storage.series.head_samples import HeadSamples
+from cratepy.storage.series.runs import Runs
+from cratepy.storage.series.sample_rows import SampleRows, read_array, read_values
 from cratepy.types.string_arrays import take_strings
 
 #: The label sets that are split at once, which bounds the intermediate arrays.
@@ -25,12 +29,53 @@ _CELL_BYTES: Final = 8
 _BYTE_NS: Final = 10
 
 
+def read_few_series(
+    parts: Sequence[Runs], *, key: Column, name: Column, labels: Column, context: Context
+) -> tuple[np.ndarray, Labels]:
+    """Return the number of each run's series, and the labels of each number. ``key`` is a column of integers."""
+    number_of_key: dict[int | None, int] = {}
+    numbers = []
+    sets = []
+    for runs in parts:
+        positions = runs.first_positions
+        new_runs = []
+        for index, series_id in enumerate(read_values(runs.rows, key, positions)):
+            if series_id not in number_of_key:
+                number_of_key[series_id] = len(number_of_key)
+                new_runs.append(index)
+            numbers.append(number_of_key[series_id])
+        if not new_runs:
+            continue
+        if len(new_runs) < len(positions):
+            positions = positions[new_runs]
+        texts = _list_strings(runs.rows, labels, positions)
+        size = sum(map(len, filter(None, texts)))
+        context.reserve(2 * size)
+        spend_work(_BYTE_NS * size)
+        for text, metric in zip(texts, _list_strings(runs.rows, name, positions), strict=True):
+            sets.append(_parse_label_set(text) | {NAME: metric or ""})
+    return np.array(numbers, np.int64), _to_columns(sets, context)
+
+
+def _list_strings(rows: SampleRows, column: Column, positions: np.ndarray) -> list[str | None]:
+    if isinstance(rows, HeadSamples):
+        return rows.list_strings(column, positions)
+    return list(read_array(rows, column, positions).to_pylist())
+
+
 def split_label_objects(objects: Sequence[Any], context: Context) -> Labels:
     """Return the label sets of objects, or of their JSON texts."""
+    return _to_columns(list(map(_parse_label_set, objects)), context)
+
+
+def _parse_label_set(given: Any) -> dict[str, str]:
     try:
-        sets = [{name: to_label_text(value) for name, value in parse_labels(labels).items()} for labels in objects]
+        return {name: to_label_text(value) for name, value in parse_labels(given).items()}
     except (msgspec.DecodeError, RecursionError):
         raise _invalid_labels() from None
+
+
+def _to_columns(sets: Sequence[dict[str, str]], context: Context) -> Labels:
     return label_sets.from_dicts(sets, lambda size: (context.check(), context.reserve(size)))
 
 

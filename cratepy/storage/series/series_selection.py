@@ -95,6 +95,8 @@ class _Postings(msgspec.Struct, frozen=True):
     ends: np.ndarray
     #: The length of all these lists together.
     series_count: int
+    #: The series themselves, if the test is cached and they are one short list.
+    series: np.ndarray | None = None
 
 
 class _BlockStretches(msgspec.Struct, frozen=True):
@@ -177,6 +179,20 @@ class SegmentSeries:
         self.series = selected.series
         self.decided = selected.decided
 
+    def select_passing(self, tests: Sequence[ValueTest]) -> bool:
+        """Keep only the series that pass all tests, and return True. Return False if one cannot be evaluated."""
+        required = []
+        for test in tests:
+            postings = self._find_postings(test)
+            if postings is None:
+                return False
+            if not postings.series_count and not postings.is_negated:
+                self.series = NO_NUMBERS  # For example, the metric is in another table.
+                return True
+            required.append(postings)
+        self.series = self._intersect(required, self.series)
+        return True
+
     def _has_column(self, test: ValueTest) -> bool:
         if test.label is not None:
             return self.directory.list_labels(test.source) is not None
@@ -222,6 +238,16 @@ class SegmentSeries:
 
     def _find_postings(self, test: ValueTest) -> _Postings | None:
         """Return the posting lists for a test, or None if it cannot be evaluated."""
+        spend_work(_CONDITION_NS)
+        if test.name is None:
+            # `upper(pod) = $1` is evaluated for every pod, and again by the next query.
+            postings, _ = self._look_up(test)
+            return postings
+        # The panels of a dashboard share instance="a", and its hosts share the names of the metrics.
+        return self.directory.file.cached((test.source, test.label, test.name), partial(self._look_up, test))
+
+    def _look_up(self, test: ValueTest) -> tuple[_Postings | None, int]:
+        """Return what :meth:`_find_postings` does, and the size of that for the cache."""
         directory = self.directory
         if test.label is None:
             column = directory.find_column(test.source, self.layout)
@@ -229,18 +255,21 @@ class SegmentSeries:
             labels = directory.list_labels(test.source)
             column = None if labels is None else directory.open_column(labels.get(test.label))
         if column is None:
-            return None
-        spend_work(_CONDITION_NS)
-        if test.values is not None:
+            return None, 0
+        if test.values is None:
+            postings, size = _evaluate_values(column, test)
+        else:
             # pod=~"a|b" looks up two values.
             spend_work(_LOOKUP_NS * len(test.values))
-            return _locate_postings(column, np.array(column.find(test.values), np.int64), is_negated=False)
-        if test.name is None:
-            # `upper(pod) = $1` is evaluated for every pod, and again by the next query.
-            postings, _ = _evaluate_values(column, test)
-            return postings
-        # pod=~"a.*" is evaluated once for each segment.
-        return directory.file.cached((test.source, test.label, test.name), lambda: _evaluate_values(column, test))
+            postings = _locate_postings(column, np.array(column.find(test.values), np.int64), is_negated=False)
+            size = _VALUE_BYTES * len(test.values)
+        if postings is None or test.name is None:
+            return postings, size
+        size += len(str(test.name))
+        if len(postings.value_indexes) == 1 and postings.series_count <= limits.DIRECTORY_PAGE_NUMBERS:
+            series = column.read_postings(postings.starts, postings.ends).copy()
+            return msgspec.structs.replace(postings, series=series), size + series.nbytes
+        return postings, size
 
     def _intersect(self, required: Sequence[_Postings], series: np.ndarray | None) -> np.ndarray | None:
         """Return those of some series, or of all if None, that pass all tests. It is None only without tests."""
@@ -267,7 +296,9 @@ class SegmentSeries:
                 series = series[is_listed[postings.column.read_codes()[series]] != postings.is_negated]
             else:
                 # job="api" reads one list, and pod=~"a1|a2" merges two.
-                listed = postings.column.read_postings(postings.starts, postings.ends, series)
+                listed = postings.series
+                if listed is None:
+                    listed = postings.column.read_postings(postings.starts, postings.ends, series)
                 if has_several_lists:
                     listed = np.sort(listed)
                 series = listed if series is None else series[_is_among(series, listed) != postings.is_negated]
@@ -463,7 +494,8 @@ def _locate_postings(column: DirectoryColumn, value_indexes: np.ndarray, *, is_n
         return _Postings(column, is_negated, value_indexes, NO_NUMBERS, NO_NUMBERS, series_count=0)
     starts, ends = column.locate_postings(value_indexes)
     count = ends.item(0) - starts.item(0) if len(value_indexes) == 1 else int((ends - starts).sum())
-    return _Postings(column, is_negated, value_indexes, starts, ends, count)
+    # A copy does not keep a page in memory.
+    return _Postings(column, is_negated, value_indexes, starts.copy(), ends.copy(), count)
 
 
 def _is_among(numbers: np.ndarray, ascending: np.ndarray) -> np.ndarray:

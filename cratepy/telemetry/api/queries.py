@@ -18,7 +18,7 @@ from cratepy.sql.promql.generic_queries import GenericQuery, generalize_query
 from cratepy.sql.promql.sources import find_schemas_for_any_name
 from cratepy.telemetry.api.api_calls import ApiCall, Arguments, run_step, write_schema_option
 from cratepy.telemetry.api.formats.replies import ListReply, encode_data, print_seconds
-from cratepy.telemetry.api.formats.series import count_points, print_series, slice_series
+from cratepy.telemetry.api.formats.series import is_quick_to_print, print_series, slice_series
 from cratepy.telemetry.ingest.endpoint import Reply
 from cratepy.types.data_types import DOUBLE, TEXT, TIMESTAMPTZ
 
@@ -87,7 +87,7 @@ async def _run_query(
 
 async def _add_series(items: ListReply, batch: pa.RecordBatch, *, is_instant: bool) -> bool:
     """Print the series of a batch into the reply. Return False once it has all that the client wants."""
-    is_quick = count_points(batch).sum() <= limits.PROMQL_API_INLINE_POINTS
+    is_quick = is_quick_to_print(batch)
     # The request can be cancelled between two slices.
     for part in (batch,) if is_quick else _slice_for_printing(batch):
         await run_step(partial(_print_into, items, part, is_instant=is_instant), is_quick=is_quick)
