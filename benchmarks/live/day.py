@@ -21,6 +21,7 @@ from benchmarks.live.heads import WrittenHeads
 from benchmarks.live.log_traffic import LogTraffic
 from benchmarks.live.plan import PAST_SCRAPES_MIN, Plan
 from benchmarks.live.senders import REQUEST_SAMPLES, SCRAPE_S, Request, Scraper, Services, Telegrafs, name_host
+from benchmarks.live.stages import measure_stages
 from benchmarks.logs.stores import VictoriaLogs
 from benchmarks.promql.report import SAMPLES_TABLE, Answer, read_answer
 from benchmarks.series import ingest
@@ -29,6 +30,12 @@ from benchmarks.series.servers import Cratepy, Prometheus, Server, WrongData
 #: The names under which the times of actions are recorded.
 DASHBOARD, RULES = "a dashboard", "ten rules"
 SAMPLES, OTLP, TELEGRAF = f"a request of {REQUEST_SAMPLES:,} samples", "an export of OTLP", "a flush of Telegraf"
+FIRST_DASHBOARD: Final = "the first dashboard, with its compilation"
+#: The panels of the other viewers, who each look once in the time of a scrape.
+AGENT_DASHBOARDS: Final = {
+    "a dashboard of OTLP": queries.OTLP_PANELS,
+    "a dashboard of Telegraf": queries.TELEGRAF_PANELS,
+}
 _OTHER: Final = "a shorter request of samples"
 HEAD: Final = "writing a head on request"
 _REFRESH_S: Final = 5
@@ -47,6 +54,8 @@ class Outcome:
     past_line_cpu_us: float | None
     #: The milliseconds of each action of the measurement, by its name.
     times_ms: dict[str, list[float]]
+    #: The processor time of a dashboard by its stages, once the writes have ended.
+    stages_ms: dict[str, float]
     cores: float
     client_cores: float
     resident_mib: float
@@ -129,6 +138,7 @@ class _Day:
             TELEGRAF: Telegrafs(plan.agents, is_native=not isinstance(server, Prometheus)),
         }
         self._past_flushes = self._past_samples = 0
+        self._first_dashboard_ms = 0.0
         #: Set once the length of the past is settled, if the server gets logs.
         self.logs: LogTraffic | None = None
         self._heads = WrittenHeads(server.node, shards=len(server.urls)) if isinstance(server, Cratepy) else None
@@ -195,10 +205,17 @@ class _Day:
         return sum(request.count for request in requests)
 
     def warm_up(self) -> None:
-        """Ask each query once, so that loading a server's code is not timed."""
+        """Ask each query once, so that the measurement does not include its compilation."""
         self._refresh()
-        for request in queries.encode_dashboard(0, end_s=self._plan.start_s):
-            self._client.send(request)
+        with ThreadPoolExecutor(_BROWSER_CONNECTIONS) as browser:
+            began = time.perf_counter()
+            self._ask(queries.encode_dashboard(0, end_s=self._plan.start_s), browser)
+            self._first_dashboard_ms = (time.perf_counter() - began) * 1000
+        # Each node compiles a query for itself.
+        for url in self._server.urls:
+            with contextlib.closing(Client([url])) as client:
+                for panels in (queries.PANELS, *AGENT_DASHBOARDS.values()):
+                    list(map(client.send, queries.encode_dashboard(0, end_s=self._plan.start_s, panels=panels)))
         for rule in queries.RULES:
             self._client.send(queries.encode_instant_query(rule, time_s=self._plan.start_s))
         if self.logs is not None:
@@ -233,7 +250,7 @@ class _Day:
             plan=self._plan,
             past_sample_cpu_us=past_sample_cpu_us,
             past_line_cpu_us=past_line_cpu_us,
-            times_ms=times_ms,
+            times_ms=times_ms | {FIRST_DASHBOARD: [self._first_dashboard_ms]},
             cores=cores,
             client_cores=client_cores,
             resident_mib=resident_bytes / 2**20,
@@ -242,7 +259,13 @@ class _Day:
             heads_in_all=heads,
             heads_while_measured=None if heads is None or heads_before is None else heads - heads_before,
             answers=self._collect_answers(),
+            stages_ms=measure_stages(self._measure_cpu_ms, hosts=self._plan.hosts, end_s=self._plan.end_s),
         )
+
+    def _measure_cpu_ms(self, requests: Sequence[Request]) -> float:
+        cpu_began_s = ingest.cpu_seconds(self._pids)
+        list(map(self._client.send, requests))
+        return (ingest.cpu_seconds(self._pids) - cpu_began_s) * 1000
 
     def _schedule_samples(self) -> list[list[Action]]:
         """Return a schedule for the scraper and one for each kind of agent. Each spreads its requests evenly."""
@@ -260,7 +283,7 @@ class _Day:
         return list(schedules.values())
 
     def _schedule_promql(self, browser: ThreadPoolExecutor) -> list[list[Action]]:
-        """Return the schedules of the viewer, who chooses another host each time, and of the rules."""
+        """Return the schedules of the viewers, who choose another host each time, and of the rules."""
         chance, viewer, ruler = random.Random(4), [], []
         for due_s in range(1, self._plan.seconds, _REFRESH_S):
             end_s = self._plan.start_s + (due_s // SCRAPE_S + 1) * SCRAPE_S
@@ -269,7 +292,14 @@ class _Day:
         for due_s in range(3, self._plan.seconds, SCRAPE_S):
             rules = [queries.encode_instant_query(rule, time_s=self._plan.start_s + due_s) for rule in queries.RULES]
             ruler.append(Action(due_s, RULES, functools.partial(self._ask, rules, None)))
-        return [viewer, ruler]
+        other_viewers = []
+        for scrape in range(self._plan.measured_scrapes):
+            end_s = self._plan.start_s + (scrape + 1) * SCRAPE_S
+            for number, (name, texts) in enumerate(AGENT_DASHBOARDS.items(), 1):
+                panels = queries.encode_dashboard(chance.randrange(self._plan.agents), end_s=end_s, panels=texts)
+                due_s = scrape * SCRAPE_S + number * _REFRESH_S + 3
+                other_viewers.append(Action(due_s, name, functools.partial(self._ask, panels, browser)))
+        return [viewer, other_viewers, ruler]
 
     def _ask(self, requests: Sequence[Request], browser: ThreadPoolExecutor | None) -> None:
         """Send queries on a browser's connections, or one after the other. Their replies are not parsed."""

@@ -27,6 +27,7 @@ class Options(size_options.Options):
     heads: int = 3
     pods: int = 2_000
     nodes: int = 1
+    has_cluster: bool = True
     against: str | None = None
     pace: float = 1.0
 
@@ -42,6 +43,7 @@ def parse_options(parts: Collection[str]) -> Options:
     add("--heads", type=int, default=Options.heads, help="the heads of each shard; 0 loads only five minutes")
     add("--pods", type=int, default=Options.pods, help="the pods of the part 'pods', which have 50 series each")
     add("--nodes", type=int, default=Options.nodes, help="the nodes of cratepy; several keep a replica")
+    add("--no-cluster", dest="has_cluster", action="store_false", help="do not repeat the day on three nodes")
     add("--pace", type=float, default=Options.pace, help="run the day this many times as fast")
     add("--without", action="append", choices=peers, default=[], help="leave this server out")
     add("--alone", dest="without", action="store_const", const=peers, help="leave all other servers out")

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import urllib.parse
+from collections.abc import Sequence
 from typing import Final
 
 from benchmarks.live.senders import SCRAPE_S, Request, name_host
 
 #: The scrapes that a panel shows, which are half an hour.
-_SHOWN_SCRAPES: Final = 120
+SHOWN_SCRAPES: Final = 120
 #: ``HOST`` stands for the matchers of the host that the viewer has chosen.
 PANELS: Final = (
     'sum by (cpu) (rate(node_cpu_seconds_total{mode!="idle",HOST}[1m]))',
@@ -33,6 +34,27 @@ PANELS: Final = (
     'sum by (http_route) (shop_queue_0{job="shop-0"})',
     'mem_field1{host="edge-0"}',
 )
+#: The twenty panels of a service that sends OTLP, and of a host with Telegraf. ``AGENT`` stands for its number.
+OTLP_PANELS: Final = tuple(
+    panel
+    for metric in range(0, 10, 2)
+    for panel in (
+        f'shop_queue_{metric}{{instance="shop-AGENT"}}',
+        f'max(shop_queue_{metric}{{instance="shop-AGENT"}})',
+        f'sum(rate(shop_requests_{metric + 1}_total{{instance="shop-AGENT"}}[5m]))',
+        f'rate(shop_requests_{metric + 1}_total{{instance="shop-AGENT",http_route="/shop/1"}}[5m])',
+    )
+)
+TELEGRAF_PANELS: Final = tuple(
+    panel
+    for name in ("cpu", "mem", "disk", "net", "kernel")
+    for panel in (
+        f'{name}_field0{{host="edge-AGENT"}}',
+        f'{name}_field1{{host="edge-AGENT"}} / {name}_field5{{host="edge-AGENT"}}',
+        f'rate({name}_field2{{host="edge-AGENT"}}[5m])',
+        f"avg by (site) ({name}_field4)",
+    )
+)
 #: Each rule has a result, so that an empty one shows a fault.
 RULES: Final = (
     'avg by (instance) (rate(node_cpu_seconds_total{mode="iowait"}[5m])) > 0.01',
@@ -49,10 +71,14 @@ RULES: Final = (
 _FORM: Final = {"Content-Type": "application/x-www-form-urlencoded"}
 
 
-def encode_dashboard(host: int, *, end_s: int) -> list[Request]:
+def encode_dashboard(
+    host: int, *, end_s: int, panels: Sequence[str] = PANELS, scrapes: int = SHOWN_SCRAPES
+) -> list[Request]:
+    """Return the requests of some panels, for the host or the agent with this number."""
     matchers = f'instance="{name_host(host)}",job="node"'
-    period = {"start": end_s - _SHOWN_SCRAPES * SCRAPE_S, "end": end_s, "step": SCRAPE_S}
-    return [_encode("query_range", query=panel.replace("HOST", matchers), **period) for panel in PANELS]
+    period = {"start": end_s - scrapes * SCRAPE_S, "end": end_s, "step": SCRAPE_S}
+    texts = [panel.replace("HOST", matchers).replace("AGENT", str(host)) for panel in panels]
+    return [_encode("query_range", query=text, **period) for text in texts]
 
 
 def encode_instant_query(query: str, *, time_s: int) -> Request:

@@ -29,6 +29,7 @@ from benchmarks.size.fleet import Fleet
 from benchmarks.size.stores import MEMORY_LIMIT, Store
 
 _PROMETHEUS, _VICTORIA = Prometheus.name, VictoriaMetrics.name
+_THREE_NODES: Final = "three nodes"
 _RESTART_AIM_S: Final = 10
 _RATE_S: Final = 6.0
 
@@ -133,6 +134,9 @@ def _day(options: Options) -> Iterator[Row]:
     for name, version in _list_versions(options).items():
         directory = _make_empty_directory(version, OURS, "day")
         servers[name] = version.create_cratepy(directory, nodes=options.nodes, memory_limit=MEMORY_LIMIT)
+    if options.nodes == 1 and options.has_cluster:
+        directory = _make_empty_directory(options, OURS, "day-cluster")
+        servers[_THREE_NODES] = options.create_cratepy(directory, nodes=3, memory_limit=MEMORY_LIMIT)
     for name in _list_peers(options):
         directory = _make_empty_directory(options, name, "day")
         servers[name] = Prometheus(directory) if name == _PROMETHEUS else VictoriaMetrics(directory)
@@ -193,8 +197,20 @@ def list_day_rows(outcomes: Mapping[str, Outcome], *, has_log_server: bool) -> I
     def within(bound: float) -> Aim:
         return Aim(bound=bound, peer=_PROMETHEUS)
 
-    yield Row(f"{day.DASHBOARD}: median", "ms", summarize(day.DASHBOARD, statistics.median), within(3))
-    yield Row(f"{day.DASHBOARD}: longest", "ms", summarize(day.DASHBOARD, max), within(3))
+    dashboards = []
+    for action in (day.DASHBOARD, *day.AGENT_DASHBOARDS):
+        dashboards.append(Row(f"{action}: median", "ms", summarize(action, statistics.median), within(1.8)))
+        dashboards.append(Row(f"{action}: longest", "ms", summarize(action, max), within(3)))
+    dashboards.append(Row(day.FIRST_DASHBOARD, "ms", summarize(day.FIRST_DASHBOARD, max), within(3)))
+    if _THREE_NODES in outcomes:
+        for row in dashboards[:2]:
+            figures = {OURS: row.figures[_THREE_NODES], _PROMETHEUS: row.figures.get(_PROMETHEUS)}
+            dashboards.append(replace(row, title=f"on {_THREE_NODES}, {row.title}", figures=figures))
+    yield from dashboards
+    for stage in outcomes[OURS].stages_ms:
+        yield Row(
+            f"{day.DASHBOARD}: {stage}", "CPU ms", {name: found.stages_ms[stage] for name, found in outcomes.items()}
+        )
     yield Row(f"{day.RULES}: median", "ms", summarize(day.RULES, statistics.median), within(2.5))
     yield Row(f"{day.RULES}: longest", "ms", summarize(day.RULES, max), within(5))
     yield Row(f"{day.SAMPLES}: median", "ms", summarize(day.SAMPLES, statistics.median), within(1))
