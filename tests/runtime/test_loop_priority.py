@@ -41,3 +41,23 @@ def test_a_thread_goes_on_beside_a_loop_that_never_sleeps():
             pool.submit(lambda: [priority.give_way() for _ in range(20_000)]).result(60)
         finally:
             priority.after_run()
+
+
+def test_a_patient_thread_waits_out_a_burst_that_another_does_not(monkeypatch):
+    monkeypatch.setattr(limits, "GIVE_WAY_PATIENT_S", 60)
+    priority = LoopPriority()
+    priority.give_way()
+    priority.after_io_wait(1)
+
+    def give_way_patiently():
+        with priority.being_patient():
+            priority.give_way()
+
+    with ThreadPoolExecutor(2) as pool:
+        try:
+            patient = pool.submit(give_way_patiently)
+            pool.submit(priority.give_way).result(30)
+            assert not wait([patient], 3 * limits.TURN_S).done
+        finally:
+            priority.after_run()
+        patient.result(30)

@@ -36,8 +36,12 @@ def split_fields(given: SeriesInput, stored: NumberedRuns, context: Context) -> 
                 field_parts.append((field_runs, field_input))
                 series_ids.append(stored.series[first_run + run_indexes] * field_count + field_index)
         first_run += len(runs.starts)
-    used_ids, series = np.unique(np.concatenate(series_ids), return_inverse=True)
+    all_ids = np.concatenate(series_ids)
+    context.reserve(tags.count * field_count)
+    is_used: np.ndarray = np.zeros(tags.count * field_count, np.bool_)
+    is_used[all_ids] = True
+    used_ids = is_used.nonzero()[0]
     context.reserve(label_sets.count_bytes(tags) * len(used_ids) // tags.count)
-    names = pa.array([field.name for field in given.fields], pa.string()).take(used_ids % field_count)
-    labels = label_sets.with_column(label_sets.take(tags, used_ids // field_count), NAME, names)
-    return NumberedRuns(field_parts, series, labels)
+    names = np.array([field.name for field in given.fields], object)[used_ids % field_count]
+    labels = label_sets.with_column(label_sets.take(tags, used_ids // field_count), NAME, pa.array(names, pa.string()))
+    return NumberedRuns(field_parts, used_ids.searchsorted(all_ids), labels)

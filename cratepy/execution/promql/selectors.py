@@ -29,7 +29,7 @@ from cratepy.execution.scan.indexes.series_conditions import list_row_filters
 from cratepy.execution.scan.listed_copies import choose_listed_copies
 from cratepy.execution.scan.programs import ScanProgram, leaves
 from cratepy.functions.evaluate import NO_COLUMNS, prepare_expression
-from cratepy.functions.promql.labels import EMPTY
+from cratepy.functions.promql.labels import EMPTY, FEW_SERIES
 from cratepy.functions.promql.matchers import list_accepted, match_values
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.plan.expressions import Column, Expression, Literal
@@ -298,6 +298,8 @@ def _find_successor(prefix: str) -> str | None:
 
 def _match(matcher: LabelMatcher, values: pa.Array) -> np.ndarray | None:
     spend_work(_VALUE_NS * len(values))
+    if matcher.operator == "=" and len(values) <= FEW_SERIES and values.type in (pa.string(), pa.string_view()):
+        return np.array([(value or "") == matcher.value for value in values.to_pylist()], np.bool_)
     try:
         return match_values(values.cast(pa.string()).fill_null(EMPTY), matcher)
     except pa.ArrowInvalid:

@@ -119,13 +119,11 @@ def number_series(
     has_label_texts = isinstance(given.labels, Column) and given.labels.type.kind in (TypeKind.OBJECT, TypeKind.TEXT)
     has_name_column = isinstance(given.name, Column) and given.name.type == TEXT
     has_ids = len(given.keys) == 1 and given.keys[0].type == BIGINT
-    if has_label_texts and has_name_column and has_ids and max([len(runs.starts) for runs in parts]) <= FEW_SERIES:
+    are_few = max([len(runs.starts) for runs in parts]) <= FEW_SERIES
+    if are_few and has_label_texts and has_ids and (has_name_column or given.layout):
+        name = as_column(given.name) if has_name_column else None  # The fields of line protocol give the names later.
         return read_few_series(
-            parts,
-            key=as_column(given.keys[0]),
-            name=as_column(given.name),
-            labels=as_column(given.labels),
-            context=context,
+            parts, key=as_column(given.keys[0]), name=name, labels=as_column(given.labels), context=context
         )
     rows = [(runs.rows, runs.first_positions) for runs in parts]
     numbers: np.ndarray = np.zeros(sum([len(positions) for _, positions in rows]), np.int64)

@@ -98,7 +98,7 @@ class ArrowPieces:
 class NumberColumn:
     """A column of numbers, times or booleans in one NumPy array. A row that was never appended is NULL."""
 
-    __slots__ = ("_end", "_is_boolean", "_is_valid", "type", "values")
+    __slots__ = ("_end", "_is_boolean", "_is_valid", "is_always_zero", "type", "values")
 
     def __init__(self, storage_type: pa.DataType) -> None:
         self.type = storage_type
@@ -106,6 +106,8 @@ class NumberColumn:
         self.values: np.ndarray = np.zeros(1, bool if self._is_boolean else view_numbers(pa.nulls(0, self.type)).dtype)
         #: The rows from here on are NULL.
         self._end = 0
+        #: True while no value is true or other than 0, as with the flags that mark the end of a series.
+        self.is_always_zero = True
         #: None while no row before the end is NULL.
         self._is_valid: np.ndarray | None = None
 
@@ -129,6 +131,8 @@ class NumberColumn:
         end = first + len(values)
         self.values = with_room(self.values, end)
         self.values[first:end] = values
+        if self.is_always_zero and np.count_nonzero(values):
+            self.is_always_zero = False
         if self._is_valid is None and (is_valid is not None or first > self._end):
             self._is_valid = with_room(np.ones(self._end, bool), end)
         if self._is_valid is not None:

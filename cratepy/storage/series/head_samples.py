@@ -82,7 +82,7 @@ class HeadSamples:
     def may_be_true(self, column: Column) -> bool:
         source = self._sources[column.id]
         stored = self._head.points.columns.get(source) or self._head.series.columns.get(source)
-        return stored is not None and stored.end > 0
+        return not stored.is_always_zero if isinstance(stored, NumberColumn) else stored is not None
 
     def may_be_null(self, column: Column) -> bool:
         return True

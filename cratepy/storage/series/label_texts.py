@@ -30,7 +30,7 @@ _BYTE_NS: Final = 10
 
 
 def read_few_series(
-    parts: Sequence[Runs], *, key: Column, name: Column, labels: Column, context: Context
+    parts: Sequence[Runs], *, key: Column, name: Column | None, labels: Column, context: Context
 ) -> tuple[np.ndarray, Labels]:
     """Return the number of each run's series, and the labels of each number. ``key`` is a column of integers."""
     number_of_key: dict[int | None, int] = {}
@@ -52,7 +52,8 @@ def read_few_series(
         size = sum(map(len, filter(None, texts)))
         context.reserve(2 * size)
         spend_work(_BYTE_NS * size)
-        for text, metric in zip(texts, _list_strings(runs.rows, name, positions), strict=True):
+        metrics = [None] * len(texts) if name is None else _list_strings(runs.rows, name, positions)
+        for text, metric in zip(texts, metrics, strict=True):
             sets.append(_parse_label_set(text) | {NAME: metric or ""})
     return np.array(numbers, np.int64), _to_columns(sets, context)
 

@@ -15,6 +15,7 @@ from cratepy.execution.promql import samples, stages
 from cratepy.resources.work_budget import spend_bytes
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.statements.session.session import Session
+from cratepy.storage.head import sorted_rows
 from cratepy.storage.head.series_codes import SeriesCodes
 from cratepy.types.data_types import TEXT
 from tests.named_limits import limits
@@ -181,3 +182,21 @@ def test_a_refresh_codes_the_series_of_a_new_head_before_a_panel_asks(tmp_path, 
 
     with inserting_into_heads():
         run_local_script(script, tmp_path)
+
+
+def test_the_first_panel_finds_an_unsearched_head_sorted_and_coded(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 256)
+
+    async def scenario(world: World) -> None:
+        node = find_master(world)
+        await node.sql(_CREATE.replace("3 SHARDS", "1 SHARDS"))
+        await trio.sleep(2 * limits.SEARCH_IDLE_S)
+        await node.sql(_FILL.replace("{host =", "{instance ="))
+        await trio.sleep(limits.UNSEARCHED_HEAD_REFRESH_S + 10)
+        monkeypatch.delattr(SeriesCodes, "append")
+        monkeypatch.delattr(sorted_rows, "sort_by_series")
+        assert await node.sql("""SELECT value FROM promql('a{instance="h2"}', 90000)""") == [(78,)]
+        monkeypatch.undo()
+
+    with inserting_into_heads():
+        run_scenario(scenario, nodes=1)

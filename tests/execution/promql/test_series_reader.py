@@ -18,7 +18,7 @@ import pytest
 
 from cratepy.errors import MissingPrivilege
 from cratepy.execution.multi_step import collect_rows
-from cratepy.execution.promql import series_labels
+from cratepy.execution.promql import fragments, selectors, series_labels
 from cratepy.resources.caches import COUNTERS, CacheName
 from cratepy.statements.session.session import Session
 from cratepy.storage.head.series_head import SeriesHead
@@ -45,6 +45,11 @@ _SELECTORS: Final = {
 _VIEW_CONDITIONS: Final = (
     "labels['pod'] = 'p1'",
     "labels['pod'] IN ('p1', 'p2')",
+    "labels['pod'] LIKE 'p1%' OR value < 20",
+    "labels['team'] IS NULL",
+    "4 / (series_id + 1) > 0",
+    "value > series_id * 10",
+    "time >= 2000 AND time < 3000",
     "value > 50",
     "time > 1000",
     "time <> 2000",
@@ -111,6 +116,13 @@ class _Table:
         await self.node.sql(f"DELETE FROM prometheus.samples WHERE labels['pod'] = '{pod}'")
         self.samples = {series: points for series, points in self.samples.items() if series[1] != pod}
 
+    async def delete_values(self) -> None:
+        """Delete some samples of most series, so that their runs get holes and lose their first rows."""
+        least = self.chance.choice((30, 80))
+        await self.node.sql(f"DELETE FROM prometheus.samples WHERE value >= {least}")
+        for series, points in self.samples.items():
+            self.samples[series] = {time_ms: value for time_ms, value in points.items() if (value or 0) < least}
+
     async def merge(self) -> None:
         await self.node.sql(f"OPTIMIZE TABLE prometheus.samples WITH (max_num_segments = {self.chance.choice((1, 9))})")
 
@@ -157,7 +169,8 @@ def test_repeated_selectors_follow_every_change(tmp_path: Path, seed: int, monke
         table = _Table(node, random.Random(seed))
         await table.create()
         changes = [*[table.scrape] * 8, table.write_late, table.delete_pod, table.merge, table.merge, table.replace]
-        for change in (table.scrape, table.scrape, table.merge, *table.chance.sample(changes, len(changes))):
+        first_changes = [table.scrape, table.scrape, table.merge, table.scrape, table.delete_values]
+        for change in (*first_changes, *table.chance.sample([*changes, table.delete_values], len(changes) + 1)):
             await change()
             await table.compare()
 
@@ -229,7 +242,11 @@ def test_the_condition_of_a_view_still_applies(tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         table = _Table(node, random.Random(1))
         await table.create()
-        await table.insert(range(4), [1000, 2000, 3000])
+        # The rows are in a sorted segment, in a head, and among the ordinary rows of the buffer.
+        await table.insert(range(4), list(range(50, 1001, 50)))
+        await table.merge()
+        await table.insert(range(4), [2000, 3000])
+        await table.insert(range(1, 2), [2900])
         await node.sql(_REFRESH)
         for number, condition in enumerate(_VIEW_CONDITIONS):
             await node.sql(f"CREATE VIEW s{number}.samples AS SELECT * FROM prometheus.samples WHERE {condition}")
@@ -237,5 +254,39 @@ def test_the_condition_of_a_view_still_applies(tmp_path: Path) -> None:
             found = await node.sql(f"{columns} FROM promql('a[1h]', 3000, schema => 's{number}')")
             wanted = await node.sql(f"{columns} FROM s{number}.samples WHERE metric = 'a' AND NOT is_stale")
             assert sorted(found) == sorted(wanted) != [], condition
+            listed = f"promql_series('a', 0, 3000, schema => 's{number}', values_of => 'pod')"
+            wanted = await node.sql(f"SELECT DISTINCT labels['pod'] FROM s{number}.samples WHERE metric = 'a'")
+            assert await node.sql(f"SELECT labels['pod'] FROM {listed}") == sorted(wanted), condition
 
     run_local_script(script, tmp_path)
+
+
+def test_a_selector_is_bound_once_and_deleted_rows_need_no_scan(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    bound = []
+    bind = selectors.BoundSelector
+    monkeypatch.setattr(selectors, "BoundSelector", lambda *arguments: bound.append(1) or bind(*arguments))
+    # SQL's scan, the tests of a view's conditions, and the search for keys would each fail.
+    monkeypatch.delattr(fragments, "read_leaf")
+    monkeypatch.delattr(selectors, "list_row_filters")
+    monkeypatch.delattr(reader, "find_runs")
+
+    async def script(node: LocalNode) -> None:
+        table = _Table(node, random.Random(1))
+        await table.create()
+        await table.insert(range(3), list(range(0, 40_000, 1000)))
+        await table.merge()
+        await table.insert(range(3), list(range(40_000, 50_000, 1000)))
+        await node.sql(_REFRESH)
+        await table.delete_values()
+        await node.sql(_REFRESH)
+        session = Session(node.statements.for_sessions, user="crate", aborts_transactions=False)
+        compiled = await session.compile("SELECT time, value FROM promql('a{pod=$1}[1h]', 50000, label_values => [$1])")
+        for (metric, pod, _), points in table.samples.items():
+            if metric == "a":
+                found = await collect_rows(await session.execute(compiled, (pod,)))
+                assert found == [point for point in points.items() if point[1] is not None] != []
+
+    run_local_script(script, tmp_path)
+    assert bound == [1]

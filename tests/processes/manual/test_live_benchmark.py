@@ -27,6 +27,7 @@ def test_a_short_day_is_measured_and_read_back(tmp_path: Path) -> None:
     outcome = day.measure(Cratepy("cratepy", Cluster(tmp_path, size=1, name="live")), None, plan, quiet_s=0.05)
     counts = {name: len(times_ms) for name, times_ms in outcome.times_ms.items()}
     wanted = {day.DASHBOARD: 3, day.RULES: 1, SEARCH: 3, LINES: 15, day.OTLP: 1, day.TELEGRAF: 1}
+    wanted |= dict.fromkeys([day.FIRST_DASHBOARD, *day.AGENT_DASHBOARDS], 1)
     assert {name: counts[name] for name in wanted} == wanted
     assert len(outcome.answers) == 30
     assert all(outcome.answers.values())
@@ -34,10 +35,10 @@ def test_a_short_day_is_measured_and_read_back(tmp_path: Path) -> None:
     # There are 20 scrapes of a host and two pods, and the stale markers of nine pods.
     assert outcome.head_samples == 20 * 600 + 9 * 50
 
-    outcomes = {"cratepy": outcome, "Prometheus": outcome}
+    outcomes = {"cratepy": outcome, "three nodes": outcome, "Prometheus": outcome}
     assert not list(report.find_differences(outcomes))
     claims = [row.make_claim() for row in report.list_day_rows(outcomes, has_log_server=False)]
-    assert [claim.ratio for claim in claims if claim and claim.peer_name == "Prometheus"] == [1] * 5
+    assert [claim.ratio for claim in claims if claim and claim.peer_name == "Prometheus"] == [1] * 12
 
     panel = queries.PANELS[2]
     changed = {labels: points * [[1], [1.0001]] for labels, points in outcome.answers[panel].items()}
