@@ -12,6 +12,7 @@ import sys
 import tempfile
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,9 +23,12 @@ from cratepy.errors import CrateError
 from cratepy.execution import fast_path, local_operators
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.external import service
 from cratepy.execution.rows import executor
+from cratepy.execution.rows.batch_expressions import evaluate_items
 from cratepy.execution.rows.executor import Input, RowInput, Rows, rows_of_batch
-from cratepy.execution.scan import key_reads
+from cratepy.execution.scan import key_reads, nearest
+from cratepy.execution.writes.rows import row_expressions
 from cratepy.limits import MIB
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item, OutputColumn, Relation, output_columns
@@ -46,15 +50,15 @@ class BothExecutors:
         self._engine = Engine(memory_bytes=64 * MIB, spill_path=Path(tempfile.mkdtemp()), partitions=1)
         self._thread = ThreadPoolExecutor(1)
         self._few_rows = executor.try_run_in_python
-        self._evaluate = Engine.evaluate
 
     def begin(self) -> None:
         """Patch the replacements into the modules that call the original functions."""
         for holder in (local_operators, key_reads, fast_path):
             assert hasattr(holder, "try_run_in_python"), f"{holder} calls try_run_in_python no more"
             holder.try_run_in_python = self.try_run_in_python  # type: ignore[attr-defined]
-        evaluate = self.evaluate
-        Engine.evaluate = lambda *arguments: evaluate(*arguments)  # type: ignore[method-assign]
+        for holder in (row_expressions, nearest, service):
+            assert hasattr(holder, "evaluate_items"), f"{holder} calls evaluate_items no more"
+            holder.evaluate_items = self.evaluate  # type: ignore[attr-defined]
 
     def try_run_in_python(
         self, relation: Relation, inputs: Sequence[Input], context: StatementContext, **options: Any
@@ -68,17 +72,19 @@ class BothExecutors:
     def evaluate(
         self, engine: Engine, items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext
     ) -> pa.RecordBatch:
-        """Evaluate the items, and compare with the same rows repeated until there are enough for the engine."""
+        """Evaluate the items, and compare with the same rows repeated until there are enough for the others."""
         columns = [OutputColumn(item.id, item.name, item.expression.type) for item in items]
 
-        def rows(given: pa.RecordBatch) -> Rows:
-            return list(rows_of_batch(self._evaluate(engine, items, given, context), columns))[: batch.num_rows]
+        def rows(evaluate: Callable[..., pa.RecordBatch], given: pa.RecordBatch) -> Rows:
+            return list(rows_of_batch(evaluate(engine, items, given, context), columns))[: batch.num_rows]
 
         if 0 < batch.num_rows < ENGINE_ROWS:
             copies = -(-ENGINE_ROWS // batch.num_rows)
             (many,) = pa.Table.from_batches([batch] * copies).combine_chunks().to_batches()
-            self._compare(_outcome(lambda: rows(batch)), _outcome(lambda: rows(many)), context)
-        return self._evaluate(engine, items, batch, context)
+            by_engine = _outcome(partial(rows, Engine.evaluate, many))
+            self._compare(_outcome(partial(rows, Engine.evaluate, batch)), by_engine, context)
+            self._compare(_outcome(partial(rows, evaluate_items, many)), by_engine, context)
+        return evaluate_items(engine, items, batch, context)
 
     def _by_engine(self, relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext) -> Outcome:
         async def run() -> Rows:

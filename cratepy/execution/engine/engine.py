@@ -23,7 +23,6 @@ from cratepy.errors import CircuitBreaking, CrateError
 from cratepy.execution.batches import batch_bytes
 from cratepy.execution.engine import failures
 from cratepy.execution.engine.batch_sizes import BatchTooLarge, limit_batch_rows
-from cratepy.execution.engine.direct_kernels import evaluate_with_kernels
 from cratepy.execution.engine.input_tables import register_inputs
 from cratepy.execution.engine.inputs import FragmentInput, Series, bind
 from cratepy.execution.engine.kernels import FragmentStatus, collect_within_limit, encode_values
@@ -66,7 +65,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import referenced_columns, substitute
-from cratepy.model.settings.access_paths import AccessPath, Declined, may_try, note_path, run_path, take_path
+from cratepy.model.settings.access_paths import AccessPath, may_try, note_path, take_path
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
 from cratepy.resources.memory import Promise
 from cratepy.resources.scheduler import Lane, Scheduler
@@ -350,10 +349,6 @@ class Engine:
         simple = [_column_array(item.expression, batch) for item in items]
         if all(array is not None for array in simple):
             arrays = simple
-        elif (
-            computed := run_path(AccessPath.SMALL_BATCHES, context, _evaluate_with_kernels, items, batch)
-        ) is not None:
-            arrays = computed
         elif batch.num_rows <= PYTHON_ROWS_MAX:
             try:
                 arrays = _evaluate_in_python(items, batch, context)
@@ -538,16 +533,6 @@ def _cast_to_schema(batch: pa.RecordBatch, schema: pa.Schema) -> pa.RecordBatch:
 def _column_array(expression: Expression, batch: pa.RecordBatch) -> Any:
     """Return the batch's array for an expression that is a bare column, or None for any other expression."""
     return batch.column(f"c{expression.id}") if isinstance(expression, Column) else None
-
-
-def _evaluate_with_kernels(items: tuple[Item, ...], batch: pa.RecordBatch) -> list[pa.Array] | Declined:
-    """Evaluate the items with Arrow kernels, and return one array for each."""
-    arrays = [evaluate_with_kernels(item.expression, batch) for item in items]
-    return (
-        Declined("the batch is short, or an expression has no kernel")
-        if any(array is None for array in arrays)
-        else arrays
-    )
 
 
 def _evaluate_in_python(items: tuple[Item, ...], batch: pa.RecordBatch, context: StatementContext) -> list[Any]:

@@ -15,6 +15,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FileChunks, ParquetFiles
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.jobs import JobRegistry
+from cratepy.execution.rows.batch_expressions import evaluate_items
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.external import FileCall, FileTable
 from cratepy.model.plan.plans import StatementContext
@@ -126,7 +127,7 @@ class ExternalData:
     def _count_matching_rows(self, scan: ExternalScan, batch: pa.RecordBatch, context: StatementContext) -> int:
         """Return the number of rows in the batch that satisfy the scan's filter."""
         assert scan.filter is not None
-        return self._engine.evaluate((Item(0, "passes", scan.filter),), batch, context).column(0).true_count
+        return evaluate_items(self._engine, (Item(0, "passes", scan.filter),), batch, context).column(0).true_count
 
     async def _read_files(
         self, scan: ExternalScan, table: FileTable, context: StatementContext, take: BatchConsumer

@@ -30,7 +30,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.execution.engine.direct_kernels import evaluate_with_kernels
+from cratepy.execution.rows.batch_expressions import evaluate_on_arrays
 from cratepy.execution.scan.block_rows import BlockRows, UnsearchedRows, row_count
 from cratepy.execution.scan.block_scan import BlockScan
 from cratepy.execution.scan.cutoffs import (
@@ -47,6 +47,7 @@ from cratepy.execution.scan.indexes.text_index import find_match_conditions
 from cratepy.execution.scan.programs import ScanProgram
 from cratepy.functions.evaluate import limit_end
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window, conjuncts
+from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Aggregation, Filter, Item, Limit, Sort, WindowCalculation
 from cratepy.model.plan.walk import column_ids
 from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed, note_path, pays
@@ -60,7 +61,7 @@ from cratepy.storage.series.series_groups import RowPerGroup, TimeOrder, keep_gr
 from cratepy.storage.series.series_selection import SegmentSeries
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import TypeKind
-from cratepy.types.fixed_width import from_numpy, view_numbers
+from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
 
 #: The search reads about one block or run of each shard that it visits, and this many more. If the bounds have not
 #: ruled out the other blocks by then, the column does not follow the order of writing, and the engine's threads are
@@ -119,7 +120,7 @@ def _search_first_rows(scan: BlockScan, orders: Sequence[_FirstRows]) -> list[Bl
     sources = scan.program.analyze(_find_ranked_sources)
     cutoffs = []
     for order in orders:
-        cutoff = _create_cutoff(order, count, sources)
+        cutoff = _create_cutoff(order, count, sources, scan.context)
         if cutoff is None:
             return Declined("blocks can be ranked only by a column of numbers or times")
         cutoffs.append(cutoff)
@@ -316,7 +317,9 @@ def _find_ranked_sources(program: ScanProgram) -> dict[int, str]:
     return {column.id: column.source for column in program.plan.columns if has_bounds(column.source)}
 
 
-def _create_cutoff(order: _FirstRows, count: int, sources: dict[int, str]) -> Cutoff | GroupCutoffs | None:
+def _create_cutoff(
+    order: _FirstRows, count: int, sources: dict[int, str], context: StatementContext
+) -> Cutoff | GroupCutoffs | None:
     """Return the cutoff for an order, or None unless its columns are among ``sources`` and can rank blocks."""
     columns = []
     for expression in (order.key.expression, *order.groups):
@@ -328,17 +331,23 @@ def _create_cutoff(order: _FirstRows, count: int, sources: dict[int, str]) -> Cu
     source, *group_sources = (sources[column.id] for column in columns)
     if group_sources:
         return GroupCutoffs(source, order.key, group_sources)
-    find_buckets = None if order.bucket is None else partial(_compute_buckets, order.bucket, columns[0])
+    find_buckets = None if order.bucket is None else partial(_compute_buckets, order.bucket, columns[0], context)
     return Cutoff(source, order.key, count, keeps_ties=order.keeps_ties, find_buckets=find_buckets)
 
 
-def _compute_buckets(bucket: Expression, column: Column, values: np.ndarray) -> np.ndarray | None:
-    """Return the bucket for each value of its column, or None if its kernel cannot compute them."""
+def _compute_buckets(
+    bucket: Expression, column: Column, context: StatementContext, values: np.ndarray
+) -> np.ndarray | None:
+    """Return the bucket for each value of its column, or None if NumPy cannot compute or hold them."""
     if bucket is column:
         return values
+    if not is_fixed_width(arrow_type(bucket.type)):
+        return None
     batch = pa.record_batch([from_numpy(values.astype(np.int64), arrow_type(column.type))], [f"c{column.id}"])
-    buckets = evaluate_with_kernels(bucket, batch)
-    return None if buckets is None or buckets.null_count else view_numbers(buckets)
+    result = evaluate_on_arrays((Item(0, "bucket", bucket),), batch, context)
+    if isinstance(result, Declined) or result.column(0).null_count:
+        return None
+    return view_numbers(result.column(0))
 
 
 # --- the search ------------------------------------------------------------------------------------------------------

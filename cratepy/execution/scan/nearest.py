@@ -18,6 +18,7 @@ from cratepy import limits
 from cratepy.errors import BadRequest, StaleRouting
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.engine import Engine
+from cratepy.execution.rows.batch_expressions import evaluate_items
 from cratepy.execution.scan.index_scans import SCORE, ScanReader, build_scan_reader
 from cratepy.model.plan.expressions import Call, conjuncts
 from cratepy.model.plan.plans import StatementContext
@@ -140,7 +141,7 @@ class _KnnSearch:
         if self._condition is None or not (ids := column_ids(self._condition)):
             return None
         batch = pa.record_batch({f"c{column_id}": block.column(self._stored[column_id]) for column_id in ids})
-        passes = self._engine.evaluate((Item(0, "", self._condition),), batch, self._context).column(0)
+        passes = evaluate_items(self._engine, (Item(0, "", self._condition),), batch, self._context).column(0)
         return np.asarray(passes.fill_null(False))
 
 

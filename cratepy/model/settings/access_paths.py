@@ -97,7 +97,7 @@ class AccessPath(StrEnum):
         "The engine runs them.",
     )
     SMALL_BATCHES = (
-        "small_batches", _BOTH, "execution.rows.array_executor, execution.engine.direct_kernels",
+        "small_batches", _BOTH, "execution.rows.array_executor, execution.rows.batch_expressions",
         "Filters, aggregations, windows, equi-joins, sorts, limits and unions over up to 65,536 rows, or twice as many "
         "that are only grouped, and the expressions of a write, such as `date_trunc('day', ts)`. NumPy and Arrow "
         "compute them.",

@@ -17,6 +17,7 @@ from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError, ScriptStopped, VersionConflict
 from cratepy.execution.batches import copied_bytes
 from cratepy.execution.engine.engine import PYTHON_ROWS_MAX, Engine
+from cratepy.execution.rows.batch_expressions import evaluate_items
 from cratepy.functions.registry import declaration_of, is_scalar
 from cratepy.model.plan.expressions import Call, Column, Expression, Parameter
 from cratepy.model.plan.plans import StatementContext
@@ -117,7 +118,7 @@ def _evaluate_bisecting(
     A single row that fails yields NULLs and is added to ``errors``.
     """
     try:
-        yield engine.evaluate(items, batch, context)
+        yield evaluate_items(engine, items, batch, context)
         return
     except ScriptStopped:
         raise
