@@ -15,7 +15,7 @@ import msgspec
 from cratepy.errors import CrateError, StatementTooComplex, TypeUnknown
 from cratepy.limits import PARAMETERS_MAX
 from cratepy.model.catalog.catalog_objects import user_types_in
-from cratepy.model.catalog.stored_compatibility import is_postgres_sql, read_revision
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.resources.work_budget import leave_event_loop
 from cratepy.sql.analyze.admin import sessions, snapshots
@@ -83,7 +83,7 @@ def analyze(
             context = Context(catalog, session, fold, new_id, given)
             context.is_postgres = is_postgres
             if session.maintained_uuid:  # The statement may contain the query of a materialized view.
-                context.stored, context.revision = Stored.MATERIALIZED_VIEW, read_revision(parsed.text)
+                context.semantics = context.semantics.for_stored_sql(Stored.MATERIALIZED_VIEW, parsed.text)
             context.stores_rows = isinstance(parsed.tree, statement_tree.CreateTableNode | statement_tree.InsertNode)
             for reason in parsed.unenforced:
                 context.report_unenforced(reason)

@@ -7,6 +7,9 @@ from contextlib import contextmanager
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
+from msgspec import Struct
+from msgspec.structs import replace
+
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.model.catalog.names import RelationName
@@ -55,6 +58,27 @@ class Stored(IntEnum):
     MATERIALIZED_VIEW = 3
 
 
+class Semantics(Struct, frozen=True, kw_only=True):
+    """The rules that give SQL its meaning. Stored SQL keeps those of the version that stored it.
+
+    To change another rule, add a revision and ask :meth:`Context.follows_revised_rule`. Do not add a flag.
+    """
+
+    #: What the SQL is stored as, and which revision of the rules it has.
+    stored: Stored = Stored.NOTHING
+    revision: int = LATEST_REVISION
+    #: See ``SessionView.has_exact_times``. A generated column has its own value.
+    has_exact_times: bool
+    #: False for a rollup that must write values as text as earlier versions did.
+    has_postgres_output: bool = True
+    #: True for the query of a rollup without ``has_exact_values``, which keeps the types that 0.2.0 has stored.
+    is_earlier_rollup: bool = False
+
+    def for_stored_sql(self, stored: Stored, sql: str) -> Semantics:
+        """Return these rules with the revision that a comment in the SQL names."""
+        return replace(self, stored=stored, revision=read_revision(sql))
+
+
 class Context:
     """The mutable state of one analysis pass over one statement."""
 
@@ -74,16 +98,10 @@ class Context:
         self.zone = session.zone
         #: True while SQL is analyzed with PostgreSQL's meaning. A view or a stored expression has its own value.
         self.is_postgres = session.is_postgres
-        #: See ``SessionView.has_exact_times``. A generated column has its own value.
-        self.has_exact_times = session.has_exact_times
-        #: True once the analysis has made a choice that depends on ``has_exact_times`` being True.
+        self.semantics = Semantics(has_exact_times=session.has_exact_times)
+        #: True once the analysis has relied on ``has_exact_times`` or on ``has_postgres_output`` being True.
         self.uses_exact_times = False
-        #: False for a rollup that must write values as text as earlier versions did, and True once that has mattered.
-        self.has_postgres_output = True
         self.uses_postgres_output = False
-        #: What the SQL that is being analyzed is stored as, and which revision of the rules it has.
-        self.stored = Stored.NOTHING
-        self.revision = LATEST_REVISION
         #: The highest revision that stored SQL has relied on. A new definition needs the comment that names it.
         self.needed_revision = 0
         self.fold = fold
@@ -112,8 +130,6 @@ class Context:
         self.integer_buckets: set[str] = set()
         #: True if the statement is DDL.
         self.is_ddl = False
-        #: True for the query of a rollup without ``has_exact_values``, which keeps the types that 0.2.0 has stored.
-        self.is_earlier_rollup = False
         #: True for a generated column that identifies or places a row, whose value must be the same in every version.
         self.is_row_key = False
         #: False while a stored query is only described, so that its tables may be closed or blocked.
@@ -199,13 +215,13 @@ class Context:
     @contextmanager
     def in_stored_sql(self, stored: Stored, sql: str) -> Iterator[None]:
         """Analyze SQL from the cluster state with the compatibility and the rules that its comments name."""
-        before = self.stored, self.revision, self.needed_revision
-        self.stored, self.revision = stored, read_revision(sql)
+        before = self.semantics, self.needed_revision
+        self.semantics = self.semantics.for_stored_sql(stored, sql)
         try:
             with self.with_compatibility(is_postgres=is_postgres_sql(sql)):
                 yield
         finally:
-            self.stored, self.revision, self.needed_revision = before
+            self.semantics, self.needed_revision = before
 
     @contextmanager
     def with_keys_of_view(self, sql: str) -> Iterator[None]:
@@ -219,19 +235,19 @@ class Context:
 
     def begin_definition(self, stored: Stored, sql: str) -> None:
         """Choose the rules of a new definition: the revised ones, unless it is from a dump or a node lacks them."""
-        self.stored = stored
-        self.revision = read_revision(sql)
+        revision = read_revision(sql)
         if self.dump_mode != RESTORE:
-            self.revision = max(self.revision, self.target.revision)
+            revision = max(revision, self.target.revision)
+        self.semantics = replace(self.semantics, stored=stored, revision=revision)
 
     def follows_revised_rule(self, *, kept_from: Stored, revision: int = 1) -> bool:
         """Return True if a rule that a revision has changed applies. Call this only where the rule makes a difference.
 
         ``kept_from`` is the least kind of stored SQL that keeps the earlier rule unless it is marked.
         """
-        if self.stored < kept_from:
+        if self.semantics.stored < kept_from:
             return True
-        if self.revision < revision:
+        if self.semantics.revision < revision:
             return False
         self.needed_revision = max(self.needed_revision, revision)
         return True
@@ -239,12 +255,13 @@ class Context:
     @contextmanager
     def with_exact_times(self, *, are_exact: bool) -> Iterator[None]:
         """Analyze SQL with this value of ``has_exact_times``. Inside, ``uses_exact_times`` is about that SQL alone."""
-        before = self.has_exact_times, self.uses_exact_times
-        self.has_exact_times, self.uses_exact_times = are_exact, False
+        before = self.semantics, self.uses_exact_times
+        self.semantics = replace(self.semantics, has_exact_times=are_exact)
+        self.uses_exact_times = False
         try:
             yield
         finally:
-            self.has_exact_times, self.uses_exact_times = before
+            self.semantics, self.uses_exact_times = before
 
     @property
     def has_local_times(self) -> bool:
@@ -257,7 +274,7 @@ class Context:
     @property
     def has_stored_results(self) -> bool:
         """True in an earlier rollup or an expression of a table, whose types must stay as they have been stored."""
-        return self.is_earlier_rollup or self.catalog.is_in_stored_expression
+        return self.semantics.is_earlier_rollup or self.catalog.is_in_stored_expression
 
     def next_id(self) -> int:
         """Allocate a column id that is unique within the statement."""

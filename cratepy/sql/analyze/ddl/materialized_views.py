@@ -73,7 +73,7 @@ def create_view(context: Context, node: statement_tree.CreateMaterializedViewNod
     text = qualify_user_objects(context.catalog, to_stored_query(context, node.text))
     text = drop_schemas_of_columns(text, context.catalog)
     context.is_postgres = is_postgres_sql(text)
-    context.has_exact_times = context.target.has_low_precisions
+    context.semantics = replace(context.semantics, has_exact_times=context.target.has_low_precisions)
     context.begin_definition(Stored.MATERIALIZED_VIEW, text)
     result = _analyze_text(context, text)
     if context.integer_buckets or context.needed_revision:

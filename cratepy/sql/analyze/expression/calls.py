@@ -311,7 +311,7 @@ def _sort_distinct(a: ExpressionAnalyzer, call: Aggregate) -> Aggregate:
 
 def _may_change_aggregates(a: ExpressionAnalyzer) -> bool:
     """Return False where an aggregate must be that of 0.2.0: beside its nodes, and in a rollup that stores it so."""
-    return not a.context.is_earlier_rollup and a.context.target.has_jsonb_order
+    return not a.context.semantics.is_earlier_rollup and a.context.target.has_jsonb_order
 
 
 def _analyze_aggregate(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Aggregate:

@@ -48,7 +48,7 @@ def keep_key_fractions(
 
     Earlier rollups and the generated keys of rows have stored their results as integers, so they stay as they are.
     """
-    if not any(map(_is_key, arguments)) or context.is_earlier_rollup or context.is_row_key:
+    if not any(map(_is_key, arguments)) or context.semantics.is_earlier_rollup or context.is_row_key:
         return None
     is_statistic = is_aggregate and chosen.result_type == DOUBLE
     count = 2 if chosen.function in _ARITHMETIC else int(is_statistic or chosen.function in _OF_ONE_NUMBER)
@@ -114,7 +114,7 @@ def as_key_value(value: Expression) -> Expression:
 
 def is_extreme_of_key(context: Context, function: str, arguments: Sequence[Expression]) -> bool:
     """Return True for ``min`` or ``max`` of an undeclared key, whose numbers and strings only ``jsonb`` can order."""
-    is_new = not context.is_earlier_rollup and context.target.has_jsonb_order
+    is_new = not context.semantics.is_earlier_rollup and context.target.has_jsonb_order
     return function in ("min", "max") and len(arguments) == 1 and _is_key(arguments[0]) and is_new
 
 

@@ -119,7 +119,7 @@ def _fit_numbers(
             # "o['undeclared'] > 1": JSON's fractions are doubles, and an integer that is rounded stays beyond the
             # others.
             common = DOUBLE
-        elif is_comparison or isinstance(operand, Literal) or not context.is_earlier_rollup:
+        elif is_comparison or isinstance(operand, Literal) or not context.semantics.is_earlier_rollup:
             # "id = '1.5'" or "coalesce(id, $1)"
             common = _fit_untyped_number(context, common, operand, is_comparison=is_comparison)
     return common

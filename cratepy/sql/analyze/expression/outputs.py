@@ -25,7 +25,7 @@ def writes_as_postgres(context: Context) -> bool:
     from their texts. So do the rollups of those versions, and all statements while the cluster has older nodes.
     """
     is_possible = context.target.has_postgres_output and not context.catalog.is_in_stored_expression
-    return context.is_postgres and context.has_postgres_output and is_possible
+    return context.is_postgres and context.semantics.has_postgres_output and is_possible
 
 
 def as_output(context: Context, value: Expression, target: DataType = TEXT) -> Expression:

@@ -131,13 +131,13 @@ def _find_quoted_width(cursor: Cursor, calls: Collection[str]) -> list[int]:
 @contextmanager
 def as_written(context: Context, text: str, stored: Stored = Stored.TABLE_EXPRESSION) -> Iterator[None]:
     """Analyze a new expression or query with the meaning with which it will be stored."""
-    before = context.stored, context.revision
+    before = context.semantics
     context.begin_definition(stored, text)
     try:
         with context.with_compatibility(is_postgres=is_postgres_sql(text, default=context.is_postgres)):
             yield
     finally:
-        context.stored, context.revision = before
+        context.semantics = before
 
 
 def qualify_user_objects(catalog: CatalogView, query: str) -> str:

@@ -58,7 +58,7 @@ def resolve_precision(context: Context, plain: DataType, arguments: tuple[int, .
 
 def follows_postgres(context: Context) -> bool:
     """Return True if times are compared and rounded as in PostgreSQL, which needs microseconds on all nodes."""
-    follows = context.is_postgres and context.has_exact_times and context.target.has_microseconds
+    follows = context.is_postgres and context.semantics.has_exact_times and context.target.has_microseconds
     context.uses_exact_times |= follows
     return follows
 

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from cratepy.errors import CrateError
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.schema import ViewDefinition
-from cratepy.model.catalog.stored_compatibility import allows_unknown_keys, is_postgres_sql, read_revision
+from cratepy.model.catalog.stored_compatibility import allows_unknown_keys, is_postgres_sql
 from cratepy.model.plan.external import FilesWanted
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Stored
@@ -66,7 +66,7 @@ def spell_out_binding(context: Context, view: ViewDefinition, binding: ViewBindi
         trial = Context(CatalogView(state, search_path), context.session, context.fold, str, ())
         trial.catalog.binding, trial.name_trace = bound, trace
         trial.is_ddl, trial.is_postgres = True, is_postgres_sql(view.sql)
-        trial.stored, trial.revision = Stored.VIEW, read_revision(view.sql)
+        trial.semantics = trial.semantics.for_stored_sql(Stored.VIEW, view.sql)
         trial.allows_unknown_keys |= allows_unknown_keys(view.sql)
         try:
             result = analyze_query(trial, query, parent=None, with_names={})

@@ -25,7 +25,7 @@ from cratepy.model.plan.relations import Scan
 from cratepy.model.plan.walk import expression_key, operators
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.sql.analyze.context import Context, Fold, Stored
+from cratepy.sql.analyze.context import Context, Fold, Semantics, Stored
 from cratepy.sql.analyze.query.queries import analyze_query
 from cratepy.sql.analyze.view_binding import ViewBinding
 from cratepy.sql.parse import tree
@@ -94,10 +94,15 @@ def analyze_rollup(table: TableDefinition, state: ClusterState, fold: Fold, *, i
     has_exact_times = view.has_exact_times or view.has_exact_values
     session = SessionView(search_path=view.search_path, settings=view.settings, has_exact_times=has_exact_times)
     context = Context(CatalogView(state, view.search_path), session, fold, str, ())
-    context.catalog.binding, context.is_earlier_rollup = ViewBinding(view), not view.has_exact_values
-    context.has_postgres_output = view.has_postgres_output or view.has_exact_values
+    context.catalog.binding = ViewBinding(view)
     context.is_ddl, context.reads_rows, context.is_postgres = True, is_new, is_postgres_sql(view.sql)
-    context.stored, context.revision = Stored.MATERIALIZED_VIEW, read_revision(view.sql)
+    context.semantics = Semantics(
+        stored=Stored.MATERIALIZED_VIEW,
+        revision=read_revision(view.sql),
+        has_exact_times=has_exact_times,
+        has_postgres_output=view.has_postgres_output or view.has_exact_values,
+        is_earlier_rollup=not view.has_exact_values,
+    )
     (parsed,) = parse(view.sql)
     assert isinstance(parsed.tree, tree.Query)
     try:
