@@ -13,6 +13,7 @@ import msgspec
 
 from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT, TableDefinition
 from cratepy.model.cluster.state import ClusterState, NodeInfo
+from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.protocols.node.capabilities import Capability
 
 replace = msgspec.structs.replace
@@ -37,13 +38,15 @@ class SegmentFormatSwitch:
     def __init__(self) -> None:
         #: The formats that a departed node lacks, until a process joins. That node may only be restarting.
         self._awaited: set[int] = set()
+        self._outdated = TableFindings(lambda table: _lacks_format(table.definition, max(FORMAT_CAPABILITIES)))
 
     def apply(self, before: ClusterState, state: ClusterState) -> ClusterState:
         """Return ``state``, which follows ``before``, with the newest format that is allowed for every table."""
         if state.nodes is not before.nodes:
             self._note_membership(before, state)
+        outdated = [state.tables[uuid] for uuid in self._outdated.update(state.tables)]
         for number in reversed(FORMAT_CAPABILITIES):
-            if not (older := [table for table in state.tables.values() if _lacks_format(table.definition, number)]):
+            if not (older := [table for table in outdated if _lacks_format(table.definition, number)]):
                 break
             if has_format(before, number) or has_format(state, number) or self._is_upgraded(state, number):
                 tables = dict(state.tables)

@@ -63,6 +63,7 @@ from cratepy.model.cluster.commands import (
 from cratepy.model.cluster.partitions import partitions_of, tables_with_shards
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.table_changes import count_all_shards
 from cratepy.model.cluster.view_dependencies import refuse_broken_views
 from cratepy.types.data_types import DataType, Field, TypeKind, array_of, innermost, is_undetermined
 
@@ -120,9 +121,11 @@ def check_shard_limit(state: ClusterState, added: int, *, are_hidden: bool = Fal
     """
     setting = state.setting("cluster.max_shards_per_node")
     data_nodes = sum(1 for node in state.nodes.values() if node.is_data)
-    total = sum(len(table.routing) for table in state.tables.values() if are_hidden or not table.definition.is_hidden)
     # Assume one data node until the first has joined.
     allowed = int(setting or limits.SHARDS_PER_NODE_MAX) * max(data_nodes, 1)
+    if count_all_shards(state.tables) + added <= allowed:
+        return
+    total = sum(len(table.routing) for table in state.tables.values() if are_hidden or not table.definition.is_hidden)
     if total + added > allowed + extra:
         raise BadRequest(
             f"Validation Failed: 1: this action would add [{added}] total shards, but this cluster currently has "

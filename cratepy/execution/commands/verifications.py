@@ -20,6 +20,7 @@ from cratepy.cluster.service import lowest_protocol_level, until_state
 from cratepy.errors import CrateError
 from cratepy.model.catalog.schema import Verification
 from cratepy.model.cluster.commands import EndVerification
+from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.background import Pause, Task
 from cratepy.runtime.clock import Clock
@@ -38,6 +39,7 @@ class Verifications:
         self._cluster = cluster
         self._clock = clock
         self._running: set[str] = set()
+        self._unverified = TableFindings(lambda table: table.definition.unverified)
 
     @property
     def is_supported(self) -> bool:
@@ -70,7 +72,8 @@ class Verifications:
 
     async def _remove_abandoned(self) -> Pause:
         state = self._cluster.state
-        found = [(entry.definition, known) for entry in state.tables.values() for known in entry.definition.unverified]
+        entries = [state.tables[uuid] for uuid in self._unverified.update(state.tables)]
+        found = [(entry.definition, known) for entry in entries for known in entry.definition.unverified]
         for table, verification in found:
             is_own, is_member = verification.node_id == self._cluster.node_id, verification.node_id in state.nodes
             if verification.id not in self._running if is_own else self._cluster.is_master and not is_member:

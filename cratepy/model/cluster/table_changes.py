@@ -25,21 +25,30 @@ class TableChanges:
     removed: tuple[str, ...] = ()
 
 
-#: The last comparison with its result. Several parts of a node ask about the same two states.
-_LAST: Final[list[tuple[_Tables, _Tables, TableChanges]]] = [({}, {}, TableChanges())]
+#: The last comparisons with their results. Several parts of a node ask about the same two states, while the master is
+#: computing the next one.
+_RECENT: Final[list[tuple[_Tables, _Tables, TableChanges]]] = []
+_RECENT_COMPARISONS_MAX: Final = 4
 
 
 def compare_tables(old: _Tables, new: _Tables) -> TableChanges:
     """Return which tables differ between the tables of two cluster states. No Python code runs for an unchanged one."""
     if old is new:
         return TableChanges()
-    last_old, last_new, changes = _LAST[0]
-    if last_old is not old or last_new is not new:
-        changed = tuple(compress(new, map(operator.is_not, new.values(), map(old.get, new))))
-        has_removed = len(old) + sum(uuid not in old for uuid in changed) > len(new)
-        changes = TableChanges(changed, tuple(uuid for uuid in old if uuid not in new) if has_removed else ())
-        _LAST[0] = old, new, changes
+    recent = tuple(_RECENT)
+    for known_old, known_new, known in recent:
+        if known_old is old and known_new is new:
+            return known
+    changed = tuple(compress(new, map(operator.is_not, new.values(), map(old.get, new))))
+    has_removed = len(old) + sum(uuid not in old for uuid in changed) > len(new)
+    changes = TableChanges(changed, tuple(uuid for uuid in old if uuid not in new) if has_removed else ())
+    _RECENT[:] = [(old, new, changes), *recent[: _RECENT_COMPARISONS_MAX - 1]]
     return changes
+
+
+def count_all_shards(tables: _Tables) -> int:
+    """Return the number of shards in all tables and partitions, also hidden ones. No Python code runs for a table."""
+    return sum(map(len, map(operator.attrgetter("routing"), tables.values())))
 
 
 class TableFindings(Generic[_T]):

@@ -330,6 +330,8 @@ class Refresher:
         self._small_merges = limit_threads("small merges", 1)
         self._big_merges = limit_threads("large merges", 1)
         self._idle_changes = limit_threads("idle copies", 1)
+        #: The shards that are being retired or wait for that, each with an event for its end.
+        self._retiring: dict[Shard, trio.Event] = {}
         #: When all active shards are checked next.
         self._next_round_at = -math.inf
 
@@ -363,6 +365,8 @@ class Refresher:
         return wait_s
 
     def _start_jobs(self, due: DueWork, nursery: trio.Nursery) -> None:
+        # A merge beside a retirement would keep the copy from becoming idle, or wake it again.
+        due.merge = [shard for shard in due.merge if shard not in self._retiring and shard not in due.retire]
         for task, what, wanted in (
             (Task.SHARD_REFRESH, self._refresh, due.refresh),
             (Task.SHARD_FLUSH, self._build, due.build),
@@ -443,8 +447,12 @@ class Refresher:
                 shard.flush()
             shard.make_idle(is_early=True)
 
-        with self._backlog.count(shard.definition):
-            await run_in_thread(retire, limiter=self._idle_changes)
+        self._retiring[shard] = trio.Event()
+        try:
+            with self._backlog.count(shard.definition):
+                await run_in_thread(retire, limiter=self._idle_changes)
+        finally:
+            self._retiring.pop(shard).set()
 
     async def _wake(self, shard: Shard) -> None:
         await run_in_thread(shard.wake, limiter=self._idle_changes)
@@ -461,6 +469,10 @@ class Refresher:
 
     async def _merge_leftovers(self, shard: Shard) -> None:
         """Merge the small segments of a shard that is no longer written, and flush the result."""
+        if shard in self._retiring:
+            await self._retiring[shard].wait()
+            if shard.is_idle:
+                return
         await self._flush(shard)  # This makes a segment of the last rows.
         await self._merge_small(shard, is_quiet=True)
         await self._flush(shard)

@@ -27,6 +27,7 @@ from cratepy.resources.work_budget import run_if_warm
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.future import Future
 from cratepy.runtime.tasks import run_in_thread
+from cratepy.shards.lifecycle.old_partitions import OldPartitions
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.readers import ShardReaders
@@ -109,6 +110,7 @@ class ReplicaHost:
         self._on_written = on_written
         self._cluster = cluster
         self._store = store
+        self._old_partitions = OldPartitions(clock)
         self._workers = workers
         self._readers = readers
         self._durability = durability
@@ -256,6 +258,8 @@ class ReplicaHost:
                 is_wanted=lambda: self._find_routing(self._cluster.state, replica) is not None,
             )
         )
+        if not copy.was_created and self._old_partitions.find_age_ms(self._cluster.state, replica.table_uuid):
+            await self._workers.run_shard_opener(partial(copy.make_idle, is_early=True))
         # The definition may have changed meanwhile. Only the event loop can tell: a worker thread still sees the old
         # state after the appliers of a new one have passed over this copy.
         newer = self._get_definition(replica)

@@ -27,8 +27,8 @@ from cratepy.model.catalog.table_blocks import check_insert_need_not_wait
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_limit
 from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.table_changes import TableFindings, count_all_shards
 from cratepy.model.cluster.table_health import wanted_replicas
-from cratepy.model.cluster.view_dependencies import list_materialized_views
 from cratepy.protocols.decoding.batches import Batch, Outcome, TupleBatch
 from cratepy.protocols.decoding.decoded_rows import get_point_columns
 from cratepy.statements.session.session import Session
@@ -79,6 +79,8 @@ class Forecast:
         self._schema_shards: Counter[str] | None = None
         self._deciders: Deciders | None = None
         self._rollup_sources: set[RelationName] = set()
+        self._views = TableFindings(lambda table: table.definition.materialized)
+        self._obstacles = TableFindings(lambda table: not _takes_writes(table))
 
     def find_doubtful(self, session: Session, batches: Sequence[Batch], outcome: Outcome) -> list[Batch]:
         """Return the batches whose tables are missing, or may refuse them for a reason that is not in their rows.
@@ -123,13 +125,16 @@ class Forecast:
         self._state, self._rooms, self._schema_shards, self._deciders = state, {}, None, None
         allowed = int(state.setting("cluster.max_shards_per_node") or limits.SHARDS_PER_NODE_MAX)
         allowed *= sum(node.is_data for node in state.nodes.values())
-        self._free_shards = allowed - sum(len(entry.routing) for entry in state.tables.values())
-        self._rollup_sources = {view.sources[0].name for _, view in list_materialized_views(state) if view.rollup}
+        self._free_shards = allowed - count_all_shards(state.tables)
+        self._rollup_sources = {
+            view.sources[0].name for view in self._views.update(state.tables).values() if view and view.rollup
+        }
 
     def _measure_room(self, state: ClusterState, table: TableDefinition) -> _TableRoom:
-        entries = [state.tables[uuid] for uuid in tables_with_shards(state, table.uuid)]
+        entries = list(tables_with_shards(state, table.uuid))
+        obstacles = self._obstacles.update(state.tables)
         is_sealed = table.seal is not None and table.seal.is_lasting
-        writable = [] if is_sealed else [entry.definition for entry in entries if _takes_writes(entry)]
+        writable = [] if is_sealed else [state.tables[uuid].definition for uuid in entries if uuid not in obstacles]
         time_column, partition_us, times = _find_partition_times(table, writable)
         return _TableRoom(
             repeats_rows=not table.primary_key or table.name in self._rollup_sources,
