@@ -53,6 +53,7 @@ class Shard:
     synced_position: int = 10
     is_buffer_stuck: bool = False
     has_lines_to_index: bool = False
+    has_head: bool = False
     newest_ms: int | None = None
 
     def leave_refresh_to_first_search(self) -> None:
@@ -340,3 +341,11 @@ def test_a_merge_that_ends_because_its_shard_is_being_closed_logs_no_error(tmp_p
     trio.run(refresher._run_job, Task.SHARD_MERGE, merge, ("t", 0), shard)
     store.close()
     assert not caplog.records
+
+
+def test_a_short_interval_makes_only_its_own_shard_be_checked_between_the_rounds() -> None:
+    shards: list[Any] = [Shard({"refresh_interval": 200}, wants_merge=True), Shard(wants_merge=True)]
+    schedule = Schedule()
+    assert schedule.find_due_work(shards, 0.0)[0].merge == shards
+    due, wait_s = schedule.find_urgent_work(0.2)
+    assert (due.refresh, due.merge, wait_s) == (shards[:1], shards[:1], pytest.approx(0.2))
