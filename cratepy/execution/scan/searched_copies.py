@@ -7,8 +7,7 @@ filter. A negation, a wildcard or a fuzzy word rules out nothing.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from functools import cache
+from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from cratepy.execution.scan.index_scans import build_match_queries
@@ -61,7 +60,7 @@ def choose_searched_copies(scan: Scan, shards: Sequence[Shard], context: Stateme
     summaries = [shard.summary for shard in shards]
     if not any(summaries) or is_closed(AccessPath.WORD_FILTERS, context):
         return shards
-    condition = _describe_scan(scan, shards[0].definition, context)
+    condition = _ScanWords(scan, shards[0].definition, context).describe_scan()
     pairs = zip(shards, summaries, strict=True)
     return [shard for shard, summary in pairs if summary is None or _may_hold(condition, summary, {})]
 
@@ -73,32 +72,42 @@ def _searches_for_words(scan: Scan) -> bool:
     return any(isinstance(part, Call) and part.function == HAS_TERM for part in parts)
 
 
-def _describe_scan(scan: Scan, definition: TableDefinition, context: StatementContext) -> _Condition:
-    """Return a condition on words that every row of the scan's result satisfies."""
-    matches: Mapping[str, _Condition] = {
-        source: _describe_match(plan_word_test([query], definition))
-        for source, query in (build_match_queries(scan, context) if scan.matches else {}).items()
-    }
-    sources = {column.id: column.source for column in scan.columns}
+class _ScanWords:
+    """Translates the predicates of one execution of a scan into conditions on words."""
 
-    @cache
-    def hash_term(text: str, has_wildcards: bool) -> list[int]:
-        return hash_listed_words(get_term(text, has_wildcards).ascii_words[:_PHRASE_WORDS_MAX])
+    def __init__(self, scan: Scan, definition: TableDefinition, context: StatementContext) -> None:
+        self._scan = scan
+        self._context = context
+        self._sources = {column.id: column.source for column in scan.columns}
+        queries = build_match_queries(scan, context) if scan.matches else {}
+        self._matches = {
+            source: _describe_match(plan_word_test([query], definition)) for source, query in queries.items()
+        }
+        #: The hashes of each term, which ``search_record`` repeats for every column.
+        self._hashes: dict[tuple[str, bool], list[int]] = {}
 
-    def describe(expression: Expression | None) -> _Condition:
+    def describe_scan(self) -> _Condition:
+        """Return a condition that every row of the scan's result satisfies."""
+        required = [self._matches[match.source] for match in self._scan.matches if match.is_required]
+        return _Combination(needs_all=True, operands=[*required, self._describe(self._scan.filter)])
+
+    def _describe(self, expression: Expression | None) -> _Condition:
         match expression:
             case Call("op_and" | "op_or" as name, operands):
-                return _Combination(name == "op_and", [describe(operand) for operand in operands])
-            case Column() if expression.id in sources:
-                return matches.get(sources[expression.id], _ALWAYS)
+                return _Combination(name == "op_and", [self._describe(operand) for operand in operands])
+            case Column() if expression.id in self._sources:
+                return self._matches.get(self._sources[expression.id], _ALWAYS)
             case Call(name, (Column() as column, Literal() | Parameter() as term, Literal(value=bool(wildcards)))):
-                if name == HAS_TERM and column.id in sources:
-                    text = evaluate_expression(term, NO_COLUMNS, context)
-                    return _Words(sources[column.id], hash_term(text, wildcards) if text else ())
+                if name == HAS_TERM and column.id in self._sources:
+                    text = evaluate_expression(term, NO_COLUMNS, self._context)
+                    return _Words(self._sources[column.id], self._hash_term(text, wildcards) if text else ())
         return _ALWAYS
 
-    required = [matches[match.source] for match in scan.matches if match.is_required]
-    return _Combination(needs_all=True, operands=[*required, describe(scan.filter)])
+    def _hash_term(self, text: str, has_wildcards: bool) -> list[int]:
+        if (text, has_wildcards) not in self._hashes:
+            words = get_term(text, has_wildcards).ascii_words[:_PHRASE_WORDS_MAX]
+            self._hashes[text, has_wildcards] = hash_listed_words(words)
+        return self._hashes[text, has_wildcards]
 
 
 def _describe_match(test: WordTest | None) -> _Condition:

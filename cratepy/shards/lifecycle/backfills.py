@@ -68,12 +68,12 @@ class RetirementBacklog:
     def count(self, definition: TableDefinition) -> Iterator[None]:
         """Count a copy of this partition during the ``with`` block."""
         assert definition.partition is not None
-        one = Counter([definition.partition.table_uuid])
-        self._counts += one
+        this_copy = Counter([definition.partition.table_uuid])
+        self._counts += this_copy
         try:
             yield
         finally:
-            self._counts -= one
+            self._counts -= this_copy
             self._has_shrunk.set()
             self._has_shrunk = trio.Event()
 
