@@ -13,6 +13,9 @@ BYTE_STREAM_SPLIT for the planes.
 
 from __future__ import annotations
 
+from bisect import bisect_right
+from collections.abc import Sequence
+from itertools import accumulate
 from typing import Any, Final
 
 import msgspec
@@ -33,6 +36,9 @@ _RUN_SAMPLE_VALUES: Final = 8
 _TRIAL_VALUES: Final = 4_096
 #: Below this many bytes, a zstd frame is hardly ever smaller than its contents.
 _FRAME_BYTES_MIN: Final = 32
+#: The types of integers by their width in bytes.
+_UNSIGNED: Final = {width: np.dtype(f"u{width}") for width in (1, 2, 4, 8)}
+_SIGNED: Final = {width: np.dtype(f"i{width}") for width in (1, 2, 4, 8)}
 #: Decompression does not depend on the level.
 _ZSTD: Final = pa.Codec("zstd", compression_level=1)
 
@@ -245,49 +251,127 @@ def decompress(stored: memoryview, size: int) -> memoryview:
     return stored if len(stored) == size else memoryview(_ZSTD.decompress(stored, size)).cast("B")
 
 
-def unpack_numbers(packed: PackedNumbers, width: int, wanted: range | None = None) -> np.ndarray:
-    """Return the bits of the numbers as signed integers of ``width`` bytes: all, or a range that is not empty.
+def unpack_numbers(packed: PackedNumbers, width: int, wanted: Sequence[range] | None = None) -> np.ndarray:
+    """Return the bits of the numbers as signed integers of ``width`` bytes: all, or those of some ranges.
 
-    A range still needs its planes decompressed, but all further steps are taken only for it and the start of its run.
+    The ranges ascend, do not overlap, and are not empty. The planes are decompressed as a whole, but all further steps
+    are taken only for the ranges, or for the runs that they touch.
     """
     if isinstance(packed, Planes):
         return _unpack_planes(packed, width, wanted)
-    integers, lengths, runs, start = _unpack_runs(packed if isinstance(packed, Runs) else packed.integers, wanted)
-    skipped = 0 if wanted is None else wanted.start - start
+    integers = packed if isinstance(packed, Runs) else packed.integers
+    lengths = _unpack_planes(integers.lengths)
+    runs = rows = kept = None
+    if wanted is not None:
+        runs, rows, kept = _widen_to_runs(wanted, [0, *accumulate(lengths.tolist())])
+        lengths = take_ranges(lengths, runs)
+    values = _unpack_runs(integers, lengths, runs, rows)
     if isinstance(packed, Runs):
-        return integers[skipped:].astype(f"i{width}", copy=False)
-    bits = _float_bits(integers, _unpack_planes(packed.exponents, 8, runs), lengths, width)
+        return take_ranges(values, kept).astype(f"i{width}", copy=False)
+    exponents = take_ranges(_unpack_planes(packed.exponents), runs)
+    bits = take_ranges(_float_bits(values, exponents, lengths, width), kept)
     if packed.positions.count:
-        positions: np.ndarray = _unpack_planes(packed.positions) - start
-        if corrected := range(int(positions.searchsorted(0)), int(positions.searchsorted(len(bits)))):
-            bits[positions[corrected.start : corrected.stop]] += _unpack_planes(packed.corrections, width, corrected)
-    return bits[skipped:]
+        _add_corrections(bits, packed, wanted or [range(len(bits))])
+    return bits
 
 
-def _unpack_planes(packed: Planes, width: int = 8, wanted: range | None = None) -> np.ndarray:
-    start, end = (0, packed.count) if wanted is None else (wanted.start, wanted.stop)
-    values: np.ndarray = np.empty(end - start, f"u{width}")
-    # The first number has no difference, so the planes then have one byte less.
-    lacking, modulus = int(packed.first is not None), 256**width
-    whole = [np.frombuffer(decompress(plane, packed.count - lacking), np.uint8) for plane in packed.planes[:width]]
-    numbers, planes = values[lacking:], [plane[start : end - lacking] for plane in whole]
-    numbers[:] = _join_planes(planes) if planes else 0
-    if packed.factor != 1:
-        numbers *= packed.factor % modulus
-    if packed.base:
-        numbers += packed.base % modulus
+def take_ranges(values: np.ndarray, wanted: Sequence[range] | None) -> np.ndarray:
+    """Return one or more ranges of an array, one after the other. None stands for all of it."""
+    if wanted is None:
+        return values
+    if len(wanted) == 1:
+        return values[wanted[0].start : wanted[0].stop]
+    return np.concatenate([values[rows.start : rows.stop] for rows in wanted])
+
+
+def append_range(ranges: list[range], start: int, stop: int) -> None:
+    """Add a range to ascending ones, or extend the last of those if it reaches the start."""
+    if ranges and ranges[-1].stop >= start:
+        start = ranges.pop().start
+    ranges.append(range(start, stop))
+
+
+def _widen_to_runs(wanted: Sequence[range], offsets: list[int]) -> tuple[list[range], list[range], list[range]]:
+    """Return the runs that ranges of rows touch, all rows of those runs, and the places of the wanted among those."""
+    runs: list[range] = []
+    kept: list[range] = []
+    skipped_rows = 0
+    end = 0
+    for rows in wanted:
+        first = bisect_right(offsets, rows.start) - 1
+        skipped_rows += max(offsets[first] - offsets[end], 0)
+        end = bisect_right(offsets, rows.stop - 1)
+        append_range(runs, first, end)
+        append_range(kept, rows.start - skipped_rows, rows.stop - skipped_rows)
+    return runs, [range(offsets[adjacent.start], offsets[adjacent.stop]) for adjacent in runs], kept
+
+
+def _add_corrections(bits: np.ndarray, packed: Decimals, wanted: Sequence[range]) -> None:
+    """Correct the bits of the floats in some ranges, in place."""
+    positions = _unpack_planes(packed.positions)
+    corrections = _unpack_planes(packed.corrections, bits.itemsize)
+    done = 0
+    for rows in wanted:
+        first, end = positions.searchsorted((rows.start, rows.stop)).tolist()
+        if first < end:
+            bits[positions[first:end] + (done - rows.start)] += corrections[first:end]
+        done += len(rows)
+
+
+def _unpack_planes(packed: Planes, width: int = 8, wanted: Sequence[range] | None = None) -> np.ndarray:
     if packed.first is not None:
-        # A range is read only from a block, whose bytes are too few for their sum to overflow.
-        sums = (int(plane[:start].sum(dtype=np.uint32)) << 8 * at for at, plane in enumerate(whole if start else ()))
-        values[0] = (packed.first + packed.base * start + packed.factor * sum(sums)) % modulus
-        np.cumsum(values, dtype=values.dtype, out=values)
-    return values.view(f"i{width}")
+        return _unpack_differences(packed, width, wanted or [range(packed.count)])
+    values: np.ndarray = np.empty(packed.count if wanted is None else sum(map(len, wanted)), _UNSIGNED[width])
+    _fill_from_planes(values, packed, _decompress_planes(packed, packed.count, width), wanted)
+    return values.view(_SIGNED[width])
+
+
+def _unpack_differences(packed: Planes, width: int, wanted: Sequence[range]) -> np.ndarray:
+    """Return ranges of numbers whose planes have, at each position, the difference to the next number."""
+    assert packed.first is not None
+    planes = _decompress_planes(packed, packed.count - 1, width)
+    values: np.ndarray = np.empty(sum(map(len, wanted)), _UNSIGNED[width])
+    *earlier, last = wanted
+    _fill_from_planes(values[1:], packed, planes, [*earlier, last[:-1]])
+    # Each range starts with the sum of all differences since the range before it, so that one sum restores them all.
+    done = 0
+    previous_row = 0
+    for rows in wanted:
+        step = packed.base * (rows.start - previous_row) + (0 if done else packed.first)
+        for number, plane in enumerate(planes if rows.start else ()):
+            # Ranges are read only from a block, whose bytes are too few for their sum to overflow.
+            step += packed.factor * int(np.add.reduce(plane[previous_row : rows.start], dtype=np.uint32)) << 8 * number
+        values[done] = step % 256**width
+        done += len(rows)
+        previous_row = rows.stop - 1
+    np.add.accumulate(values, dtype=values.dtype, out=values)
+    return values.view(_SIGNED[width])
+
+
+def _decompress_planes(packed: Planes, count: int, width: int) -> list[np.ndarray]:
+    return [np.frombuffer(decompress(plane, count), np.uint8) for plane in packed.planes[:width]]
+
+
+def _fill_from_planes(
+    values: np.ndarray, packed: Planes, planes: list[np.ndarray], wanted: Sequence[range] | None
+) -> None:
+    """Fill an array of unsigned integers with ``base + factor · u``, for the u in some ranges of the planes."""
+    modulus = 256**values.itemsize
+    if not planes:
+        values.fill(packed.base % modulus)
+        return
+    values[:] = _join_planes([take_ranges(plane, wanted) for plane in planes])
+    if packed.factor != 1:
+        values *= packed.factor % modulus
+    if packed.base:
+        values += packed.base % modulus
 
 
 def _join_planes(planes: list[np.ndarray]) -> np.ndarray:
     """Return the unsigned integers that have these bytes. Shifting narrow arrays is faster than strided copies."""
     while len(planes) > 1:
-        wider, joined = f"u{2 * planes[0].itemsize}", []
+        wider = _UNSIGNED[2 * planes[0].itemsize]
+        joined = []
         for low, high in zip(planes[::2], planes[1::2], strict=False):
             both: np.ndarray = high.astype(wider)
             both <<= 8 * low.itemsize
@@ -297,36 +381,31 @@ def _join_planes(planes: list[np.ndarray]) -> np.ndarray:
     return planes[0]
 
 
-def _unpack_runs(packed: Runs, wanted: range | None) -> tuple[np.ndarray, np.ndarray, range | None, int]:
-    """Return all values, or those from the start of the first wanted one's run to the last wanted one (int64).
-
-    Also return the lengths and the indexes of their runs, and the position of the first value.
-    """
-    lengths, runs, start = _unpack_planes(packed.lengths), None, 0
-    if wanted is not None:
-        ends = lengths.cumsum()
-        first, last = ends.searchsorted([wanted.start, wanted.stop - 1], side="right").tolist()
-        runs, start, lengths = range(first, last + 1), int(ends[first] - lengths[first]), lengths[first : last + 1]
-        lengths[-1] -= ends[last] - wanted.stop
-        wanted = range(start, wanted.stop)
-    values = _unpack_planes(packed.residuals, 8, wanted)
-    if ((factors := _unpack_planes(packed.factors, 8, runs)) != 1).any():
-        values *= np.repeat(factors, lengths)
-    if (slopes := _unpack_planes(packed.slopes, 8, runs)).any():
-        values += np.repeat(slopes, lengths)
-    starts, firsts = np.cumsum(lengths) - lengths, _unpack_planes(packed.firsts, 8, runs)
-    values[starts] = firsts
-    # Each run starts with the step from the last value of the run before it, so that one sum restores them all.
-    values[starts[1:]] -= np.add.reduceat(values, starts)[:-1]
-    return np.cumsum(values, out=values), lengths, runs, start
+def _unpack_runs(packed: Runs, lengths: np.ndarray, runs: list[range] | None, rows: list[range] | None) -> np.ndarray:
+    """Return the values (int64) of some runs, given their lengths, indexes and rows. None stands for all."""
+    values = _unpack_planes(packed.residuals, 8, rows)
+    factors = take_ranges(_unpack_planes(packed.factors), runs)
+    if np.count_nonzero(factors - 1):
+        values *= factors.repeat(lengths)
+    slopes = take_ranges(_unpack_planes(packed.slopes), runs)
+    if np.count_nonzero(slopes):
+        values += slopes.repeat(lengths)
+    starts = np.add.accumulate(lengths) - lengths
+    values[starts] = take_ranges(_unpack_planes(packed.firsts), runs)
+    if len(starts) > 1:
+        # Each run starts with the step from the last value of the run before it, so that one sum restores them all.
+        values[starts[1:]] -= np.add.reduceat(values[: starts[-1]], starts[:-1])
+    np.add.accumulate(values, out=values)
+    return values
 
 
 def _float_bits(integers: np.ndarray, exponents: np.ndarray, lengths: np.ndarray, width: int) -> np.ndarray:
     """Return the bits of the floats before their corrections. IEEE 754 makes them the same on every machine."""
     floats: np.ndarray = integers.astype(np.float64)
-    if exponents.any():
-        floats /= np.repeat(_POWERS[exponents], lengths)
-    bits: np.ndarray = floats.astype(f"f{width}", copy=False).view(f"i{width}")
-    if (exponents == _BITS).any():
+    has_exponents = np.count_nonzero(exponents)
+    if has_exponents:
+        floats /= _POWERS[exponents].repeat(lengths)
+    bits: np.ndarray = floats.astype(f"f{width}", copy=False).view(_SIGNED[width])
+    if has_exponents and np.count_nonzero(exponents == _BITS):
         np.copyto(bits, integers, casting="unsafe", where=np.repeat(exponents == _BITS, lengths))
     return bits

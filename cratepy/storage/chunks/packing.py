@@ -26,6 +26,7 @@ from cratepy.storage.chunks.packed_numbers import (
     pack_floats,
     pack_integers,
     pack_runs,
+    take_ranges,
     unpack_numbers,
 )
 from cratepy.support.decoders import make_msgpack_decoder
@@ -352,32 +353,46 @@ def unpack_sections(sections: Sequence[Section]) -> pa.Buffer:
     return data
 
 
-def unpack_range(
-    chunk: ColumnChunk, sections: Sequence[Section], rows: range, *, storage_type: pa.DataType
+def unpack_ranges(
+    chunk: ColumnChunk, sections: Sequence[Section], ranges: Sequence[range], *, storage_type: pa.DataType
 ) -> pa.Array | None:
-    """Return some rows of a packed chunk of fixed-width values, or None if its form cannot be read in parts."""
+    """Return ascending ranges of a packed chunk of fixed-width values, or None if it cannot be read in parts."""
     numbers, *rest = sections[1:] if chunk.null_count and len(sections) > 1 else sections
     is_known = chunk.encoding in (Encoding.PLAIN, Encoding.DICTIONARY, Encoding.FRAME) and not chunk.step
     if not is_known or not chunk.width or not isinstance(numbers, Numbers):
         return None
-    wanted = rows
+    wanted = ranges
     is_valid: np.ndarray | None = None
     if chunk.null_count:
-        bits = np.unpackbits(np.frombuffer(unpack_sections(sections[:1]), np.uint8), count=rows.stop, bitorder="little")
-        is_valid = bits[rows.start :].view(bool)
-        wanted = range(np.count_nonzero(bits[: rows.start]), np.count_nonzero(bits))
+        bits = np.unpackbits(np.frombuffer(unpack_sections(sections[:1]), np.uint8), bitorder="little").view(bool)
+        is_valid = take_ranges(bits, ranges)
+        wanted = _skip_nulls(ranges, bits)
         if not wanted:
-            return pa.nulls(len(rows), storage_type)
+            return pa.nulls(len(is_valid), storage_type)
     values, kind = unpack_numbers(numbers.values, numbers.width, wanted), f"i{storage_type.byte_width}"
     if chunk.encoding is Encoding.DICTIONARY:
-        values = np.frombuffer(unpack_sections(rest), kind)[values.view(f"u{numbers.width}")]
+        values = np.frombuffer(unpack_sections(rest), kind).take(values.view(f"u{numbers.width}"))
     elif chunk.encoding is Encoding.FRAME:
         values = values.view(f"u{numbers.width}").astype(kind)
         values += chunk.base
     if is_valid is not None:
-        present, values = values, np.zeros(len(rows), kind)
+        present, values = values, np.zeros(len(is_valid), kind)
         values[is_valid] = present
     return from_numpy(values, storage_type, is_valid)
+
+
+def _skip_nulls(ranges: Sequence[range], is_valid: np.ndarray) -> list[range]:
+    """Return where ranges of rows lie among the values that are not NULL, without those that have only NULLs."""
+    present = []
+    end = 0
+    end_row = 0
+    for rows in ranges:
+        start = end + int(np.count_nonzero(is_valid[end_row : rows.start]))
+        end = start + int(np.count_nonzero(is_valid[rows.start : rows.stop]))
+        end_row = rows.stop
+        if start < end:
+            present.append(range(start, end))
+    return present
 
 
 def _valid_rows(validity: pa.Buffer, rows: int) -> np.ndarray:

@@ -9,7 +9,7 @@ chunk leaves the column cache with it, so that its memory need not be counted tw
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -22,7 +22,7 @@ from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.chunks.decoding import chunk_reader, is_read_in_place
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding, SectionReader
-from cratepy.storage.chunks.packing import Pages, Section, read_sections, unpack_chunk, unpack_range, unpack_sections
+from cratepy.storage.chunks.packing import Pages, Section, read_sections, unpack_chunk, unpack_ranges, unpack_sections
 from cratepy.storage.chunks.string_ranges import ReadStrings, open_string_ranges
 from cratepy.storage.rows.cells import CellReader, bit_reader
 from cratepy.types.arrow import JSON_KINDS
@@ -132,7 +132,12 @@ class UnpackedChunks:
             return None if read is None else read(wanted.start, wanted.stop)
         spend_bytes(chunk.size + len(wanted) * storage_type.byte_width + _FIXED_COST_BYTES)
         reads[0] += 1
-        return unpack_range(chunk, sections, wanted, storage_type=storage_type)
+        return unpack_ranges(chunk, sections, [wanted], storage_type=storage_type)
+
+    def read_once(self, chunk: ColumnChunk, ranges: Sequence[range], storage_type: pa.DataType) -> pa.Array | None:
+        """Return ranges of a chunk's numbers past the cache, or None unless it is packed in a form that allows it."""
+        sections = self._read_sections(chunk)
+        return None if sections is None else unpack_ranges(chunk, sections, ranges, storage_type=storage_type)
 
     def share(self, chunk: ColumnChunk, cache_key: object) -> int:
         """Return the bytes that the column cache's entry ``cache_key`` must count for pointing into a chunk.

@@ -219,6 +219,17 @@ class StoredBlock:
         in_range: np.ndarray = positions - wanted.start
         return from_numpy(values[in_range], kind, None if is_valid is None else is_valid[in_range])
 
+    def read_ranges(self, source: str, ranges: Sequence[range]) -> pa.Array:
+        """Return ascending ranges of a stored column's rows in storage representation, and cache nothing."""
+        column_index = self._columns.column_indexes[source]
+        chunk = self._verified_chunk(column_index)
+        kind = self.schema.field(column_index).type
+        found = self._columns.unpacked.read_once(chunk, ranges, kind) if is_fixed_width(kind) else None
+        if found is not None:
+            return found
+        whole = self._decode_column(column_index, is_once=True)
+        return pa.concat_arrays([whole.slice(rows.start, len(rows)) for rows in ranges])
+
     def match_strings(self, source: str, wanted: Collection[str]) -> np.ndarray:
         """Return a mask of the rows whose string in a stored column is a wanted one. It is compared where it lies."""
         column_index = self._columns.column_indexes[source]

@@ -23,7 +23,7 @@ from cratepy.storage.chunks.packing import (
     pack_chunk,
     read_sections,
     unpack_chunk,
-    unpack_range,
+    unpack_ranges,
 )
 from cratepy.storage.chunks.statistics import value_bounds
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
@@ -44,11 +44,14 @@ def pack(array: pa.Array, series: np.ndarray | None, how: Effort = BALANCED) -> 
     back.validate(full=True)
     assert as_bits(back).equals(as_bits(array))
     if chunk.raw_size and is_fixed_width(array.type):
-        ends = np.random.default_rng(len(array)).integers(len(array), size=(3, 2)).tolist()
-        for first, last in map(sorted, [*ends, (0, 0), (len(array) - 1,) * 2]):
-            sections = read_sections(pa.py_buffer(data))
-            part = unpack_range(chunk, sections, range(first, last + 1), storage_type=array.type)
-            assert as_bits(part).equals(as_bits(array)[first : last + 1]) if part else not chunk.width
+        chance = np.random.default_rng(len(array))
+        choices = [[range(1)], [range(len(array) - 1, len(array))], [range(1), range(1, len(array))]]
+        for count in (1, 1, 1, 2, 9):
+            ends = np.sort(chance.choice(len(array) + 1, 2 * min(count, len(array) // 2), replace=False)).reshape(-1, 2)
+            choices.append([range(*pair) for pair in ends.tolist()])
+        for ranges in choices:
+            part = unpack_ranges(chunk, read_sections(pa.py_buffer(data)), ranges, storage_type=array.type)
+            assert as_bits(part).equals(as_bits(array).take(np.concatenate(ranges))) if part else not chunk.width
     if has_codes(chunk, array.type):
         coded = read_codes(chunk, unpacked, len(array), array.type).decode()
         assert as_bits(coded.cast(array.type)).equals(as_bits(array))
