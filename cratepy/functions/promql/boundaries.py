@@ -221,6 +221,7 @@ def select_range(samples: Samples, reach: Reach, context: Context, *, end_ms: in
         values=samples.values,
         starts=starts,
         ends=ends,
+        counts=ends - starts,
         end_times=steps.times,
         query_times=steps.times,
         range_ms=range_ms,

@@ -50,7 +50,7 @@ def extrapolation(windows: Windows, *, first: Floats | None, change: Floats, is_
     factor = (last_times - first_times).astype(np.float64)
     np.divide(windows.range_ms, factor, out=factor)
     # In nearly all windows, both gaps together are below the limit and the counter is far from zero.
-    intervals = np.subtract(last, windows.starts, out=last)
+    intervals = np.subtract(windows.counts, 1, out=last)
     scratch = factor - 1
     scratch *= intervals
     is_special = scratch > _GAP_INTERVALS_MAX - 0.01

@@ -55,15 +55,22 @@ def from_batches(batches: Iterable[pa.RecordBatch], width: int) -> Vector:
 
 
 def samples_to_batch(samples: Samples) -> pa.RecordBatch:
-    """Return a row for each series, with the column ``times`` before those of ``SCHEMA``. A sample counts as a step."""
+    """Return a row for each series, with the column ``times`` before those of ``SCHEMA``. A sample counts as a step.
+
+    If the samples have weights, each value is followed by its weight. Only a node that has asked for them gets those.
+    """
     packed = pa.nulls(samples.labels.count, _DOUBLES)
     if samples.histograms is not None:
         is_used = _mark_samples(samples.offsets)
         slots = np.full(is_used.shape, -1, np.int64)
         slots[is_used] = samples.histograms.slots
         packed = _pack(HistogramCells(slots, samples.histograms.table))
-    times, values = pa.array(samples.times, pa.int64()), pa.array(samples.values, pa.float64())
-    columns = [_to_lists(samples.offsets, times), *label_lists(samples.labels), _to_lists(samples.offsets, values)]
+    if samples.weights is None:
+        values = _to_lists(samples.offsets, pa.array(samples.values, pa.float64()))
+    else:
+        pairs = np.column_stack([samples.values, samples.weights])
+        values = _to_lists(2 * samples.offsets, pa.array(pairs.ravel(), pa.float64()))
+    columns = [_to_lists(samples.offsets, pa.array(samples.times, pa.int64())), *label_lists(samples.labels), values]
     return pa.RecordBatch.from_arrays([*columns, packed], ["times", *SCHEMA.names])
 
 
@@ -76,7 +83,15 @@ def samples_from_batch(batch: pa.RecordBatch) -> Samples:
         padded = _unpack(packed, is_used.shape[1])
         cells = HistogramCells(padded.slots[is_used], padded.table)
     labels = _read_labels(batch.select((1, 2)))
-    return Samples(labels, offsets, times.flatten().to_numpy(), values.flatten().to_numpy(), cells)
+    numbers = values.flatten().to_numpy()
+    if len(numbers) == offsets[-1]:
+        return Samples(labels, offsets, times.flatten().to_numpy(), numbers, cells)
+    # An exchange may have joined rows that have weights with rows that have none.
+    lengths = np.diff(offsets)
+    has_weight = (values.value_lengths().to_numpy() > lengths).repeat(lengths)
+    places = to_offsets(1 + has_weight)[:-1]
+    weights = np.where(has_weight, numbers[places + has_weight], 1).astype(np.int64)
+    return Samples(labels, offsets, times.flatten().to_numpy(), numbers[places], cells, weights)
 
 
 def _mark_samples(offsets: Indexes) -> Mask:

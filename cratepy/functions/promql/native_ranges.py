@@ -69,7 +69,15 @@ def over_range(
             offsets, starts, ends = (edges - before[edges] for edges in (windows.offsets, windows.starts, windows.ends))
             times, values = windows.times[~is_histogram], windows.values[~is_histogram]
             return *compute(
-                replace(windows, offsets=offsets, times=times, values=values, starts=starts, ends=ends)
+                replace(
+                    windows,
+                    offsets=offsets,
+                    times=times,
+                    values=values,
+                    starts=starts,
+                    ends=ends,
+                    counts=windows.counts - histogram_counts,
+                )
             ), None
 
 

@@ -13,7 +13,7 @@ from cratepy.functions.promql import boundaries, counters, histograms, native_ra
 from cratepy.functions.promql.arrays import Floats, Mask
 from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.series import CELL_BYTES, Context, Samples, Scalar, Steps, Vector
-from cratepy.functions.promql.windows import Windows, find_ranges, split_series
+from cratepy.functions.promql.windows import Windows, count_samples, find_ranges, split_series
 
 #: Each function over floats, and the samples that a window needs to have a result.
 _KERNELS: Final[Mapping[str, tuple[Callable[[Windows], Floats], int]]] = {
@@ -33,7 +33,7 @@ _KERNELS: Final[Mapping[str, tuple[Callable[[Windows], Floats], int]]] = {
     "stdvar_over_time": (statistics.variance, 1),
     "stddev_over_time": (lambda windows: np.sqrt(statistics.variance(windows)), 1),
     "quantile_over_time": (statistics.quantile, 1),
-    "count_over_time": (lambda windows: (windows.ends - windows.starts).astype(np.float64), 1),
+    "count_over_time": (lambda windows: windows.counts.astype(np.float64), 1),
     "present_over_time": (lambda windows: np.ones(windows.starts.shape), 1),
     "first_over_time": (lambda windows: windows.values.take(windows.starts, mode="clip"), 1),
     "last_over_time": (lambda windows: windows.values.take(windows.ends - 1, mode="clip"), 1),
@@ -71,6 +71,7 @@ def over_range(
             values=chunk.values,
             starts=starts,
             ends=ends,
+            counts=count_samples(chunk, starts, ends),
             end_times=end_times,
             query_times=end_times if query_steps is None else query_steps.times,
             range_ms=range_ms,

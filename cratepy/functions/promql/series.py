@@ -51,6 +51,13 @@ class Samples:
     times: Indexes
     values: Floats
     histograms: HistogramCells | None = None
+    #: How many samples each one stands for, if they were thinned (:mod:`cratepy.functions.promql.thinning`).
+    weights: Indexes | None = None
+
+    @property
+    def all_weights(self) -> Indexes:
+        """The weights, even if all are 1."""
+        return np.ones(len(self.times), np.int64) if self.weights is None else self.weights
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,6 +131,7 @@ def samples_from_rows(
     values: Floats,
     is_stale: Mask | None = None,
     cells: HistogramCells | None = None,
+    weights: Indexes | None = None,
 ) -> Samples:
     """Arrange samples in any order by series and time. ``series`` has the row of ``labels`` for each.
 
@@ -139,8 +147,9 @@ def samples_from_rows(
             rows = rows[np.append(True, (np.diff(series[rows]) != 0) | (np.diff(times[rows]) != 0))]
         series, times, values = series[rows], times[rows], values[rows]
         cells = cells and HistogramCells(cells.slots[rows], cells.table)
+        weights = None if weights is None else weights[rows]
     offsets = np.searchsorted(series, np.arange(labels.count + 1, dtype=series.dtype))
-    return Samples(labels, offsets, times, values, cells)
+    return Samples(labels, offsets, times, values, cells, weights)
 
 
 def order_by_series_and_time(series: Indexes, times: Indexes) -> Indexes:
@@ -169,12 +178,14 @@ def merge_samples(parts: Sequence[Samples]) -> Samples:
     pieces = np.argsort(ids, kind="stable")
     rows = expand_runs(to_offsets(lengths)[pieces], lengths[pieces])
     cells = histograms.concat_cells([part.histograms for part in parts], [part.times.shape for part in parts])
+    has_weights = any(part.weights is not None for part in parts)
     return samples_from_rows(
         label_sets.take(labels, firsts),
         np.repeat(ids[pieces], lengths[pieces]),
         np.concatenate([part.times for part in parts])[rows],
         np.concatenate([part.values for part in parts])[rows],
         cells=cells and HistogramCells(cells.slots[rows], cells.table),
+        weights=np.concatenate([part.all_weights for part in parts])[rows] if has_weights else None,
     )
 
 
@@ -182,7 +193,8 @@ def filter_samples(samples: Samples, is_kept: Mask) -> Samples:
     """Keep the samples that a mask selects, and all series."""
     cells = samples.histograms and HistogramCells(samples.histograms.slots[is_kept], samples.histograms.table)
     offsets = samples.offsets - np.searchsorted((~is_kept).nonzero()[0], samples.offsets)
-    return Samples(samples.labels, offsets, samples.times[is_kept], samples.values[is_kept], cells)
+    weights = None if samples.weights is None else samples.weights[is_kept]
+    return Samples(samples.labels, offsets, samples.times[is_kept], samples.values[is_kept], cells, weights)
 
 
 def without_markers(samples: Samples) -> Samples:

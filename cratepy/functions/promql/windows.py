@@ -39,6 +39,8 @@ class Windows:
     values: Floats
     starts: Indexes
     ends: Indexes
+    #: The number of samples in each range, including those that thinning has dropped.
+    counts: Indexes
     #: The end of the range of each step, and the time of the step itself, which differs under ``offset`` and ``@``.
     end_times: Indexes
     query_times: Indexes
@@ -64,9 +66,10 @@ def split_series(samples: Samples, step_count: int, context: Context) -> Iterato
             else _HISTOGRAM_NS * max(len(cells.slots), (end - start) * step_count)
         )
         own_offsets = offsets[start : end + 1] - offsets[start]
+        weights = None if samples.weights is None else samples.weights[some]
         yield (
             slice(start, end),
-            Samples(Labels(end - start, {}), own_offsets, samples.times[some], samples.values[some], cells),
+            Samples(Labels(end - start, {}), own_offsets, samples.times[some], samples.values[some], cells, weights),
         )
         start = end
 
@@ -79,6 +82,14 @@ def find_ranges(samples: Samples, steps: Steps, range_ms: int) -> tuple[Indexes,
     times = steps.times
     edges = find_after(samples, np.concatenate([times - range_ms, times]))
     return edges[:, : steps.count].copy(), edges[:, steps.count :].copy()
+
+
+def count_samples(samples: Samples, starts: Indexes, ends: Indexes) -> Indexes:
+    """Return how many samples each range stands for."""
+    if samples.weights is None:
+        return ends - starts
+    totals = to_offsets(samples.weights)
+    return totals.take(ends) - totals.take(starts)
 
 
 def find_after(samples: Samples, edges: Indexes) -> Indexes:
@@ -110,11 +121,11 @@ def find_after(samples: Samples, edges: Indexes) -> Indexes:
     found.put(cells, offsets[rows + is_late])
     inner = (~is_late & (wanted >= first[rows]) & (lengths[rows] > 0)).nonzero()[0]
     if len(inner):
-        found.put(cells[inner], _search(samples, rows[inner], wanted[inner], first=first, last=last))
+        found.put(cells[inner], search_times(samples, rows[inner], wanted[inner], first=first, last=last))
     return found
 
 
-def _search(samples: Samples, rows: Indexes, wanted: Indexes, *, first: Indexes, last: Indexes) -> Indexes:
+def search_times(samples: Samples, rows: Indexes, wanted: Indexes, *, first: Indexes, last: Indexes) -> Indexes:
     """Return the position after the last sample at or before each wanted time, which lies within its series."""
     lengths, times = np.diff(samples.offsets), samples.times
     rounds = int(lengths.max()).bit_length()

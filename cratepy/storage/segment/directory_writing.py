@@ -32,6 +32,7 @@ from cratepy.storage.segment.series_directory import JSON_TEXT, STRING, ColumnEn
 from cratepy.storage.segment.series_keys import choose_time, drop_partitioning
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.stored_blocks import StoredBlock
+from cratepy.storage.segment.stretch_summaries import write_summaries
 from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
@@ -73,7 +74,7 @@ def build_directory(blocks: Sequence[StoredBlock], runs: Sequence[Run], layout: 
     for source in others:
         if source not in objects and is_listed(kind := schema.field(source).type) and not pa.types.is_timestamp(kind):
             builder.add_column(source)
-    return builder.write(key, time)
+    return builder.write(key, time, others)
 
 
 def _split_key(key: Sequence[str], schema: pa.Schema, layout: Layout) -> tuple[Sequence[str], str | None]:
@@ -159,6 +160,8 @@ class _Builder:
         *self._starts, self.row_count = accumulate((block.row_count for block in blocks), initial=0)
         #: For each block, the positions at which stretches start.
         self._bounds: list[np.ndarray] = [np.zeros(1, np.int64) for _ in blocks]
+        #: For each block, the stretches whose times are at least a millisecond apart.
+        self._has_distinct_times: list[np.ndarray] = []
         self._stretches_max = 0
         self.columns: dict[str, _Column] = {}
         self.labels: dict[str, dict[str, _Column]] = {}
@@ -240,8 +243,8 @@ class _Builder:
             [block_positions + start for block_positions, start in zip(positions, self._starts, strict=True)]
         )
 
-    def write(self, key: Sequence[str], time: str | None) -> list[bytes]:
-        """Return the parts of the file."""
+    def write(self, key: Sequence[str], time: str | None, other_sources: Sequence[str]) -> list[bytes]:
+        """Return the parts of the file. ``other_sources`` are the columns outside the key and the time."""
         rows, writer = self._to_rows(self._bounds), PageWriter()
         leading = [self.columns[source] for source in key if source in self.columns]
         others = [column for source, column in self.columns.items() if source not in key]
@@ -262,7 +265,14 @@ class _Builder:
             }
 
         labels = {source: write_all(columns) for source, columns in self.labels.items()}
-        return writer.finish(Contents(SeriesEntry(len(firsts), page, timed, write_all(self.columns), labels)))
+        summaries = {}
+        if timed is not None and labels:
+            # Only PromQL reads summaries, and only from tables with labels.
+            summaries = write_summaries(
+                writer, self._blocks, other_sources, bounds=self._bounds, has_distinct_times=self._has_distinct_times
+            )
+        entry = SeriesEntry(len(firsts), page, timed, write_all(self.columns), labels, summaries)
+        return writer.finish(Contents(entry))
 
     def _read_times(self, source: str | None) -> tuple[TimeEntry | None, np.ndarray]:
         """Return the entry of the time, and three rows: the first time of each stretch, its span and its gap bits."""
@@ -270,14 +280,17 @@ class _Builder:
         if source is None or any(chunk is None or chunk.null_count for chunk in chunks):
             return None, np.zeros((3, self.stretch_count), np.int64)
         parts, is_unique = [], True
+        ticks_per_ms = 1000 if self._layout.type_of(source).has_micros else 1
         for block, bounds in zip(self._blocks, self._bounds, strict=True):
             give_way()
-            times: np.ndarray = view_numbers(block.batch_with_dictionaries([source]).column(0)).astype(
-                np.int64, copy=False
-            )
+            stored = block.read_ranges(source, [range(block.row_count)])
+            times: np.ndarray = view_numbers(stored).astype(np.int64, copy=False)
             steps = np.diff(times, prepend=times[:1]).view(np.uint64)
+            steps[bounds] = ticks_per_ms
+            least_steps = np.minimum.reduceat(steps, bounds)
+            self._has_distinct_times.append(least_steps >= ticks_per_ms)
+            is_unique = is_unique and bool(least_steps.all())
             steps[bounds] = 1
-            is_unique = is_unique and bool(steps.all())
             gap_bits = np.frexp(np.maximum.reduceat(steps, bounds).astype(np.float64))[1]
             parts.append(
                 np.stack([times[bounds], times[np.append(bounds[1:], len(times)) - 1] - times[bounds], gap_bits])

@@ -58,7 +58,7 @@ class TimeEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     is_unique: bool
 
 
-class SeriesEntry(msgspec.Struct, frozen=True):
+class SeriesEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     """The series in the contents. ``page`` has the list of each series' first stretch, and that of the stretches."""
 
     count: int
@@ -67,6 +67,8 @@ class SeriesEntry(msgspec.Struct, frozen=True):
     columns: dict[str, ColumnEntry]
     #: All labels of each object column that is constant in a series, by its source.
     labels: dict[str, dict[str, ColumnEntry]]
+    #: The list of summaries of each column of numbers that has any. Earlier versions ignore this key.
+    summaries: dict[str, ColumnEntry] = {}
 
 
 class Contents(msgspec.Struct, frozen=True):
@@ -316,6 +318,13 @@ class SeriesDirectory:
         table[0], table[1:] = series.repeat(counts), stored
         table[4] += table[3]  # The file has the distance from the first time.
         return Stretches(table)
+
+    def open_summaries(self, source: str, layout: Layout) -> NumberList | None:
+        """Return a column's list for :mod:`cratepy.storage.segment.stretch_summaries`, or None if it has none."""
+        entry = self._series.summaries.get(source)
+        if entry is None or not self._has_type(source, entry.type, layout):
+            return None
+        return self.file.read(entry.page, self._unpack_lists)[0]
 
     def _has_type(self, source: str, name: str, layout: Layout) -> bool:
         if (kind := layout.types.get(source)) is None:
