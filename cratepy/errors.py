@@ -662,6 +662,10 @@ class PromqlEvaluationError(CrateError):
     code, sqlstate, label = 4000, "22000", "PromqlEvaluationException"
 
 
+class ThinnedSamplesOverlap(PromqlEvaluationError):
+    """Nodes have thinned a series that is in several tables. The handler node repeats the query with all samples."""
+
+
 class CircuitBreaking(CrateError):
     """An operation would need more memory than its limit; the message names the limit and its size in bytes."""
 

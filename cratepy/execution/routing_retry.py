@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.errors import RelationUnknown, ShardUnavailable, StaleRouting, drop_tracebacks
+from cratepy.errors import RelationUnknown, ShardUnavailable, StaleRouting, ThinnedSamplesOverlap, drop_tracebacks
 from cratepy.execution.distributed.unroutable import Unroutable, unroutable_error
 from cratepy.execution.jobs import Job
 from cratepy.execution.later_queries import find_counterpart, list_later_queries
@@ -26,6 +26,7 @@ from cratepy.model.plan.plans import (
     ResizePlan,
     StatementContext,
 )
+from cratepy.model.settings.access_paths import AccessPath, close_paths
 from cratepy.shards.primary.primary_routing import wait_until_opened
 
 if TYPE_CHECKING:
@@ -124,6 +125,10 @@ class RoutingRetrier:
         drop_tracebacks(stale)
         if self.recompile is None or not compiled.may_recompile:
             raise unroutable_error(stale)
+        if isinstance(stale, Unroutable) and isinstance(stale.error, ThinnedSamplesOverlap):
+            # A plan that is made without this path asks the nodes for all samples.
+            settings = close_paths(context.settings, AccessPath.SERIES_DIRECTORIES)
+            return await self.recompile(compiled, replace(context, settings=settings), (), earlier)
         if isinstance(stale, Unroutable) and stale.nodes:
             try:
                 return await self.recompile(compiled, context, self._unreachable_nodes(stale.nodes), earlier)

@@ -23,6 +23,7 @@ from cratepy.errors import (
     ShardFailed,
     ShardUnavailable,
     StaleRouting,
+    ThinnedSamplesOverlap,
     drop_tracebacks,
 )
 from cratepy.execution.distributed.fragment_host import FragmentHost
@@ -277,7 +278,8 @@ class QueryRunner:
         """Convert an exception into the error for the client, except StaleRouting, which the caller retries."""
         if isinstance(raised, StaleRouting):
             return raised
-        return to_client_error(raised, job_id=job.context.job_id, name_of=self._services.name_of)
+        error = to_client_error(raised, job_id=job.context.job_id, name_of=self._services.name_of)
+        return Unroutable(error) if isinstance(error, ThinnedSamplesOverlap) else error
 
     def _new_execution(
         self,

@@ -10,11 +10,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+import numpy as np
+
 from cratepy.errors import PromqlEvaluationError
 from cratepy.functions.promql.aggregations import MERGEABLE
 from cratepy.functions.promql.boundaries import Reach
 from cratepy.functions.promql.instant import SERIES_WISE
 from cratepy.functions.promql.series import Steps
+from cratepy.functions.promql.thinning import NEEDS, Need, Thinning
 from cratepy.model.plan.promql import (
     AT_END,
     AT_START,
@@ -59,6 +62,17 @@ class QueryTimes:
             before_ms=self.lookback_ms if selector.looks_back else 0,
             after_ms=self.lookback_ms if selector.modifier == SMOOTHED else 0,
         )
+
+    def find_thinning(self, part: Part, steps: Steps) -> Thinning | None:
+        """Return which samples of a long range a part needs, or None if it needs all."""
+        selector = part.selector
+        if selector.modifier or selector.replica_labels:
+            return None
+        function = part.reader.name if isinstance(part.reader, FunctionCall) else ""
+        need = Need.LATEST if selector.range_ms is None else NEEDS.get(function)
+        ends = self.shift(selector, steps).times
+        starts = ends - (selector.range_ms or self.lookback_ms)
+        return None if need is None else Thinning(need, np.union1d(starts, ends))
 
     def list_inner_steps(self, subquery: Subquery, steps: Steps) -> Steps:
         """Return the multiples of a subquery's step that are in its ranges. There may be none."""

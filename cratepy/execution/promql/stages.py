@@ -21,6 +21,7 @@ the number of a selector        NULL       a series or a partial state of that o
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from functools import partial
 from itertools import pairwise
 from typing import Final, NamedTuple
 
@@ -45,6 +46,7 @@ from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.listed_labels import reduce_to_listed
 from cratepy.functions.promql.matchers import matches_empty_string
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
+from cratepy.functions.promql.thinning import merge_thinned
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.promql import (
@@ -107,7 +109,7 @@ def run_on_samples(
         expect_work(_estimate_work(operator, inputs, times))
     if operator.is_partial:
         return list(_run_first_stage(operator, inputs, times, statement, context))
-    supply = _ScannedSamples(inputs, statement, context)
+    supply = _ScannedSamples(inputs, times, statement, context)
     return _evaluate(operator, Evaluator(times, supply, context), times, context)
 
 
@@ -216,16 +218,20 @@ def _evaluate(
 class _ScannedSamples:
     """Supplies the samples of this node's scans."""
 
-    def __init__(self, inputs: Sequence[InputRows], statement: StatementContext, context: Context) -> None:
+    def __init__(
+        self, inputs: Sequence[InputRows], times: QueryTimes, statement: StatementContext, context: Context
+    ) -> None:
         self._inputs = inputs
+        self._times = times
         self._statement = statement
         self._context = context
 
-    def read_chunks(self, part: Part, steps: Steps) -> Iterator[tuple[Samples, None]]:
+    def read_chunks(self, part: Part, steps: Steps, *, may_thin: bool = True) -> Iterator[tuple[Samples, None]]:
         inputs = [rows for rows in self._inputs if rows.given.selector == part.selector.number]
         if any(rows.has_rows for rows in inputs):
             selected = SelectedSeries(part.selector, inputs, self._statement, self._context)
-            for samples in selected.read_chunks(steps.count):
+            find_thinning = partial(self._times.find_thinning, part, steps) if may_thin else lambda: None
+            for samples in selected.read_chunks(steps.count, find_thinning):
                 yield samples, None
 
     def read_results(self, part: Part, width: int) -> list[Vector]:
@@ -243,16 +249,18 @@ def _run_first_stage(
     context: Context,
 ) -> Iterator[pa.RecordBatch]:
     """Yield what this node can compute of each part, and the samples for the steps that it cannot."""
-    evaluator = Evaluator(times, _ScannedSamples((), statement, context), context)
+    evaluator = Evaluator(times, _ScannedSamples((), times, statement, context), context)
     found = {rows.given.selector for rows in inputs if rows.has_rows}
     for part, steps in list_parts(operator.expression, times.steps, times):
         if part.selector.number not in found:
             continue
         for group in _group_inputs(part, steps, operator.spreads, times, context):
-            supply = _ScannedSamples([inputs[number] for number in group.numbers], statement, context)
+            supply = _ScannedSamples([inputs[number] for number in group.numbers], times, statement, context)
+            takes_thinned = all(operator.spreads[number].takes_thinned for number in group.numbers)
+            scanned = supply.read_chunks(part, steps, may_thin=takes_thinned or not group.is_shared.any())
             windows = _list_windows(part, steps, times)
             shared: list[pa.RecordBatch] = []
-            chunks = _set_aside(supply.read_chunks(part, steps), windows, group.is_shared, shared, context)
+            chunks = _set_aside(scanned, windows, group.is_shared, shared, context)
             for result in evaluator.compute_part(part, steps, chunks):
                 if result.labels.count:
                     yield _tag(exchange.to_batch(result), part.selector.number, operator)
@@ -337,7 +345,7 @@ class _ReceivedSamples:
         for group in _group_inputs(part, steps, self._spreads, self._times, self._context):
             if batches := self._samples.pop(group.numbers[0], None):
                 self._context.reserve(4 * sum(batch.nbytes for batch in batches))
-                samples = series.merge_samples([exchange.samples_from_batch(batch) for batch in batches])
+                samples = merge_thinned([exchange.samples_from_batch(batch) for batch in batches])
                 yield samples, None if group.is_shared.all() else group.is_shared
 
     def read_results(self, part: Part, width: int) -> list[Vector]:

@@ -23,9 +23,10 @@ from typing import Final, NamedTuple
 
 import numpy as np
 
+from cratepy.errors import ThinnedSamplesOverlap
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import Floats, Indexes, Mask, expand_runs, owners_of
-from cratepy.functions.promql.series import Samples, order_by_series_and_time, without_markers
+from cratepy.functions.promql.series import Samples, merge_samples, order_by_series_and_time, without_markers
 from cratepy.functions.promql.sums import exact_sums
 from cratepy.functions.promql.windows import search_times
 
@@ -220,10 +221,17 @@ def place_stand_ins(first_times: Indexes, last_times: Indexes, lengths: Indexes)
 # --- samples from several nodes --------------------------------------------------------------------------------------
 
 
-def can_merge(parts: Sequence[Samples]) -> bool:
+def merge_thinned(parts: Sequence[Samples]) -> Samples:
+    """Join the samples that nodes have sent, each of which knew only its own. Raises ThinnedSamplesOverlap."""
+    if any(part.weights is not None for part in parts) and not _can_merge(parts):
+        raise ThinnedSamplesOverlap(
+            "Two nodes have samples of one series for the same time. Select one of their tables, or a shorter range"
+        )
+    return merge_samples(parts)
+
+
+def _can_merge(parts: Sequence[Samples]) -> bool:
     """Return False if a series has a sample in one part at a time where another part has thinned it."""
-    if all(part.weights is None for part in parts):
-        return True
     ids, _ = label_sets.group(label_sets.concat([part.labels for part in parts]))
     series = ids.repeat(np.concatenate([np.diff(part.offsets) for part in parts]))
     times = np.concatenate([part.times for part in parts])

@@ -433,6 +433,8 @@ class SeriesSpread(msgspec.Struct, frozen=True):
     #: The samples of a series are on one node as long as these buckets of their time are the same. None means that
     #: they may be on any node.
     partitions: tuple[PartitionColumn, ...] | None
+    #: True if the nodes may thin the samples that they send. An earlier version neither sets this nor reads it.
+    takes_thinned: bool = False
 
 
 #: What a SeriesEvaluation returns: a row for each value, one with arrays for each series, or only the label sets.

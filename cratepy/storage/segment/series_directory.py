@@ -112,6 +112,11 @@ class Stretches(msgspec.Struct, frozen=True, gc=False):
         return self._row(4)
 
     @property
+    def time_bounds(self) -> np.ndarray:
+        """The first times and the last times, as two rows."""
+        return self.table[3:5]
+
+    @property
     def gap_bits(self) -> np.ndarray:
         """The times of neighbouring rows differ by less than 2 to the power of these."""
         return self._row(5)

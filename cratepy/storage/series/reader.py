@@ -34,6 +34,7 @@ from cratepy.storage.series.selectors import SeriesSelector
 from cratepy.storage.series.series_groups import GroupReducer, RowPerGroup
 from cratepy.storage.series.series_selection import SegmentSeries
 from cratepy.storage.series.stored_runs import BlockStretches, list_stretches, read_stretches, search_directory
+from cratepy.storage.series.streamed_rows import open_rows
 from cratepy.types.memory_checks import reserve
 
 if TYPE_CHECKING:
@@ -122,7 +123,7 @@ class SeriesReader:
         """Return some rows of a block as runs, which their keys have to tell."""
         columns = self._selector.columns
         row_count = block.row_count if positions is None else len(positions)
-        runs = find_runs(StoredRows(block, columns.sources), positions, row_count, columns.keys)
+        runs = find_runs(open_rows(block, self._selector), positions, row_count, columns.keys)
         reserve("a PromQL query", 0, work_bytes=runs.held_bytes)
         return runs
 

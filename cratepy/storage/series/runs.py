@@ -49,7 +49,7 @@ class Runs(msgspec.Struct, frozen=True):
     starts: np.ndarray
     lengths: np.ndarray
     known: KnownSeries | None = None
-    #: Set if each run is a whole stretch of a directory, in ``StoredRows`` of which none is deleted.
+    #: Set if each run is a stretch of a directory or a part of one, in ``StoredRows`` of which none is deleted.
     stretches: Stretches | None = None
 
     @property

@@ -10,6 +10,7 @@ import pyarrow as pa
 
 from cratepy.model.plan.expressions import Column
 from cratepy.storage.chunks.column_cache import take_rows
+from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import from_arrow
@@ -98,7 +99,9 @@ class StoredRows:
 
     def may_be_true(self, column: Column) -> bool:
         chunk = self.block.chunk_metadata(self.sources[column.id])
-        return chunk is None or chunk.maximum is None or bool(chunk.maximum)
+        if chunk is None:
+            return True
+        return chunk.encoding is not Encoding.NULL and (chunk.maximum is None or bool(chunk.maximum))
 
     def may_be_null(self, column: Column) -> bool:
         chunk = self.block.chunk_metadata(self.sources[column.id])

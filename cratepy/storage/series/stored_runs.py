@@ -20,9 +20,9 @@ from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.series_directory import STRING, SeriesDirectory, Stretches, expand_ranges
 from cratepy.storage.series.runs import KnownSeries, Runs, count_kept_rows, make_known_runs
-from cratepy.storage.series.sample_rows import StoredRows
 from cratepy.storage.series.selectors import SeriesCondition, SeriesSelector, is_read_as_text
 from cratepy.storage.series.series_selection import SegmentSeries
+from cratepy.storage.series.streamed_rows import StreamedRows, open_rows
 from cratepy.types.memory_checks import reserve
 
 #: Rough times in nanoseconds: for a block, for sorting a stretch, and for listing a row and testing its time.
@@ -123,7 +123,12 @@ def read_stretches(block: LiveBlock, selected: BlockStretches, selector: SeriesS
         stretches = stretches.take(overlaps)
         if not len(stretches):
             return None
-    rows = StoredRows(block, selector.columns.sources)
+    rows = open_rows(block, selector)
+    if not has_all_times and block.selection is None and isinstance(rows, StreamedRows):
+        stretches = _cut_to_period(rows, stretches, selector)
+        if not len(stretches):
+            return None
+        has_all_times = True
     known = KnownSeries(stretches.series, block.layout.types)
     lengths = stretches.lengths
     if has_all_times and block.selection is None:
@@ -147,3 +152,15 @@ def read_stretches(block: LiveBlock, selected: BlockStretches, selector: SeriesS
     runs = make_known_runs(rows, positions.astype(np.uint16), lengths, known)
     reserve("a PromQL query", 0, work_bytes=runs.held_bytes)
     return runs
+
+
+def _cut_to_period(rows: StreamedRows, stretches: Stretches, selector: SeriesSelector) -> Stretches:
+    """Return what the period leaves of a block's stretches. Unlike positions, this takes no memory for each row."""
+    times, _ = rows.numbers_in(selector.columns.time, rows.list_ranges(stretches))
+    starts = stretches.lengths.cumsum() - stretches.lengths
+    skipped = np.add.reduceat(times < selector.first_time, starts, dtype=np.int32)
+    lengths = np.add.reduceat(times <= selector.last_time, starts, dtype=np.int32) - skipped
+    first_times = times.take(starts + skipped, mode="clip")
+    last_times = times.take(starts + skipped + lengths - 1, mode="clip")
+    table = [stretches.series, stretches.first_rows + skipped, lengths, first_times, last_times, stretches.gap_bits]
+    return Stretches(np.array(table)).take(lengths > 0)

@@ -24,6 +24,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import operators
+from cratepy.model.settings.access_paths import AccessPath, is_closed
 from cratepy.plan_analysis.time_buckets import as_time_bucket
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, merge_shard_sources
 from cratepy.sql.plan.distribute.routing_columns import find_series_routing
@@ -60,6 +61,9 @@ def distribute_series(evaluation: SeriesEvaluation, inputs: Sequence[Fragment], 
         spreads = tuple(
             replace(spread, partitions=None) if spread.selector in joining else spread for spread in spreads
         )
+    if not is_closed(AccessPath.SERIES_DIRECTORIES, builder.placement.paths):
+        # A node can thin the samples of a long range if it has all those of a series within a partition.
+        spreads = tuple(replace(spread, takes_thinned=bool(spread.partitions)) for spread in spreads)
     columns = tuple(OutputColumn(builder.new_id(), name, kind) for name, kind in _PARTIAL_COLUMNS)
     partial = replace(whole, spreads=spreads, columns=columns)
     gathered = builder.gather(Fragment(relation=partial, nodes=nodes, shards=shards))

@@ -1,0 +1,273 @@
+"""Reads the times and the values of runs: all of them, or for a long range only those that one function needs.
+
+Each run of a long range is read in one of three ways (:mod:`cratepy.functions.promql.thinning`)::
+
+    increase(a[3d])        (---------------- the window ----------------]
+    runs of a series    | Monday      | Tuesday     | Wednesday   | Thursday    |
+                                                        | late |
+    are read            thinned       as a summary  whole         thinned
+
+The runs of a block are read together and thinned at once, so the query unpacks the block once and keeps little of it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator, Sequence
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+import numpy as np
+
+from cratepy import limits
+from cratepy.functions.promql.arrays import owners_of, to_offsets
+from cratepy.functions.promql.labels import Labels
+from cratepy.functions.promql.series import STALE, Context, Samples, samples_from_rows
+from cratepy.functions.promql.thinning import STAND_INS, Thinning, make_stand_ins, place_stand_ins, thin
+from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.relations import SeriesInput
+from cratepy.storage.segment.series_directory import Stretches
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
+from cratepy.storage.segment.stretch_summaries import find_summaries
+from cratepy.storage.series.runs import Runs
+from cratepy.storage.series.streamed_rows import StreamedRows
+
+#: The memory of a sample while a chunk is put together, and of a run while the ways of reading are chosen.
+SAMPLE_BYTES: Final = 48
+_RUN_BYTES: Final = 120
+#: Thinned samples may exceed the size of a chunk by this factor, before fewer series are read at a time.
+_EXCESS_MAX: Final = 4
+
+
+class RunSamples(NamedTuple):
+    """The rows of some runs, with times in milliseconds."""
+
+    times: np.ndarray
+    values: np.ndarray
+    #: Which rows are samples, or None if all are.
+    is_valid: np.ndarray | None
+
+
+class SelectedRuns:
+    """The runs of one selector. They are numbered through its parts, each of which says how its samples are read."""
+
+    def __init__(self, parts: Sequence[tuple[Runs, SeriesInput]]) -> None:
+        self.parts = parts
+        self.lengths = np.concatenate([runs.lengths for runs, _ in parts] or [np.zeros(0, np.int64)])
+        #: The number of each part's first run, followed by the number of runs.
+        self._offsets = [0, *accumulate([len(runs.starts) for runs, _ in parts])]
+
+    @property
+    def can_be_thinned(self) -> bool:
+        """True for a long range that has no native histograms."""
+        is_long = any(isinstance(runs.rows, StreamedRows) for runs, _ in self.parts)
+        return is_long and all(len(given.fields) == 1 for _, given in self.parts)
+
+    def split(self, wanted: np.ndarray) -> Iterator[tuple[Runs, SeriesInput, slice]]:
+        """Yield the runs with these ascending numbers part by part, each time with their places in ``wanted``."""
+        cuts = np.asarray(wanted.searchsorted(self._offsets))
+        ends = cuts.tolist()
+        for part in (cuts[1:] > cuts[:-1]).nonzero()[0].tolist():
+            runs, given = self.parts[part]
+            places = slice(ends[part], ends[part + 1])
+            if places.stop - places.start < len(runs.starts):
+                runs = runs.take(wanted[places] - self._offsets[part])
+            yield runs, given, places
+
+
+def read_floats(runs: Runs, given: SeriesInput) -> RunSamples:
+    """Return all rows of some runs of floats. The selector's period has left no time that is NULL."""
+    rows = runs.rows
+    value = _as_column(given.fields[0].expression)
+    marker = None if given.is_stale is None else _as_column(given.is_stale)
+    if isinstance(rows, StreamedRows) and runs.stretches is not None:
+        ranges = rows.list_ranges(runs.stretches)
+        times, _ = rows.numbers_in(_as_column(given.time), ranges)
+        values, is_valid = rows.numbers_in(value, ranges)
+        is_stale = None if marker is None else rows.flags_in(marker, ranges)
+    else:
+        positions = runs.positions
+        times, _ = rows.numbers(_as_column(given.time), positions)
+        values, is_valid = rows.numbers(value, positions)
+        is_stale = None if marker is None else rows.flags(marker, positions)
+    values = values.astype(np.float64, copy=False)
+    if is_stale is not None:
+        # An export as text loses the bits of a NaN, so the column has the last word.
+        values = np.where(is_stale, STALE, values)
+        is_valid = None if is_valid is None else is_valid | is_stale
+    return RunSamples(to_milliseconds(times, given), values, is_valid)
+
+
+def to_milliseconds(times: np.ndarray, given: SeriesInput) -> np.ndarray:
+    """Convert the stored times of an input."""
+    return times // 1000 if given.time.type.has_micros else times
+
+
+def _as_column(expression: Expression) -> Column:
+    assert isinstance(expression, Column)
+    return expression
+
+
+class _KeptSamples(NamedTuple):
+    """Samples of any runs, with the number of its run for each."""
+
+    runs: np.ndarray
+    times: np.ndarray
+    values: np.ndarray
+    weights: np.ndarray
+
+
+class ThinningReader:
+    """Reads what one function needs of a long range. Its methods raise ShardFailed, and what the context raises."""
+
+    def __init__(self, selected: SelectedRuns, series: np.ndarray, thinning: Thinning, context: Context) -> None:
+        """``series`` has the number of each run's series."""
+        self._selected = selected
+        self._series = series
+        self._thinning = thinning
+        self._context = context
+        context.reserve(_RUN_BYTES * len(series))
+        self._first_times, self._last_times = np.hstack([self._find_times(*part) for part in selected.parts])
+        edge_counts = thinning.count_edges(self._first_times, self._last_times)
+        # The first and the last sample of each piece are kept.
+        kept_counts = 2 * (edge_counts + 1)
+        self._is_thinned = kept_counts < selected.lengths
+        self._is_thinned &= ~_find_overlaps(series, self._first_times, self._last_times)
+        self._is_one_piece = self._is_thinned & (edge_counts == 0)
+        #: About how many samples are left of each run.
+        self.sizes = np.where(self._is_thinned, kept_counts, selected.lengths)
+
+    def read(self, labels: Labels, wanted: np.ndarray, first_series: int) -> Samples | None:
+        """Read the runs with these ascending numbers, which are all those of some consecutive series.
+
+        Return None if several series turn out to be too many, as when ``rate`` finds a reset in every other sample.
+        """
+        found = list(self._read_summaries(wanted[self._is_one_piece[wanted]]))
+        is_unread: np.ndarray = np.ones(len(wanted), np.bool_)
+        for stand_ins in found:
+            is_unread[wanted.searchsorted(stand_ins.runs[::STAND_INS])] = False
+        count = sum([len(stand_ins.runs) for stand_ins in found])
+        is_thinned = self._is_thinned[wanted]
+        for is_chosen, thinning in ((is_unread & is_thinned, self._thinning), (~is_thinned, None)):
+            for numbers, unpacked in self._read_batches(wanted[is_chosen]):
+                kept = unpacked if thinning is None else thin(unpacked, thinning)
+                count += len(kept.times)
+                if labels.count > 1 and count > _EXCESS_MAX * limits.PROMQL_CHUNK_VALUES:
+                    return None
+                self._context.reserve(SAMPLE_BYTES * len(kept.times))
+                runs = numbers.repeat(np.diff(kept.offsets))
+                found.append(_KeptSamples(runs, kept.times, kept.values, kept.all_weights))
+        self._context.reserve(SAMPLE_BYTES * count)
+        runs, times, values, weights = map(np.concatenate, zip(*found, strict=True))
+        return samples_from_rows(labels, self._series[runs] - first_series, times, values, weights=weights)
+
+    def _find_times(self, runs: Runs, given: SeriesInput) -> np.ndarray:
+        """Return a row with the first time of each run, and one with the last."""
+        if runs.stretches is not None:
+            return to_milliseconds(runs.stretches.time_bounds, given)
+        self._context.check()
+        times, _ = runs.rows.numbers(_as_column(given.time), runs.positions)
+        bounds = [np.minimum.reduceat(times, runs.starts), np.maximum.reduceat(times, runs.starts)]
+        return to_milliseconds(np.array(bounds), given)
+
+    def _read_summaries(self, wanted: np.ndarray) -> Iterator[_KeptSamples]:
+        """Yield the stand-ins of those runs that have a summary which the function can use."""
+        # The stretches of all blocks of a segment are looked up together.
+        by_column: dict[tuple[Hashable, str], list[tuple[StreamedRows, Stretches, np.ndarray]]] = {}
+        for runs, given, places in self._selected.split(wanted):
+            rows = runs.rows
+            stretches = runs.stretches
+            if stretches is None or not isinstance(rows, StreamedRows):
+                continue
+            numbers = wanted[places]
+            if given.is_stale is not None and rows.may_be_true(_as_column(given.is_stale)):
+                # A summary knows only its own column, in which a marker can have any value.
+                markers = rows.flags_in(_as_column(given.is_stale), rows.list_ranges(stretches))
+                if markers is not None:
+                    is_unmarked = ~np.logical_or.reduceat(markers, runs.starts)
+                    stretches = stretches.take(is_unmarked)
+                    numbers = numbers[is_unmarked]
+            if len(numbers):
+                source = rows.sources[_as_column(given.fields[0].expression).id]
+                by_column.setdefault((rows.origin, source), []).append((rows, stretches, numbers))
+        for (_, source), parts in by_column.items():
+            self._context.check()
+            all_rows, all_stretches, all_numbers = zip(*parts, strict=True)
+            joined = Stretches(np.concatenate([part.table for part in all_stretches], axis=1))
+            if stand_ins := self._look_up(all_rows[0], source, joined, np.concatenate(all_numbers)):
+                yield stand_ins
+
+    def _look_up(
+        self, rows: StreamedRows, source: str, stretches: Stretches, numbers: np.ndarray
+    ) -> _KeptSamples | None:
+        """Return the stand-ins of stretches in the segment of ``rows``, or None if the column has no summaries."""
+        block = rows.block
+        directory = block.live.segment.directory
+        assert directory is not None
+        try:
+            stored = directory.open_summaries(source, block.layout)
+            if stored is None:
+                return None
+            indexes, summaries = find_summaries(stored, stretches)
+        except SegmentDamaged as error:
+            raise block.fail_as_corrupt(error) from error
+        values, is_usable = make_stand_ins(summaries, self._thinning.need)
+        used = numbers[indexes[is_usable]]
+        times, weights = place_stand_ins(self._first_times[used], self._last_times[used], self._selected.lengths[used])
+        return _KeptSamples(used.repeat(STAND_INS), times, values[is_usable].ravel(), weights)
+
+    def _read_batches(self, wanted: np.ndarray) -> Iterator[tuple[np.ndarray, Samples]]:
+        """Yield the numbers and the samples of some runs at a time, which together have about the rows of a block."""
+        batch: list[RunSamples] = []
+        first = 0
+        row_count = 0
+        for runs, given, places in self._selected.split(wanted):
+            batch.append(read_floats(runs, given))
+            row_count += len(batch[-1].times)
+            if 2 * row_count >= limits.SEGMENT_BLOCK_ROWS or places.stop == len(wanted):
+                self._context.check()
+                numbers = wanted[first : places.stop]
+                runs_as_series = Labels(len(numbers), {})
+                yield (
+                    numbers,
+                    order_samples(runs_as_series, to_offsets(self._selected.lengths[numbers]), join_samples(batch)),
+                )
+                batch = []
+                first = places.stop
+                row_count = 0
+
+
+def join_samples(parts: Sequence[RunSamples]) -> RunSamples:
+    """Return the rows of one or more parts, one part after the other."""
+    if len(parts) == 1:
+        return parts[0]
+    is_valid = None
+    if any(part.is_valid is not None for part in parts):
+        masks = [np.ones(len(part.times), np.bool_) if part.is_valid is None else part.is_valid for part in parts]
+        is_valid = np.concatenate(masks)
+    times = np.concatenate([part.times for part in parts])
+    return RunSamples(times, np.concatenate([part.values for part in parts]), is_valid)
+
+
+def order_samples(labels: Labels, offsets: np.ndarray, rows: RunSamples) -> Samples:
+    """Return the samples among rows that are ordered by series, and nearly always by time within each."""
+    times, values, is_valid = rows
+    if is_valid is not None:
+        return samples_from_rows(labels, owners_of(np.diff(offsets))[is_valid], times[is_valid], values[is_valid])
+    is_late = times[1:] <= times[:-1]
+    if labels.count > 1:
+        is_late[offsets[(offsets > 0) & (offsets < len(times))] - 1] = False
+    if np.count_nonzero(is_late):
+        return samples_from_rows(labels, owners_of(np.diff(offsets)), times, values)
+    return Samples(labels, offsets, times, values)
+
+
+def _find_overlaps(series: np.ndarray, first_times: np.ndarray, last_times: np.ndarray) -> np.ndarray:
+    """Return which runs share some of their time with another run of their series, as those of late samples do."""
+    by_first = np.lexsort((first_times, series))
+    by_last = np.lexsort((last_times, series))
+    # The first k runs of a series have all ended before the next begins if the k-th end lies before that beginning.
+    is_apart: np.ndarray = np.ones(len(series) + 1, np.bool_)
+    is_apart[1:-1] = (last_times[by_last[:-1]] < first_times[by_first[1:]]) | (np.diff(series[by_first]) != 0)
+    overlaps: np.ndarray = np.empty(len(series), np.bool_)
+    overlaps[by_first] = ~(is_apart[:-1] & is_apart[1:])
+    return overlaps

@@ -1,0 +1,174 @@
+"""A long range, which is streamed, thinned and read from summaries, gets the answers that all its samples give.
+
+The reference is the same query on the same nodes, while no range counts as long.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+from collections import Counter
+from collections.abc import Iterator
+from functools import partial
+from typing import Any, Final
+
+import pytest
+
+from cratepy.functions.promql import thinning
+from cratepy.storage.chunks.unpacked_chunks import UnpackedChunks
+from cratepy.storage.series import run_samples
+from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, array_of
+from tests import effort
+from tests.named_limits import limits
+from tests.simulation.nodes.node import Process
+from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
+from tests.simulation.nodes.world import World
+
+_MINUTE: Final = 60_000
+_HOUR: Final = 60 * _MINUTE
+_DAY: Final = 24 * _HOUR
+#: The samples cover the last two days of a month and the first two of the next.
+_START: Final = 29 * _DAY
+_END: Final = 33 * _DAY
+_CREATE: Final = """CREATE TABLE {schema}.samples (
+    time timestamptz(6), metric text, labels object, series_id bigint, value double, is_stale boolean,
+    part timestamptz GENERATED ALWAYS AS date_trunc('month', time), PRIMARY KEY (series_id, time, part)
+) CLUSTERED BY (series_id) INTO {shards} SHARDS PARTITIONED BY (part)
+WITH (sort_key = 'metric, series_id, time', number_of_replicas = 0, codec = 'best_compression')"""
+#: A row has its time, its series, its value and whether it is a marker.
+_Row = tuple[int, int, float | None, bool]
+
+
+@pytest.fixture(autouse=True)
+def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
+    """Give short stretches summaries, and count those that are used, the unpacked rows and the refused merges."""
+    monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 128)
+    monkeypatch.setattr(limits, "SUMMARY_ROWS_MIN", 4)
+    monkeypatch.setattr(limits, "SUMMARY_BYTES_SHARE", 100)
+    counted = Counter[str]()
+
+    def watch(module: Any, name: str, key: str, measure: Any) -> None:
+        function = getattr(module, name)
+
+        def watched(*arguments: Any) -> Any:
+            result = function(*arguments)
+            counted[key] += measure(result)
+            return result
+
+        monkeypatch.setattr(module, name, watched)
+
+    watch(run_samples, "place_stand_ins", "summaries", lambda placed: len(placed[0]) // thinning.STAND_INS)
+    watch(run_samples, "read_floats", "rows", lambda rows: len(rows.times))
+    watch(thinning, "_can_merge", "merges", bool)
+    watch(thinning, "_can_merge", "refusals", lambda can_merge: not can_merge)
+    watch(UnpackedChunks, "get", "cached chunks", lambda _: 1)
+    return counted
+
+
+def _draw_series(chance: random.Random, number: int) -> Iterator[_Row]:
+    """Yield a counter with resets, a gauge around 0 or a counter of tenths. Later series also have odd values."""
+    value = 0.0
+    trouble = 0.01 if number > 2 else 0
+    for time in range(_START + chance.choice((0, 0, _DAY)), _END - chance.choice((0, 0, _DAY)), 20 * _MINUTE):
+        value += (chance.randrange(9), chance.randrange(-5, 6), chance.randrange(30) / 10)[number % 3]
+        if chance.random() < 0.04:
+            value = chance.randrange(3)
+        odd_value = chance.choice((math.nan, math.nan, math.inf, 1e300, None))
+        jitter = chance.randrange(number % 2 * 500 + 1)
+        yield time + jitter, number, odd_value if chance.random() < trouble else value, chance.random() < trouble
+
+
+async def _insert(node: Process, rows: list[_Row], schema: str = "prometheus", id_offset: int = 0) -> None:
+    times, numbers, values, markers = map(list, zip(*rows, strict=True))
+    texts = [None if value is None else str(value).replace("inf", "Infinity").replace("nan", "NaN") for value in values]
+    await node.sql(
+        f"INSERT INTO {schema}.samples (time, metric, labels, series_id, value, is_stale) "
+        f"SELECT at, 'a', {{pod = 'p' || number}}, number + {id_offset}, value::double, is_stale "
+        "FROM unnest($1, $2, $3, $4) AS given (at, number, value, is_stale)",
+        (times, numbers, texts, markers),
+        tuple(map(array_of, (BIGINT, BIGINT, TEXT, BOOLEAN))),
+    )
+    await node.sql(f"REFRESH TABLE {schema}.samples")
+
+
+async def _load(world: World, rows: list[_Row], schema: str = "prometheus", id_offset: int = 0) -> Process:
+    node = find_master(world)
+    await node.sql(_CREATE.format(schema=schema, shards=min(len(world.living), 2)))
+    await _insert(node, sorted(rows, key=lambda row: row[0]), schema, id_offset)
+    await node.sql(f"OPTIMIZE TABLE {schema}.samples WITH (max_num_segments = 1)")
+    await wait_all_started(world)
+    return node
+
+
+async def _compare(node: Process, query: str, start: int = _END, step_minutes: int = 1) -> None:
+    text = f"SELECT labels['pod'], time, value FROM promql('{query}', {start}, {_END}, '{step_minutes}m')"
+    found = await node.sql(text)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(limits, "LONG_RANGE_MS", math.inf)
+        wanted = await node.sql(text)
+    assert wanted, text
+    assert [row[:2] for row in found] == [row[:2] for row in wanted], text
+    assert [row[2] for row in found] == pytest.approx([row[2] for row in wanted], rel=1e-13, nan_ok=True), text
+
+
+async def _compare_random_queries(world: World, *, seed: int) -> None:
+    chance = random.Random(seed)
+    rows = [row for number in range(9) for row in _draw_series(chance, number)]
+    late = [rows.pop(chance.randrange(len(rows))) for _ in range(5)]
+    node = await _load(world, rows)
+    await _insert(node, late)
+    await node.sql(f"DELETE FROM prometheus.samples WHERE series_id = 4 AND time::bigint % {7 * _HOUR} < {_HOUR}")
+    await node.sql("REFRESH TABLE prometheus.samples")
+    for function in (*thinning.NEEDS, "changes"):
+        await _compare(node, f"{function}(a[{chance.randrange(80, 100)}h])")
+        window = f"a[{chance.choice((1, 9, 50))}h]{chance.choice(('', '', ' offset 70m'))}"
+        await _compare(node, f"{function}({window})", _START, chance.choice((200, 433, 2000)))
+    for query in ("a", "timestamp(a)", "max_over_time(rate(a[5h])[3d:7h])", f"increase(a[3d] @ {_END // 1000})"):
+        await _compare(node, query, _START + _MINUTE, chance.choice((200, 2000)))
+
+
+@pytest.mark.parametrize("nodes", [1, pytest.param(3, marks=pytest.mark.long)])
+@pytest.mark.parametrize("seed", effort.seeds(short=1, long=9))
+def test_every_function_agrees_with_all_samples(
+    nodes: int, seed: int, counts: Counter[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "PROMQL_CHUNK_VALUES", (60, 500_000, 300)[seed % 3])
+    run_scenario(partial(_compare_random_queries, seed=seed), seed=seed, nodes=nodes)
+    assert counts["summaries"]
+    assert not counts["refusals"]
+
+
+def _list_counters() -> list[_Row]:
+    """Return counters that are reset every 50 hours."""
+    times = range(_START, _END, 10 * _MINUTE)
+    return [(time, number, float(time % (50 * _HOUR) + number), False) for number in range(3) for time in times]
+
+
+def test_a_window_unpacks_only_the_stretches_at_its_edges_and_caches_none(counts: Counter[str]) -> None:
+    async def scenario(world: World) -> None:
+        node = await _load(world, _list_counters())
+        await node.sql(f"SELECT * FROM promql('count_over_time(a[5d])', {_END})")  # This caches the labels.
+        assert counts["rows"] == 0
+        counts.clear()
+        await node.sql(f"SELECT * FROM promql('increase(a[95h])', {_END})")
+        assert 0 < counts["rows"] < 3 * limits.SEGMENT_BLOCK_ROWS
+        await node.sql(f"SELECT * FROM promql('stddev_over_time(a[95h])', {_END})")
+        assert counts["cached chunks"] == 0
+        await _compare(node, "increase(a[95h])")
+        assert counts["cached chunks"] > 0
+
+    run_scenario(scenario, nodes=1)
+
+
+def test_nodes_send_thinned_samples_unless_two_have_the_same_series(counts: Counter[str]) -> None:
+    async def scenario(world: World) -> None:
+        node = await _load(world, _list_counters())
+        for function in ("increase", "avg_over_time"):
+            await _compare(node, f"{function}(a[60h])", _START, 700)
+        assert counts["merges"] == 2
+        await _load(world, _list_counters()[100:1500], "copied", id_offset=7)
+        for function in ("increase", "count_over_time"):
+            await _compare(node, f"{function}(a[4d])")
+        assert counts["refusals"] == 2
+
+    run_scenario(scenario, nodes=3)
