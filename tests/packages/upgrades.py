@@ -28,6 +28,7 @@ from tests.processes.agents.test_repeated_requests import FINE_NS, count_lines, 
 from tests.processes.promql_api import START, Api, write_samples
 from tests.processes.storage.test_cold_copies import BEFORE_IDENTITIES
 from tests.processes.web import request
+from tests.promql.long_ranges import has_summaries
 
 FIRST_FORMAT, WITH_REPLICAS = "790f2d3", "c5023aa"
 FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, LATEST_RELEASE = "d204bc2", "006f5d27", "013ce313", "134a4804"
@@ -397,6 +398,44 @@ def test_samples_arrive_through_a_rolling_upgrade_and_go_into_heads_after_it(tmp
         finally:
             is_over.set()
         agent.result()
+
+
+def test_older_nodes_read_segments_with_summaries_and_share_long_ranges(tmp_path):
+    # The two days of each counter lie in two partitions, so the nodes have to send samples to one another.
+    times_ms = range((START - 86_400) * 1000, (START + 86_400) * 1000, 30_000)
+    chance = random.Random(0)
+    counters = [itertools.accumulate(chance.random() for _ in times_ms) for _ in range(6)]
+    series = [
+        encode_series({"__name__": "a", "pod": str(pod)}, list(zip(times_ms, values, strict=True)))
+        for pod, values in enumerate(counters)
+    ]
+
+    def ask(node, schema):
+        queries = ("increase(a[47h])", "count_over_time(a[3d])", "max_over_time(a[3d])")
+        return [Api(node, schema).query(query, time=START + 86_400) for query in queries]
+
+    def move_to(node, schema):
+        node.sql(f"ALTER TABLE {schema}.samples SET (number_of_replicas = 0)")
+        node.sql(f"ALTER TABLE {schema}.samples SET (\"routing.allocation.include._name\" = '{node.name}')")
+        placed = "SELECT DISTINCT node['name'] FROM sys.shards WHERE schema_name = ? AND table_name = 'samples'"
+        assert any(node.sql(placed, [schema])["rows"] == [[node.name]] for _ in polls(120))
+
+    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, _):
+        new, old, _ = cluster.nodes
+        write_samples(old, "spread", *series)
+        old.sql("OPTIMIZE TABLE spread.samples")
+        wanted = ask(old, "spread")
+        assert all(len(answer) == len(series) for answer in wanted)
+        upgrade(cluster, [new])
+        assert ask(new, "spread") == ask(old, "spread") == wanted
+        write_samples(old, "moved", series[0])
+        move_to(new, "moved")
+        write_samples(old, "moved", *series[1:])
+        old.sql("OPTIMIZE TABLE moved.samples WITH (max_num_segments = 1)")
+        move_to(old, "moved")
+        assert has_summaries(old)
+        assert ask(new, "moved") == ask(old, "moved") == wanted
+        upgrade(cluster, cluster.nodes[1:])
 
 
 def _formats_on_disk(cluster):

@@ -30,7 +30,7 @@ _DAY: Final = 24 * _HOUR
 #: The samples cover the last two days of a month and the first two of the next.
 _START: Final = 29 * _DAY
 _END: Final = 33 * _DAY
-_CREATE: Final = """CREATE TABLE {schema}.samples (
+_CREATE: Final = """CREATE TABLE prometheus.samples (
     time timestamptz(6), metric text, labels object, series_id bigint, value double, is_stale boolean,
     part timestamptz GENERATED ALWAYS AS date_trunc('month', time), PRIMARY KEY (series_id, time, part)
 ) CLUSTERED BY (series_id) INTO {shards} SHARDS PARTITIONED BY (part)
@@ -78,24 +78,24 @@ def _draw_series(chance: random.Random, number: int) -> Iterator[_Row]:
         yield time + jitter, number, odd_value if chance.random() < trouble else value, chance.random() < trouble
 
 
-async def _insert(node: Process, rows: list[_Row], schema: str = "prometheus", id_offset: int = 0) -> None:
+async def _insert(node: Process, rows: list[_Row], id_offset: int = 0) -> None:
     times, numbers, values, markers = map(list, zip(*rows, strict=True))
     texts = [None if value is None else str(value).replace("inf", "Infinity").replace("nan", "NaN") for value in values]
     await node.sql(
-        f"INSERT INTO {schema}.samples (time, metric, labels, series_id, value, is_stale) "
+        f"INSERT INTO prometheus.samples (time, metric, labels, series_id, value, is_stale) "
         f"SELECT at, 'a', {{pod = 'p' || number}}, number + {id_offset}, value::double, is_stale "
         "FROM unnest($1, $2, $3, $4) AS given (at, number, value, is_stale)",
         (times, numbers, texts, markers),
         tuple(map(array_of, (BIGINT, BIGINT, TEXT, BOOLEAN))),
     )
-    await node.sql(f"REFRESH TABLE {schema}.samples")
+    await node.sql("REFRESH TABLE prometheus.samples")
 
 
-async def _load(world: World, rows: list[_Row], schema: str = "prometheus", id_offset: int = 0) -> Process:
+async def _load(world: World, rows: list[_Row]) -> Process:
     node = find_master(world)
-    await node.sql(_CREATE.format(schema=schema, shards=min(len(world.living), 2)))
-    await _insert(node, sorted(rows, key=lambda row: row[0]), schema, id_offset)
-    await node.sql(f"OPTIMIZE TABLE {schema}.samples WITH (max_num_segments = 1)")
+    await node.sql(_CREATE.format(shards=min(len(world.living), 2)))
+    await _insert(node, sorted(rows, key=lambda row: row[0]))
+    await node.sql("OPTIMIZE TABLE prometheus.samples WITH (max_num_segments = 1)")
     await wait_all_started(world)
     return node
 
@@ -148,7 +148,7 @@ def test_a_window_unpacks_only_the_stretches_at_its_edges_and_caches_none(counts
     async def scenario(world: World) -> None:
         node = await _load(world, _list_counters())
         await node.sql(f"SELECT * FROM promql('count_over_time(a[5d])', {_END})")  # This caches the labels.
-        assert counts["rows"] == 0
+        assert counts["rows"] < 10, "only stretches that are too short for a summary"
         counts.clear()
         await node.sql(f"SELECT * FROM promql('increase(a[95h])', {_END})")
         assert 0 < counts["rows"] < 3 * limits.SEGMENT_BLOCK_ROWS
@@ -166,7 +166,7 @@ def test_nodes_send_thinned_samples_unless_two_have_the_same_series(counts: Coun
         for function in ("increase", "avg_over_time"):
             await _compare(node, f"{function}(a[60h])", _START, 700)
         assert counts["merges"] == 2
-        await _load(world, _list_counters()[100:1500], "copied", id_offset=7)
+        await _insert(node, _list_counters()[::97], id_offset=10)
         for function in ("increase", "count_over_time"):
             await _compare(node, f"{function}(a[4d])")
         assert counts["refusals"] == 2

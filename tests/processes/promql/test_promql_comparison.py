@@ -16,15 +16,18 @@ import urllib.parse
 import urllib.request
 from collections import Counter
 from collections.abc import Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from cratepy.functions.promql.thinning import NEEDS
 from harness.processes import START_TIMEOUT_S, Cluster, free_ports, polls
 from harness.prometheus import HEADERS, compress
 from tests import effort
 from tests.promql import samples
+from tests.promql.long_ranges import has_summaries
 from tests.promql.queries import Generator, Request
 
 pytestmark = pytest.mark.processes
@@ -32,6 +35,7 @@ pytestmark = pytest.mark.processes
 SCHEMA = "promql_comparison"
 #: The samples are written in this many parts. All but the last are merged into segments, or all stay in the head.
 _PARTS = 3
+_WRONG_VALUE = -123_456.0
 
 
 @pytest.fixture(scope="module")
@@ -152,6 +156,66 @@ def test_a_table_gives_the_answers_of_prometheus_while_it_grows(
                 break
         assert answers[1] > 0
         assert answers[3] == 100
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.parametrize(
+    ("summaries", "size"),
+    [("on", 1), pytest.param("off", 1, marks=pytest.mark.long), pytest.param("on", 3, marks=pytest.mark.long)],
+)
+def test_long_ranges_with_late_and_deleted_samples_get_the_answers_of_prometheus(
+    summaries: str, size: int, prometheus: str, datasets: dict[int, samples.Dataset], tmp_path: Path
+) -> None:
+    cluster = Cluster(tmp_path, size=size)
+    for node in cluster.nodes:
+        node.patcher = ("tests.promql.long_ranges", summaries)
+    failures = []
+    with cluster:
+        node = cluster.nodes[0]
+        disturbed = {seed: _disturb(dataset) for seed, dataset in datasets.items()}
+        for message in _encode_parts({seed: timely for seed, (timely, _) in disturbed.items()}):
+            _write(f"{node.url}/api/v1/write", message)
+            node.sql("OPTIMIZE TABLE prometheus.samples, prometheus.histograms")
+        for message in _encode_parts({seed: late for seed, (_, late) in disturbed.items()}):
+            _write(f"{node.url}/api/v1/write", message)
+        assert node.sql("DELETE FROM prometheus.samples WHERE value = ?", [_WRONG_VALUE])["rowcount"]
+        node.sql("REFRESH TABLE prometheus.samples, prometheus.histograms")
+        assert any(map(has_summaries, cluster.nodes)) == (summaries == "on")
+        for seed, dataset in datasets.items():
+            generator = Generator(dataset, seed)
+            drawn = [generator.request() for _ in range(effort.choose(short=10, long=150))]
+            for asked in (*drawn, *_list_wide_windows(dataset, seed)):
+                found, wanted = (_ask(f"{url}/api/v1/{asked.path}", asked) for url in (node.url, prometheus))
+                if problem := find_difference(found, wanted, is_ordered=asked.is_ordered):
+                    failures.append(f"seed {seed}: {asked.form}: {problem}")
+        cluster.discard()
+    assert not failures, f"{len(failures)} answers differ:\n" + "\n".join(sorted(failures, key=len)[:10])
+
+
+def _disturb(dataset: samples.Dataset) -> tuple[samples.Dataset, samples.Dataset]:
+    """Return the samples that arrive in time, among which are wrong ones to be deleted, and those that come late."""
+    timely = []
+    late = []
+    for number, (labels, points) in enumerate(dataset.series):
+        middle = len(points) // 2
+        if number % 7 == 0:
+            late.append((labels, points[middle : middle + 2]))
+            timely.append((labels, points[:middle] + points[middle + 2 :]))
+        elif number % 7 == 1 and points:
+            timely.append((labels, [*points[:middle], (points[middle][0] - 1, _WRONG_VALUE), *points[middle:]]))
+        else:
+            timely.append((labels, points))
+    return replace(dataset, series=timely), replace(dataset, series=late)
+
+
+def _list_wide_windows(dataset: samples.Dataset, seed: int) -> Iterator[Request]:
+    """Yield a query of each function that is thinned, with windows that hold whole stretches."""
+    end_s = (samples.START_MS + samples.SPAN_MS) // 1000
+    times = {"start": str(end_s - 120), "end": str(end_s), "step": "60"}
+    for function in sorted(NEEDS.keys() - {"first_over_time"}):  # Prometheus 2 lacks that one.
+        metric = "total" if function in ("rate", "increase") else ("gauge", "odd")[seed % 2]
+        query = f"{function}({dataset.prefix}{metric}[{(70, 45, 30)[seed % 3]}m500ms])"
+        yield Request("query_range", {"query": query, **times}, is_ordered=False)
 
 
 def test_differences_are_noticed() -> None:
