@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections.abc import Sequence
-from itertools import accumulate
+from itertools import accumulate, chain
 from typing import Any, Final
 
 import msgspec
@@ -36,9 +36,12 @@ _RUN_SAMPLE_VALUES: Final = 8
 _TRIAL_VALUES: Final = 4_096
 #: Below this many bytes, a zstd frame is hardly ever smaller than its contents.
 _FRAME_BYTES_MIN: Final = 32
+#: Up to this many runs are unpacked one by one. More are unpacked together, which takes more passes but fewer calls.
+_SINGLE_RUNS_MAX: Final = 48
 #: The types of integers by their width in bytes.
 _UNSIGNED: Final = {width: np.dtype(f"u{width}") for width in (1, 2, 4, 8)}
 _SIGNED: Final = {width: np.dtype(f"i{width}") for width in (1, 2, 4, 8)}
+_LOW_64_BITS: Final = 2**64 - 1
 #: Decompression does not depend on the level.
 _ZSTD: Final = pa.Codec("zstd", compression_level=1)
 
@@ -260,18 +263,20 @@ def unpack_numbers(packed: PackedNumbers, width: int, wanted: Sequence[range] | 
     if isinstance(packed, Planes):
         return _unpack_planes(packed, width, wanted)
     integers = packed if isinstance(packed, Runs) else packed.integers
-    lengths = _unpack_planes(integers.lengths)
-    runs = rows = kept = None
-    if wanted is not None:
-        runs, rows, kept = _widen_to_runs(wanted, [0, *accumulate(lengths.tolist())])
-        lengths = take_ranges(lengths, runs)
-    values = _unpack_runs(integers, lengths, runs, rows)
-    if isinstance(packed, Runs):
-        return take_ranges(values, kept).astype(f"i{width}", copy=False)
-    exponents = take_ranges(_unpack_planes(packed.exponents), runs)
-    bits = take_ranges(_float_bits(values, exponents, lengths, width), kept)
-    if packed.positions.count:
-        _add_corrections(bits, packed, wanted or [range(len(bits))])
+    exponents = None if isinstance(packed, Runs) else packed.exponents
+    offsets = [0, *accumulate(_list_planes(integers.lengths))]
+    wanted = wanted or [range(offsets[-1])]
+    runs, rows, kept = _widen_to_runs(wanted, offsets)
+    if sum(map(len, runs)) <= _SINGLE_RUNS_MAX and width == 8:
+        values = _unpack_single_runs(integers, exponents, offsets, runs, rows)
+    else:
+        lengths = take_ranges(np.diff(offsets), runs)
+        values = _unpack_runs(integers, lengths, runs, rows)
+        if exponents is not None:
+            values = _float_bits(values, take_ranges(_unpack_planes(exponents), runs), lengths, width)
+    bits = take_ranges(values, kept).astype(_SIGNED[width], copy=False)
+    if isinstance(packed, Decimals) and packed.positions.count:
+        _add_corrections(bits, packed, wanted)
     return bits
 
 
@@ -381,8 +386,60 @@ def _join_planes(planes: list[np.ndarray]) -> np.ndarray:
     return planes[0]
 
 
-def _unpack_runs(packed: Runs, lengths: np.ndarray, runs: list[range] | None, rows: list[range] | None) -> np.ndarray:
-    """Return the values (int64) of some runs, given their lengths, indexes and rows. None stands for all."""
+def _list_planes(packed: Planes) -> list[int]:
+    """Return a parameter of all runs, modulo 2**64. For a few, Python is several times as fast as NumPy."""
+    if packed.count >= _FRAME_BYTES_MIN:
+        listed: list[int] = _unpack_planes(packed).view(np.uint64).tolist()
+        return listed
+    count = packed.count - (packed.first is not None)
+    numbers = [packed.base] * count
+    factor = packed.factor
+    for plane in packed.planes:
+        numbers = [number + factor * byte for number, byte in zip(numbers, decompress(plane, count), strict=True)]
+        factor *= 256
+    if packed.first is not None:
+        numbers = list(accumulate(numbers, initial=packed.first))
+    return [number & _LOW_64_BITS for number in numbers]
+
+
+def _unpack_single_runs(
+    packed: Runs, packed_exponents: Planes | None, offsets: list[int], runs: list[range], rows: list[range]
+) -> np.ndarray:
+    """Return the integers of some runs or, with exponents, the bits of their doubles before the corrections."""
+    residuals = packed.residuals
+    if residuals.first is None and residuals.planes:
+        # The base and the factor of the residuals are applied together with those of each run.
+        numbers = _join_planes([take_ranges(plane, rows) for plane in _decompress_planes(residuals, offsets[-1], 8)])
+        values = numbers.astype(np.uint64)
+        base = residuals.base
+        scale = residuals.factor
+    else:
+        values = _unpack_planes(residuals, 8, rows).view(np.uint64)
+        base = 0
+        scale = 1
+    firsts, slopes, factors = map(_list_planes, (packed.firsts, packed.slopes, packed.factors))
+    exponents = [_BITS] * len(firsts) if packed_exponents is None else _list_planes(packed_exponents)
+    integers = values.view(np.int64)
+    floats = values.view(np.float64)
+    end = 0
+    for run in chain.from_iterable(runs):
+        start = end
+        end += offsets[run + 1] - offsets[run]
+        steps = values[start:end]
+        if factors[run] * scale != 1:
+            steps *= factors[run] * scale & _LOW_64_BITS
+        steps += (slopes[run] + factors[run] * base) & _LOW_64_BITS
+        steps[0] = firsts[run]
+        np.add.accumulate(steps, out=steps)
+        if exponents[run] != _BITS:
+            floats[start:end] = integers[start:end]
+            if exponents[run]:
+                floats[start:end] /= _POWERS[exponents[run]]
+    return integers
+
+
+def _unpack_runs(packed: Runs, lengths: np.ndarray, runs: list[range], rows: list[range]) -> np.ndarray:
+    """Return the values (int64) of some runs, given their lengths, indexes and rows."""
     values = _unpack_planes(packed.residuals, 8, rows)
     factors = take_ranges(_unpack_planes(packed.factors), runs)
     if np.count_nonzero(factors - 1):

@@ -32,7 +32,7 @@ from cratepy.storage.segment.series_directory import JSON_TEXT, STRING, ColumnEn
 from cratepy.storage.segment.series_keys import choose_time, drop_partitioning
 from cratepy.storage.segment.shredding import shred
 from cratepy.storage.segment.stored_blocks import StoredBlock
-from cratepy.storage.segment.stretch_summaries import write_summaries
+from cratepy.storage.segment.stretch_summaries import write_regular_rows, write_summaries
 from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
@@ -160,8 +160,9 @@ class _Builder:
         *self._starts, self.row_count = accumulate((block.row_count for block in blocks), initial=0)
         #: For each block, the positions at which stretches start.
         self._bounds: list[np.ndarray] = [np.zeros(1, np.int64) for _ in blocks]
-        #: For each block, the stretches whose times are at least a millisecond apart.
+        #: For each block, the stretches whose times are at least a millisecond apart, and those with one interval.
         self._has_distinct_times: list[np.ndarray] = []
+        self._is_regular: list[np.ndarray] = []
         self._stretches_max = 0
         self.columns: dict[str, _Column] = {}
         self.labels: dict[str, dict[str, _Column]] = {}
@@ -266,12 +267,14 @@ class _Builder:
 
         labels = {source: write_all(columns) for source, columns in self.labels.items()}
         summaries = {}
+        regular = None
         if timed is not None and labels:
             # Only PromQL reads summaries, and only from tables with labels.
             summaries = write_summaries(
                 writer, self._blocks, other_sources, bounds=self._bounds, has_distinct_times=self._has_distinct_times
             )
-        entry = SeriesEntry(len(firsts), page, timed, write_all(self.columns), labels, summaries)
+            regular = write_regular_rows(writer, self._blocks, rows, self._is_regular)
+        entry = SeriesEntry(len(firsts), page, timed, write_all(self.columns), labels, summaries, regular)
         return writer.finish(Contents(entry))
 
     def _read_times(self, source: str | None) -> tuple[TimeEntry | None, np.ndarray]:
@@ -286,12 +289,15 @@ class _Builder:
             stored = block.read_ranges(source, [range(block.row_count)])
             times: np.ndarray = view_numbers(stored).astype(np.int64, copy=False)
             steps = np.diff(times, prepend=times[:1]).view(np.uint64)
-            steps[bounds] = ticks_per_ms
+            # The first row of a stretch has no step, so it must be neither the least nor the greatest.
+            steps[bounds] = np.iinfo(np.uint64).max
             least_steps = np.minimum.reduceat(steps, bounds)
             self._has_distinct_times.append(least_steps >= ticks_per_ms)
             is_unique = is_unique and bool(least_steps.all())
             steps[bounds] = 1
-            gap_bits = np.frexp(np.maximum.reduceat(steps, bounds).astype(np.float64))[1]
+            greatest_steps = np.maximum.reduceat(steps, bounds)
+            self._is_regular.append(least_steps >= greatest_steps)
+            gap_bits = np.frexp(greatest_steps.astype(np.float64))[1]
             parts.append(
                 np.stack([times[bounds], times[np.append(bounds[1:], len(times)) - 1] - times[bounds], gap_bits])
             )

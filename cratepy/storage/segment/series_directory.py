@@ -13,7 +13,8 @@ The directory includes deleted rows. See docs/architecture/indexes.md#the-direct
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from bisect import bisect_right
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -69,6 +70,8 @@ class SeriesEntry(msgspec.Struct, frozen=True, omit_defaults=True):
     labels: dict[str, dict[str, ColumnEntry]]
     #: The list of summaries of each column of numbers that has any. Earlier versions ignore this key.
     summaries: dict[str, ColumnEntry] = {}
+    #: The list of rows at which long stretches with a constant interval between their times start and end, by turns.
+    regular: Page | None = None
 
 
 class Contents(msgspec.Struct, frozen=True):
@@ -330,6 +333,18 @@ class SeriesDirectory:
         if entry is None or not self._has_type(source, entry.type, layout):
             return None
         return self.file.read(entry.page, self._unpack_lists)[0]
+
+    def are_regular(self, rows: Iterable[int]) -> bool:
+        """Return True if each of some rows is in a stretch whose times are known to have a constant interval."""
+        if self._series.regular is None:
+            return False
+        bounds = self.file.read(self._series.regular, self._unpack_bounds)
+        return all(bisect_right(bounds, row) % 2 for row in rows)
+
+    def _unpack_bounds(self, data: memoryview) -> tuple[Sequence[int], int]:
+        (stored,), _ = self._unpack_lists(data)
+        bounds = stored.read(0, stored.count)[0]
+        return bounds.data, bounds.nbytes
 
     def _has_type(self, source: str, name: str, layout: Layout) -> bool:
         if (kind := layout.types.get(source)) is None:

@@ -15,7 +15,7 @@ import pyarrow as pa
 
 from cratepy.functions.promql.thinning import SUMMARY_FIELDS, Summaries, summarize
 from cratepy.runtime.loop_priority import give_way
-from cratepy.storage.segment.directory_pages import NumberList, PageWriter
+from cratepy.storage.segment.directory_pages import NumberList, Page, PageWriter
 from cratepy.storage.segment.series_directory import ColumnEntry, Stretches
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.types.fixed_width import to_numpy
@@ -60,6 +60,24 @@ def write_summaries(
             page = writer.add([writer.add_numbers(*table)])
             entries[source] = ColumnEntry(str(blocks[0].schema.field(source).type), page)
     return entries
+
+
+def write_regular_rows(
+    writer: PageWriter, blocks: Sequence[StoredBlock], first_rows: np.ndarray, is_regular: Sequence[np.ndarray]
+) -> Page | None:
+    """List the rows whose times follow from the first and the last of their stretch, in blocks of long stretches.
+
+    ``first_rows`` has those of all stretches, and ``is_regular`` has a flag for each stretch of each block.
+    """
+    is_listed = np.concatenate(
+        [
+            flags & (block.row_count >= SUMMARY_ROWS_MIN * len(flags))
+            for block, flags in zip(blocks, is_regular, strict=True)
+        ]
+    )
+    if not is_listed.any():
+        return None
+    return writer.add([writer.add_numbers(first_rows[np.diff(is_listed, prepend=False)])])
 
 
 def find_summaries(stored: NumberList, stretches: Stretches) -> tuple[np.ndarray, Summaries]:

@@ -34,6 +34,8 @@ from cratepy.storage.series.streamed_rows import StreamedRows
 #: The memory of a sample while a chunk is put together, and of a run while the ways of reading are chosen.
 SAMPLE_BYTES: Final = 48
 _RUN_BYTES: Final = 120
+#: Fewer rows than this are joined with those of the next block, because thinning has a high fixed cost.
+_BATCH_ROWS: Final = 100_000
 #: Thinned samples may exceed the size of a chunk by this factor, before fewer series are read at a time.
 _EXCESS_MAX: Final = 4
 
@@ -81,12 +83,12 @@ def read_floats(runs: Runs, given: SeriesInput) -> RunSamples:
     marker = None if given.is_stale is None else _as_column(given.is_stale)
     if isinstance(rows, StreamedRows) and runs.stretches is not None:
         ranges = rows.list_ranges(runs.stretches)
-        times, _ = rows.numbers_in(_as_column(given.time), ranges)
+        times = rows.read_times(_as_column(given.time), runs.stretches, unit=1000 if given.time.type.has_micros else 1)
         values, is_valid = rows.numbers_in(value, ranges)
         is_stale = None if marker is None else rows.flags_in(marker, ranges)
     else:
         positions = runs.positions
-        times, _ = rows.numbers(_as_column(given.time), positions)
+        times = to_milliseconds(rows.numbers(_as_column(given.time), positions)[0], given)
         values, is_valid = rows.numbers(value, positions)
         is_stale = None if marker is None else rows.flags(marker, positions)
     values = values.astype(np.float64, copy=False)
@@ -94,7 +96,7 @@ def read_floats(runs: Runs, given: SeriesInput) -> RunSamples:
         # An export as text loses the bits of a NaN, so the column has the last word.
         values = np.where(is_stale, STALE, values)
         is_valid = None if is_valid is None else is_valid | is_stale
-    return RunSamples(to_milliseconds(times, given), values, is_valid)
+    return RunSamples(times, values, is_valid)
 
 
 def to_milliseconds(times: np.ndarray, given: SeriesInput) -> np.ndarray:
@@ -216,15 +218,15 @@ class ThinningReader:
         return _KeptSamples(used.repeat(STAND_INS), times, values[is_usable].ravel(), weights)
 
     def _read_batches(self, wanted: np.ndarray) -> Iterator[tuple[np.ndarray, Samples]]:
-        """Yield the numbers and the samples of some runs at a time, which together have about the rows of a block."""
+        """Yield the numbers and the samples of some runs at a time, which are thinned together."""
         batch: list[RunSamples] = []
         first = 0
         row_count = 0
         for runs, given, places in self._selected.split(wanted):
+            self._context.check()
             batch.append(read_floats(runs, given))
             row_count += len(batch[-1].times)
-            if 2 * row_count >= limits.SEGMENT_BLOCK_ROWS or places.stop == len(wanted):
-                self._context.check()
+            if row_count >= _BATCH_ROWS or places.stop == len(wanted):
                 numbers = wanted[first : places.stop]
                 runs_as_series = Labels(len(numbers), {})
                 yield (

@@ -156,7 +156,7 @@ def read_stretches(block: LiveBlock, selected: BlockStretches, selector: SeriesS
 
 def _cut_to_period(rows: StreamedRows, stretches: Stretches, selector: SeriesSelector) -> Stretches:
     """Return what the period leaves of a block's stretches. Unlike positions, this takes no memory for each row."""
-    times, _ = rows.numbers_in(selector.columns.time, rows.list_ranges(stretches))
+    times = rows.read_times(selector.columns.time, stretches, unit=1)
     starts = stretches.lengths.cumsum() - stretches.lengths
     skipped = np.add.reduceat(times < selector.first_time, starts, dtype=np.int32)
     lengths = np.add.reduceat(times <= selector.last_time, starts, dtype=np.int32) - skipped

@@ -26,6 +26,8 @@ from cratepy.types.fixed_width import to_numpy, unpack_booleans, unpack_validity
 #: Rough times in nanoseconds for decompressing a chunk, and for unpacking a row of it.
 _CHUNK_NS: Final = 150_000
 _ROW_NS: Final = 6
+#: The positions in the largest block that the format allows.
+_ROW_NUMBERS: Final = np.arange(2**16)
 
 
 def open_rows(block: LiveBlock, selector: SeriesSelector) -> StoredRows:
@@ -67,6 +69,27 @@ class StreamedRows(StoredRows):
         for row, length in zip(stretches.first_rows.tolist(), stretches.lengths.tolist(), strict=True):
             append_range(ranges, row - block_start, row - block_start + length)
         return ranges
+
+    def read_times(self, column: Column, stretches: Stretches, *, unit: int) -> np.ndarray:
+        """Return the times of ascending stretches, divided by a unit. Those with a constant interval are computed."""
+        _, first_rows, lengths, first_times, last_times, _ = stretches.table.tolist()
+        directory = self.block.live.segment.directory
+        assert directory is not None
+        try:
+            are_regular = directory.are_regular(first_rows)
+        except SegmentDamaged as error:
+            raise self.block.fail_as_corrupt(error) from error
+        parts = []
+        for length, first, last in zip(lengths, first_times, last_times, strict=True):
+            interval, rest = divmod(last - first, max(length - 1, 1) * unit)
+            if not are_regular or rest:
+                times, _ = self.numbers_in(column, self.list_ranges(stretches))
+                return times if unit == 1 else times // unit
+            spend_work(_ROW_NS * length)
+            times = _ROW_NUMBERS[:length] * interval
+            times += first // unit
+            parts.append(times)
+        return parts[0] if len(parts) == 1 else np.concatenate(parts)
 
     def numbers_in(self, column: Column, ranges: Sequence[range]) -> tuple[np.ndarray, np.ndarray | None]:
         """Do what :meth:`numbers` does for the result of :meth:`list_ranges`, without a position for each row."""

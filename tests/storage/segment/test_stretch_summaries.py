@@ -31,7 +31,7 @@ def make_series() -> list[list[float | None]]:
 
 def write(directory: Path) -> Shard:
     rows = [
-        ("a", number, step * 1000, f'{{"pod":"p{number}"}}', None, value)
+        ("a", number, step * 1000 + (number == 1 and step == 7), f'{{"pod":"p{number}"}}', None, value)
         for number, values in enumerate(make_series())
         for step, value in enumerate(values)
     ]
@@ -51,6 +51,9 @@ def read_summaries(shard: Shard) -> list[list[float]]:
 
 
 def check_summaries(shard: Shard) -> None:
+    directory = shard.segments()[0].directory
+    ends = (0, _ROWS - 1, _ROWS, 2 * _ROWS - 1, 2 * _ROWS, 8 * _ROWS)
+    assert [directory.are_regular([row]) for row in ends] == [True, True, False, False, True, True]
     for found, values in zip(read_summaries(shard), make_series()[:5], strict=True):
         total = math.fsum(values)
         lost = math.fsum(before for before, after in pairwise(values) if after < before)
