@@ -123,7 +123,7 @@ def read_stretches(block: LiveBlock, selected: BlockStretches, selector: SeriesS
         stretches = stretches.take(overlaps)
         if not len(stretches):
             return None
-    rows = open_rows(block, selector)
+    rows = open_rows(block, selector, stretches)
     if not has_all_times and block.selection is None and isinstance(rows, StreamedRows):
         stretches = _cut_to_period(rows, stretches, selector)
         if not len(stretches):

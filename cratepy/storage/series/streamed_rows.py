@@ -20,7 +20,9 @@ from cratepy.storage.segment.series_directory import Stretches
 from cratepy.storage.segment.stored_blocks import SegmentDamaged, StoredBlock
 from cratepy.storage.series.sample_rows import Positions, StoredRows
 from cratepy.storage.series.selectors import SeriesSelector
+from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_type
+from cratepy.types.data_types import BIGINT
 from cratepy.types.fixed_width import to_numpy, unpack_booleans, unpack_validity
 
 #: Rough times in nanoseconds for decompressing a chunk, and for unpacking a row of it.
@@ -30,23 +32,27 @@ _ROW_NS: Final = 6
 _ROW_NUMBERS: Final = np.arange(2**16)
 
 
-def open_rows(block: LiveBlock, selector: SeriesSelector) -> StoredRows:
+def open_rows(block: LiveBlock, selector: SeriesSelector, selected: Stretches | None = None) -> StoredRows:
     """Return the rows of a block, which are streamed if the selector's period is long."""
     if selector.is_long and isinstance(block.stored, StoredBlock):
-        return StreamedRows(block, selector.columns.sources)
+        return StreamedRows(block, selector.columns.sources, selected)
     return StoredRows(block, selector.columns.sources)
 
 
+@dataclass(slots=True)
 class StreamedRows(StoredRows):
     """The rows of a stored block, whose numbers and flags are not cached. Its methods raise ShardFailed."""
 
-    __slots__ = ()
+    #: The ascending stretches in which all positions lie, if a directory has selected the rows.
+    selected: Stretches | None
 
     def numbers(self, column: Column, positions: Positions) -> tuple[np.ndarray, np.ndarray | None]:
+        if column.type == BIGINT and (constant := self._read_from_directory(column, positions)) is not None:
+            return to_numpy(constant)
         span, in_span = self._find_span(positions)
         found = self._read(column, [span])
         if found is None:
-            return super().numbers(column, positions)
+            return StoredRows.numbers(self, column, positions)
         values, is_valid = to_numpy(found)
         return values[in_span], None if is_valid is None else is_valid[in_span]
 
@@ -56,7 +62,7 @@ class StreamedRows(StoredRows):
         span, in_span = self._find_span(positions)
         found = self._read(column, [span])
         if found is None:
-            return super().flags(column, positions)
+            return StoredRows.flags(self, column, positions)
         is_valid = unpack_validity(found)
         flags = unpack_booleans(found) if is_valid is None else unpack_booleans(found) & is_valid
         flags = flags[in_span]
@@ -95,7 +101,7 @@ class StreamedRows(StoredRows):
         """Do what :meth:`numbers` does for the result of :meth:`list_ranges`, without a position for each row."""
         found = self._read(column, ranges)
         if found is None:
-            return super().numbers(column, take_ranges(np.arange(self.block.row_count), ranges))
+            return StoredRows.numbers(self, column, take_ranges(np.arange(self.block.row_count), ranges))
         return to_numpy(found)
 
     def flags_in(self, column: Column, ranges: Sequence[range]) -> np.ndarray | None:
@@ -105,6 +111,19 @@ class StreamedRows(StoredRows):
             return None
         flags = take_ranges(whole, ranges)
         return flags if np.count_nonzero(flags) else None
+
+    def _read_from_directory(self, column: Column, positions: Positions) -> pa.Array | None:
+        """Return a column that is constant in each series, such as its id, or None if the block has to be read."""
+        directory = self.block.live.segment.directory
+        if directory is None or self.selected is None or positions is None:
+            return None
+        block_rows = self.selected.first_rows - self.first_row
+        series = self.selected.series[block_rows.searchsorted(self.block.stored_positions(positions), side="right") - 1]
+        try:
+            listed = directory.find_column(self.sources[column.id], self.block.layout)
+            return None if listed is None else listed.take_values(listed.read_codes()[series])
+        except SegmentDamaged as error:
+            raise self.block.fail_as_corrupt(error) from error
 
     def _find_span(self, positions: Positions) -> tuple[range, np.ndarray | slice]:
         """Return the range of stored rows that has some live rows, and their places in that range."""
