@@ -241,7 +241,10 @@ layers: $(STAMP)  ## import-linter: packages import only downwards
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --target .drivers/tpch duckdb==1.5.5 duckdb-extension-tpch==1.5.5
 	@touch $@
 
-bench: $(COMPILED) .drivers/peers/.installed $(if $(filter logs,$(or $(ARGS),logs)),.drivers/victoria-logs)  ## benchmarks against PostgreSQL and DuckDB in the same run (needs Debian's postgresql)
+.drivers/py-spy: | $(STAMP)
+	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --target $@ py-spy
+
+bench: $(COMPILED) .drivers/peers/.installed .drivers/py-spy $(if $(filter logs,$(or $(ARGS),logs)),.drivers/victoria-logs)  ## benchmarks against PostgreSQL and DuckDB in the same run (needs Debian's postgresql)
 	@$(BIN)/python -m benchmarks $(ARGS)
 
 bench-storage: $(STAMP)  ## storage against raw Arrow, DuckDB, SQLite: ARGS="insert get"; BENCH_ROWS=1000000 is a short run
