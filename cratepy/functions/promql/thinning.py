@@ -66,7 +66,6 @@ NEEDS: Final[Mapping[str, Need]] = {
     "min_over_time": Need.EXTREMES,
     "max_over_time": Need.EXTREMES,
     "sum_over_time": Need.SUM,
-    "avg_over_time": Need.SUM,
 }
 
 

@@ -163,7 +163,7 @@ def test_a_window_unpacks_only_the_stretches_at_its_edges_and_caches_none(counts
 def test_nodes_send_thinned_samples_unless_two_have_the_same_series(counts: Counter[str]) -> None:
     async def scenario(world: World) -> None:
         node = await _load(world, _list_counters())
-        for function in ("increase", "avg_over_time"):
+        for function in ("increase", "sum_over_time"):
             await _compare(node, f"{function}(a[60h])", _START, 700)
         assert counts["merges"] == 2
         await _insert(node, _list_counters()[::97], id_offset=10)
