@@ -12,6 +12,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from typing import Final
 
 from cratepy.errors import ParsingError, StatementTooComplex
@@ -200,26 +201,32 @@ def _attach_modifier(written: list[str], modifier: str) -> None:
         )
 
 
+def scan_tokens(query: str) -> Iterator[tuple[str, str]]:
+    """Yield the kind and the text of each token of any text. Spaces and comments have the kind ``space``."""
+    position = 0
+    pattern = _TOKEN
+    while found := pattern.match(query, position):
+        yield str(found.lastgroup), found[0]
+        if found[0] in ("[", "]"):
+            pattern = _IN_RANGE if found[0] == "[" else _TOKEN
+        position = found.end()
+
+
 def split_tokens(query: str) -> list[tuple[str, str]]:
     """Return the kind and the text of each token, without spaces and comments."""
     if len(query) > PROMQL_QUERY_CHARS_MAX:
         raise StatementTooComplex(f"A PromQL query may have {PROMQL_QUERY_CHARS_MAX:,} characters")
     spend_work(_CHARACTER_NS * len(query))
     tokens: list[tuple[str, str]] = []
-    position, count, pattern = 0, 0, _TOKEN
-    while found := pattern.match(query, position):
-        if (count := count + 1) > 2 * PROMQL_TOKENS_MAX or len(tokens) >= PROMQL_TOKENS_MAX:
+    for count, (kind, token) in enumerate(scan_tokens(query), 1):
+        if count > 2 * PROMQL_TOKENS_MAX or len(tokens) >= PROMQL_TOKENS_MAX:
             raise StatementTooComplex(f"A PromQL query may have {PROMQL_TOKENS_MAX:,} tokens")
-        kind, token = str(found.lastgroup), found[0]
         if token in ('"', "'", "`"):
             raise ParsingError("parse error: unterminated quoted string")
         if kind == "sign" and (token == _MARK or not token.isascii() or not token.isprintable()):
             raise ParsingError(f"parse error: unexpected character: {token!r}")
         if kind != "space":
             tokens.append((kind, token))
-        if token in ("[", "]"):
-            pattern = _IN_RANGE if token == "[" else _TOKEN
-        position += len(token)
     return tokens
 
 

@@ -16,12 +16,11 @@ from cratepy import limits
 from cratepy.errors import BadRequest
 from cratepy.protocols.promql.parameters import parse_units_ms
 from cratepy.server.cli.commands.yaml_texts import read_documents
+from cratepy.sql.promql.tokens import scan_tokens
 
 _GROUP_FIELDS: Final = ("name", "rules", "interval", "query_offset", "limit", "labels")
 _RULE_OPTIONS: Final = {"alert": ("for", "keep_firing_for", "labels", "annotations"), "record": ("labels",)}
 _ZERO: Final = re.compile(r"0++(?:ms|[smhdwy])?")
-#: Matches the end of a subquery that has no step. The group matches the strings and comments in which none counts.
-_MISSING_STEP: Final = re.compile(r"""("(?>[^"\\]|\\.)*+"|'(?>[^'\\]|\\.)*+'|`[^`]*+`|#.*+)|:\s*+\]""")
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,8 +90,20 @@ def _translate_rule(fields: Any, step: str) -> str:
     name = quote_name(_require(fields, kind, str))
     query = _require(fields, "expr", str)
     if step:
-        query = _MISSING_STEP.sub(lambda found: found[1] or f":{step}]", query)
+        query = _add_missing_steps(query, step)
     return f"{kind.upper()} {name}{_format_options(options)} AS PROMQL {format_constant(query)}"
+
+
+def _add_missing_steps(query: str, step: str) -> str:
+    written: list[str] = []
+    after_colon = None
+    for kind, token in scan_tokens(query):
+        if token == "]" and after_colon is not None:
+            written[after_colon:] = [step]
+        written.append(token)
+        if kind != "space":
+            after_colon = len(written) if kind == "colon" else None
+    return "".join(written)
 
 
 def _read_options(fields: Mapping[str, Any], names: Collection[str]) -> dict[str, Any]:
