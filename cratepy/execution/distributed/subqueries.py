@@ -1,8 +1,17 @@
-"""Runs the subplans that precede a query: materialized WITH queries and uncorrelated subqueries."""
+"""Runs the subplans that precede a query: materialized WITH queries and uncorrelated subqueries.
+
+The value of each subquery goes into a numbered *slot* of the statement's context, where the query finds it::
+
+    SELECT CASE WHEN x < 0 THEN (SELECT 1 / min(y) FROM u) END FROM t
+
+This subquery runs first, even if no row of ``t`` needs it. If it fails, its *guard* looks for a row with ``x < 0``.
+Only if there is one does the statement fail. Otherwise the slot stays NULL.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import aclosing
 from typing import Any, Final
 
 import msgspec
@@ -19,6 +28,7 @@ from cratepy.types.arrow import from_arrow
 
 #: The errors that a query would have without shared sums too.
 NOT_CAUSED_BY_SHARING: Final = (JobKilled, NodeUnavailable, ShardFailed, ShardUnavailable)
+_KeepRows = Callable[[SubPlan, StatementContext], Awaitable[None]]
 
 
 async def materialize(result: Result, buffer: BatchBuffer) -> MaterializedRows:
@@ -34,93 +44,88 @@ async def materialize(result: Result, buffer: BatchBuffer) -> MaterializedRows:
 
 
 async def evaluate_subqueries(
-    plan: QueryPlan,
-    context: StatementContext,
-    run_query: RunQuery,
-    keep_rows: Callable[[SubPlan, StatementContext], Awaitable[None]],
+    plan: QueryPlan, context: StatementContext, run_query: RunQuery, keep_rows: _KeepRows
 ) -> StatementContext:
-    """Pass the plan's materialized relations to ``keep_rows``, run its uncorrelated subqueries in order, and return a
-    context with their values.
+    """Pass the plan's materialized relations to ``keep_rows``, and return a context with its subqueries' values."""
+    slots = _Slots(plan, context, run_query)
+    for subplan in plan.subplans:
+        if subplan.is_materialized and not subplan.is_cut_out:
+            await slots.materialize(subplan, keep_rows)
+    await slots.fill_remaining()
+    return slots.make_context(plan)
 
-    A subquery that fails is NULL if its guard shows that no row needs it. Otherwise its error is raised, which is
-    CardinalityViolation if a scalar subquery returns several rows. The error of shared sums is that of their readers.
-    """
-    subplans = [subplan for subplan in plan.subplans if not subplan.is_materialized and subplan.kind != UNSHARED]
-    slots = 1 + max((subplan.slot for subplan in subplans), default=-1)
-    values: list[Any] = list(context.subquery_values) + [None] * (slots - len(context.subquery_values))
-    waiting = {subplan.slot: subplan for subplan in subplans if subplan.kind != GUARD}
-    failures: dict[int, CrateError] = {}
 
-    def prepare(reader: QueryPlan) -> StatementContext:
-        """Return a context with the values so far, or raise the error of the rows that ``reader`` would scan."""
-        for step in (step for phase in reader.phases for step in operators(phase.relation)) if failures else ():
-            if isinstance(step, MaterializedScan) and step.number in failures:
-                raise failures[step.number]
-        return msgspec.structs.replace(context, subquery_values=tuple(values))
+class _Slots:
+    """The values of one plan's subqueries, as far as they have run."""
 
-    async def evaluate(subplan: SubPlan) -> Any:
-        result = await run_query(subplan.plan, prepare(subplan.plan))
+    def __init__(self, plan: QueryPlan, context: StatementContext, run_query: RunQuery) -> None:
+        self._context = context
+        self._run_query = run_query
+        subplans = [subplan for subplan in plan.subplans if not subplan.is_materialized and subplan.kind != UNSHARED]
+        self._guards = [subplan for subplan in subplans if subplan.kind == GUARD]
+        self._waiting = {subplan.slot: subplan for subplan in subplans if subplan.kind != GUARD}
+        slot_count = 1 + max((subplan.slot for subplan in subplans), default=-1)
+        self._values: list[Any] = list(context.subquery_values) + [None] * (slot_count - len(context.subquery_values))
+        self._failed_sums: dict[int, CrateError] = {}
+
+    async def materialize(self, subplan: SubPlan, keep_rows: _KeepRows) -> None:
+        """Run a relation after the subqueries that it needs. The error of shared sums is kept for their readers."""
         try:
-            return await _subquery_value(subplan, result)
-        finally:
-            await result.aclose()
+            for slot in subplan.needed_slots:
+                if slot in self._waiting:
+                    self._values[slot] = await self._evaluate(self._waiting[slot])
+                    del self._waiting[slot]
+            for inner in subplan.plan.subplans:
+                self._raise_error_of_sums(inner.plan)
+            await keep_rows(subplan, self.make_context(subplan.plan))
+        except CrateError as error:
+            if subplan.kind != SHARED or isinstance(error, NOT_CAUSED_BY_SHARING):
+                raise
+            self._failed_sums[subplan.slot] = error
 
-    async def is_needed(slot: int) -> bool:
-        for guard in reversed(subplans):  # The guard of an enclosing subquery comes first.
-            if guard.kind == GUARD and guard.first_slot <= slot < guard.slot and not await evaluate(guard):
+    async def fill_remaining(self) -> None:
+        for slot, subplan in self._waiting.items():
+            try:
+                self._values[slot] = await self._evaluate(subplan)
+            except CrateError as error:
+                if isinstance(error, JobKilled) or await self._is_needed(slot):
+                    raise
+
+    def make_context(self, reader: QueryPlan) -> StatementContext:
+        self._raise_error_of_sums(reader)
+        return msgspec.structs.replace(self._context, subquery_values=tuple(self._values))
+
+    def _raise_error_of_sums(self, reader: QueryPlan) -> None:
+        if self._failed_sums:
+            for phase in reader.phases:
+                for operator in operators(phase.relation):
+                    if isinstance(operator, MaterializedScan) and operator.number in self._failed_sums:
+                        raise self._failed_sums[operator.number]
+
+    async def _is_needed(self, slot: int) -> bool:
+        for guard in reversed(self._guards):  # The guard of an enclosing subquery comes first.
+            if guard.first_slot <= slot < guard.slot and not await self._evaluate(guard):
                 return False
         return True
 
-    for subplan in plan.subplans:
-        if not subplan.is_materialized or subplan.is_cut_out:
-            continue
-        try:
-            for slot in subplan.needed_slots:
-                if slot in waiting:
-                    values[slot] = await evaluate(waiting[slot])
-                    del waiting[slot]
-            for inner in subplan.plan.subplans:
-                prepare(inner.plan)
-            await keep_rows(subplan, prepare(subplan.plan))
-        except NOT_CAUSED_BY_SHARING:
-            raise
-        except CrateError as error:
-            if subplan.kind != SHARED:
-                raise
-            failures[subplan.slot] = error
-    for subplan in waiting.values():
-        try:
-            values[subplan.slot] = await evaluate(subplan)
-        except JobKilled:
-            raise
-        except CrateError:
-            if await is_needed(subplan.slot):
-                raise
-    return prepare(plan)
+    async def _evaluate(self, subplan: SubPlan) -> Any:
+        async with aclosing(await self._run_query(subplan.plan, self.make_context(subplan.plan))) as result:
+            return await _subquery_value(subplan, result)
 
 
 async def _subquery_value(subplan: SubPlan, result: Result) -> Any:
-    """Reduce a subquery's result to its value: a boolean for EXISTS, one value for a scalar subquery, or a list for
-    ANY, ALL and ARRAY.
-
-    Raise CardinalityViolation if a scalar subquery returns several rows.
-    """
+    """Return a boolean for EXISTS or a guard, one value for a scalar subquery, or a list for ANY, ALL and ARRAY."""
     assert result.columns is not None
+    if subplan.kind in ("exists", GUARD):
+        return await result.receive() is not None
     values: list[Any] = []
-    size = 0
+    size_bytes = 0
     while (batch := await result.receive()) is not None:
-        if subplan.kind in ("exists", GUARD):
-            return True
-        size += reserve_for_rows("the result of a subquery", batch, kept_bytes=size)
+        size_bytes += reserve_for_rows("the result of a subquery", batch, kept_bytes=size_bytes)
         values.extend(from_arrow(batch.column(0), result.columns[0].type))
         if subplan.kind == "scalar" and len(values) > 1:
             raise CardinalityViolation("Subquery returned more than 1 row when it shouldn't.")
-    match subplan.kind:
-        case kind if kind in ("exists", GUARD):
-            return False
-        case "scalar":
-            return values[0] if values else None
-        case "any" | "all" | "array":
-            return values
-        case _:
-            raise AssertionError(f"unknown kind of subquery: {subplan.kind}")
+    if subplan.kind == "scalar":
+        return values[0] if values else None
+    assert subplan.kind in ("any", "all", "array")
+    return values

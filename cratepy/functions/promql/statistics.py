@@ -36,7 +36,8 @@ def total(windows: Windows) -> Floats:
 
 def mean(windows: Windows) -> Floats:
     """Return ``avg_over_time``, which is finite even if the sum of the samples is not."""
-    counts, totals = windows.ends - windows.starts, total(windows)
+    counts = windows.ends - windows.starts
+    totals = total(windows)
     if np.isfinite(totals).all():
         return totals / counts
     shrunk = window_sums(windows.values * SHRINK, windows.starts, windows.ends)
@@ -46,23 +47,28 @@ def mean(windows: Windows) -> Floats:
 def extreme(windows: Windows, choose: np.ufunc) -> Floats:
     """Return the smallest or the largest sample by ``np.fmin`` or ``np.fmax``, which prefer any number to NaN.
 
-    Round k has the extremes of all runs of 2**k samples, and two of those runs cover a window of up to twice as many.
+    Round k has the extremes of all runs of 2**k samples. The window of the samples 3 to 8 is answered in round 2, from
+    the overlapping runs 3 to 6 and 5 to 8. This is known as a sparse table.
     """
-    starts, ends = windows.starts.ravel(), windows.ends.ravel()
-    rounds = np.frexp(ends - starts)[1] - 1
-    result, runs = np.zeros(len(starts)), windows.values
+    starts = windows.starts.ravel()
+    ends = windows.ends.ravel()
+    rounds = np.frexp(ends - starts)[1] - 1  # The binary logarithm of each width, rounded down.
+    result = np.zeros(len(starts))
+    runs = windows.values
     for number in range(rounds.max() + 1):
+        length = 2**number
         if number:
-            runs = choose(runs[: -(1 << number - 1)], runs[1 << number - 1 :])
+            runs = choose(runs[: -length // 2], runs[length // 2 :])
         cells = (rounds == number).nonzero()[0]
-        result[cells] = choose(runs[starts[cells]], runs[ends[cells] - (1 << number)])
+        result[cells] = choose(runs[starts[cells]], runs[ends[cells] - length])
     return result.reshape(windows.starts.shape)
 
 
 def quantile(windows: Windows) -> Floats:
     """Return ``quantile_over_time``."""
     assert windows.argument is not None
-    result, is_filled = np.zeros(windows.starts.shape), windows.ends > windows.starts
+    result = np.zeros(windows.starts.shape)
+    is_filled = windows.ends > windows.starts
     windows.context.check_quantiles(windows.argument[is_filled.any(axis=0)])
     for cells, values, present in _copy_windows(windows, is_filled):
         result.put(cells, quantiles(values, present, windows.argument[cells % len(windows.argument)]))
@@ -71,14 +77,16 @@ def quantile(windows: Windows) -> Floats:
 
 def _copy_windows(windows: Windows, is_wanted: Mask) -> Iterator[tuple[Indexes, Floats, Mask]]:
     """Yield a bounded number of samples at a time: some windows, a row of values for each, and which are its own."""
-    starts, counts = windows.starts.ravel(), (windows.ends - windows.starts).ravel()
+    starts = windows.starts.ravel()
+    counts = (windows.ends - windows.starts).ravel()
     cells = is_wanted.ravel().nonzero()[0]
     cells = cells[np.argsort(-counts[cells], kind="stable")]
     while len(cells):
         windows.context.check()
         positions = np.arange(counts[cells[0]])
         size = max(1, limits.PROMQL_CHUNK_CELLS // len(positions))
-        some, cells = cells[:size], cells[size:]
+        some = cells[:size]
+        cells = cells[size:]
         spend_work(_VALUE_NS * len(some) * len(positions))
         yield some, windows.values.take(starts[some, None] + positions, mode="clip"), positions < counts[some, None]
 
@@ -86,7 +94,7 @@ def _copy_windows(windows: Windows, is_wanted: Mask) -> Iterator[tuple[Indexes, 
 def variance(windows: Windows) -> Floats:
     """Return ``stdvar_over_time``."""
     values = windows.values
-    zeros = values - values
+    zeros = values - values  # NaN for an infinite sample, so that the result is NaN too.
     count, _, _, squares = _fold(windows, np.array([np.ones(len(values)), values, zeros, zeros]), _merge_spreads)
     result: Floats = squares / count
     return result
@@ -106,44 +114,58 @@ def prediction(windows: Windows) -> Floats:
 
 def _fit_line(windows: Windows) -> tuple[Floats, Floats]:
     """Return the slope per second of each window's line, and its value at the time of the step."""
-    values, times = windows.values, windows.times
+    values = windows.values
+    times = windows.times
     zeros = values - values
     leaves = np.array([np.ones(len(values)), times, zeros, zeros, values, zeros, zeros])
     _, time, time_shift, squares, value, value_shift, products = _fold(windows, leaves, _merge_lines)
     slopes = products / squares
-    return slopes * 1000, value + (value_shift - slopes * (time - windows.query_times + time_shift))
+    mean_time_from_step = time - windows.query_times + time_shift
+    return slopes * 1000, value + (value_shift - slopes * mean_time_from_step)
 
 
 def _merge_spreads(left: Floats, right: Floats) -> Floats:
-    """Merge summaries with the rows: count, one of the values, mean minus that value, sum of squared deviations.
+    """Merge summaries with the rows: count, origin, shift from the origin to the mean, sum of squared deviations.
 
-    Keeping the mean relative to a value preserves small differences between large numbers. Source: Chan, Golub and
-    LeVeque, "Updating formulae and a pairwise algorithm for computing sample variances", 1979.
+    The origin is one of the values, which preserves small differences between large numbers: 1e9 and 1e9 + 4 have the
+    summary (2, 1e9, 2, 8). Source: Chan, Golub and LeVeque, "Updating formulae and a pairwise algorithm for computing
+    sample variances", 1979.
     """
-    count = left[0] + right[0]
-    gap, share = (right[1] - left[1]) + (right[2] - left[2]), right[0] / count
-    return np.array([count, left[1], left[2] + gap * share, left[3] + right[3] + gap * gap * (left[0] * share)])
+    left_count, left_origin, left_shift, left_squares = left
+    right_count, right_origin, right_shift, right_squares = right
+    count = left_count + right_count
+    right_share = right_count / count
+    mean_gap = (right_origin - left_origin) + (right_shift - left_shift)
+    squares = left_squares + right_squares + mean_gap * mean_gap * (left_count * right_share)
+    return np.array([count, left_origin, left_shift + mean_gap * right_share, squares])
 
 
 def _merge_lines(left: Floats, right: Floats) -> Floats:
-    """Merge the summaries of times as above, followed by the mean of the values and the sum of products."""
-    times = _merge_spreads(left, right)
-    time_gap, gap = ((right[row] - left[row]) + (right[row + 1] - left[row + 1]) for row in (1, 4))
-    share = right[0] / times[0]
-    products = left[6] + right[6] + time_gap * gap * (left[0] * share)
-    return np.array([*times, left[4], left[5] + gap * share, products])
+    """Merge summaries of times as above, followed by the values' origin and shift and the products of deviations."""
+    left_count, left_time, left_time_shift, _, left_value, left_value_shift, left_products = left
+    right_count, right_time, right_time_shift, _, right_value, right_value_shift, right_products = right
+    right_share = right_count / (left_count + right_count)
+    time_gap = (right_time - left_time) + (right_time_shift - left_time_shift)
+    value_gap = (right_value - left_value) + (right_value_shift - left_value_shift)
+    products = left_products + right_products + time_gap * value_gap * (left_count * right_share)
+    times = _merge_spreads(left[:4], right[:4])
+    return np.array([*times, left_value, left_value_shift + value_gap * right_share, products])
 
 
 def _fold(windows: Windows, leaves: Floats, merge: Callable[[Floats, Floats], Floats]) -> Floats:
     """Merge the summaries of the samples of each window, which are the columns of ``leaves``, in any order.
 
     Each round merges neighbours into blocks of twice the size, and a window takes at most two blocks of each size.
+    That of the samples 2 to 9 begins with sample 2, and takes the blocks 3, 8 to 9, and 4 to 7, as in a segment tree.
     """
-    starts, ends = windows.starts.ravel() + 1, windows.ends.ravel().copy()
-    result, blocks = leaves.take(starts - 1, axis=1, mode="clip"), leaves
+    starts = windows.starts.ravel() + 1
+    ends = windows.ends.ravel().copy()
+    result = leaves.take(starts - 1, axis=1, mode="clip")
+    blocks = leaves
     while (starts < ends).any():
         windows.context.check()
         spend_work(_VALUE_NS * (result.size + blocks.size) // 2)
+        # A window takes its first or last block now if the other half of that pair lies outside it.
         cells = ((starts < ends) & (starts & 1 == 1)).nonzero()[0]
         result[:, cells] = merge(result.take(cells, axis=1), blocks.take(starts[cells], axis=1))
         starts[cells] += 1
