@@ -52,7 +52,8 @@ def _name_group(group: RuleGroup) -> Row:
 
 def _rules(view: SystemView) -> Iterator[Row]:
     for shown in _show(view):
-        group, node = shown.group, view.state.nodes.get(shown.state.node_id)
+        group = shown.group
+        node = view.state.nodes.get(shown.state.node_id)
         for position, (rule, state) in enumerate(shown.list_rules(), 1):
             yield {
                 **_name_group(group),

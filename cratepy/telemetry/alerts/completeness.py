@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from typing import Final
+from collections.abc import Collection, Iterator, Mapping
 
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import Access
-from cratepy.model.catalog.rules import Rule
 from cratepy.model.catalog.table_blocks import is_read_protected
 from cratepy.model.cluster.rule_states import GroupState, ShownGroup
 from cratepy.model.cluster.state import ClusterState
 from cratepy.sql.promql.precedence import list_untrusted
-
-_NAME: Final = re.compile(r"[\w:.]+")
 
 
 def is_disk_full(cluster: ClusterState, tables: Collection[RelationName]) -> bool:
@@ -37,11 +32,6 @@ def is_withheld(cluster: ClusterState, group: RuleGroup, name: RelationName) -> 
     if is_read_protected(table.definition) or not Access(cluster.roles, group.owner).may("DQL", name.schema, name.name):
         return True
     return not group.sources and bool(list_untrusted(cluster, (name,), group.name.schema))
-
-
-def names_any(rule: Rule, metrics: Iterable[str]) -> bool:
-    """Return True if the query of a rule has the name of one of the metrics."""
-    return not set(_NAME.findall(rule.query)).isdisjoint(metrics)
 
 
 def list_failed_recordings(cluster: ClusterState, states: Mapping[str, GroupState], reader: RuleGroup) -> Iterator[str]:

@@ -1,5 +1,8 @@
 """Evaluates those rules of a group that are due at one time, in their order.
 
+An alert must not end merely because its data is missing. If a full disk keeps new rows out, ``errors > 1`` finds
+nothing. Such a result is *incomplete*, and the alerts and series that it lacks are *held* as they were.
+
 The series of all rules are written together at the end, or before a rule that may read them.
 """
 
@@ -11,7 +14,7 @@ import zlib
 from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 from functools import cached_property, partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import trio
 from msgspec.structs import replace
@@ -28,19 +31,19 @@ from cratepy.model.masking import mask_prose
 from cratepy.model.plan.promql import NAME_LABEL
 from cratepy.runtime.background import describe_error
 from cratepy.statements.session.session import Session
-from cratepy.telemetry.alerts.completeness import is_disk_full, is_withheld, list_failed_recordings, names_any
+from cratepy.telemetry.alerts.completeness import is_disk_full, is_withheld, list_failed_recordings
 from cratepy.telemetry.alerts.final_results import FinalResults
 from cratepy.telemetry.alerts.profiles import Profile
 from cratepy.telemetry.alerts.queries import Answer, has_metrics, run_query
-from cratepy.telemetry.alerts.recorders import Recorders
+from cratepy.telemetry.alerts.recorders import Recorders, list_names
 from cratepy.telemetry.alerts.series import ALERTS_METRIC, Values, describe_alerts, write_series
 from cratepy.telemetry.alerts.timing import Turn
 from cratepy.telemetry.alerts.transitions import (
     FoundAlerts,
     LabelSet,
-    QueriesNeeded,
     Room,
     Sample,
+    Templates,
     Transitions,
     adopt_seen_ahead,
     follow_ahead,
@@ -69,6 +72,13 @@ _CROWDED: Final = "The rule has exceeded its limit, so new alerts wait until ear
 
 #: By the key of each rule, the series that it has written last.
 WrittenSeries = dict[str, tuple[LabelSet, ...]]
+
+
+class _Outcome(NamedTuple):
+    alerts: tuple[Alert, ...] = ()
+    size_bytes: int = 0
+    dropped: int = 0
+    has_held: bool = False
 
 
 class Evaluation:
@@ -164,78 +174,85 @@ class Evaluation:
             self.transitions.end(alert)
 
     async def _evaluate(self, key: str, old: RuleState, turn: Turn) -> None:
-        group, now_ms = self._group, self._now_ms
+        """Run a rule's query, decide whether the result is complete, and apply it to the rule's series or alerts."""
         profile = self._profiles[key]
         rule = profile.rule
         answer = await self._query(profile, old, turn)
-        checksum = zlib.crc32(repr((rule.query, group.sources)).encode())
+        checksum = zlib.crc32(repr((rule.query, self._group.sources)).encode())
         # PromQL leaves out a table that is dropped, closed or forbidden, where SQL fails.
         is_comparable = rule.language == "promql" and checksum == old.query_checksum
-        lost = [table for table in old.tables if table not in answer.tables] if is_comparable else []
+        lost = [table for table in old.tables if is_comparable and table not in answer.tables]
         doubt = f"The rule cannot read {lost[0]} any more" if lost else self._find_doubt(rule, old, answer)
-        elapsed_ms = 0 if old.answered_ms is None else now_ms - old.answered_ms
-        gap_ms = elapsed_ms - group.options.interval_ms
-        skipped_ms = gap_ms if gap_ms > limits.RULE_TARDY_MS else 0
-        held_until_ms = now_ms + RULE_HOLD_MS
-        if not doubt and gap_ms <= limits.RULE_GAP_MS and not turn.hole_ms:
+        held_until_ms = self._now_ms + RULE_HOLD_MS
+        if not doubt and self._measure_gap_ms(old) <= limits.RULE_GAP_MS and not turn.hole_ms:
             held_until_ms = min(old.held_until_ms, held_until_ms)
-        is_complete = now_ms >= held_until_ms and not answer.is_cut
-        dropped = size_bytes = 0
-        alerts: tuple[Alert, ...] = ()
+        is_complete = self._now_ms >= held_until_ms and not answer.is_cut
+
+        outcome = _Outcome()
         if rule.kind == "recording":
             record = partial(self._record, key, rule, answer, is_complete=is_complete)
-            has_held = await run_step(record, is_quick=len(answer.samples) <= limits.RULE_INLINE_ROWS)
+            outcome = _Outcome(has_held=await run_step(record, is_quick=len(answer.samples) <= limits.RULE_INLINE_ROWS))
         elif answer.samples or old.alerts or key in self._written:
-            if old.seen_ahead and not profile.is_repeatable and now_ms >= old.ahead_ms:
-                old = await trio.to_thread.run_sync(adopt_seen_ahead, old, skipped_ms)
-            found, dropped = await self._make_alerts(key, old, answer.samples)
-            final: Container[LabelSet] = ()
-            # Without ``for``, the look ahead has already fired the final alerts of this time.
-            if turn.stall is not None and (rule.for_ms or now_ms > old.ahead_ms):
-                if await trio.to_thread.run_sync(select_unfired, old.alerts, found):
-                    final = await self._find_final(key, old, answer.samples, turn)
-            changes = Transitions(self._before.evaluations + 1, now_ms)
-            advance = partial(
-                changes.advance,
-                rule,
-                old.alerts,
-                found,
-                is_complete=is_complete,
-                may_fire=not turn.hole_ms,
-                stale_ms=turn.hole_ms + group.options.interval_ms if turn.hole_ms else 0,
-                final=final,
-                elapsed_ms=elapsed_ms,
-                skipped_ms=skipped_ms,
-                ahead_ms=old.ahead_ms,
-            )
-            is_quick = len(found) + len(old.alerts) <= limits.RULE_INLINE_ROWS // 4
-            alerts = await run_step(advance, is_quick=is_quick)
-            size_bytes = await run_step(lambda: sum(map(measure_alert, alerts)), is_quick=is_quick)
-            if self._writes_alert_series(rule, answer):
-                await run_step(partial(self._queue_alerts, key, old, alerts), is_quick=is_quick)
-            self.transitions.events += changes.events
-            self.transitions.resolved += changes.resolved
-            has_held = changes.has_held
-        else:
-            has_held = False
+            outcome = await self._advance_alerts(key, old, answer, turn, is_complete=is_complete)
+
         # A dropped table is forgotten once it is clear that the rule can do without it.
         cluster = self._services.cluster.state
-        is_missed = any(has_held or not answer.tables or is_withheld(cluster, group, table) for table in lost)
+        is_missed = any(outcome.has_held or not answer.tables or is_withheld(cluster, self._group, t) for t in lost)
         self.states[key] = RuleState(
-            alerts=alerts,
-            answered_ms=now_ms,
+            alerts=outcome.alerts,
+            answered_ms=self._now_ms,
             held_until_ms=held_until_ms,
             tables=(*answer.tables, *lost) if is_missed else answer.tables,
             query_checksum=checksum,
-            size_bytes=size_bytes,
-            dropped=max(dropped, int(answer.is_cut)),
-            ahead_ms=old.ahead_ms if now_ms < old.ahead_ms <= self._wall_ms else 0,
-            seen_ahead=old.seen_ahead if now_ms < old.ahead_ms else (),
+            size_bytes=outcome.size_bytes,
+            dropped=max(outcome.dropped, int(answer.is_cut)),
+            ahead_ms=old.ahead_ms if self._now_ms < old.ahead_ms <= self._wall_ms else 0,
+            seen_ahead=old.seen_ahead if self._now_ms < old.ahead_ms else (),
             is_heartbeat=profile.is_constant,
-            error=_CROWDED if dropped or answer.is_cut else answer.warning,
+            error=_CROWDED if outcome.dropped or answer.is_cut else answer.warning,
         )
-        if doubt and (has_held or is_missed):
+        if doubt and (outcome.has_held or is_missed):
             self._fail(key, f"{doubt}, so its result may be incomplete")
+
+    def _measure_gap_ms(self, old: RuleState) -> int:
+        """Return by how much more than one interval the rule's last result precedes this one."""
+        elapsed_ms = 0 if old.answered_ms is None else self._now_ms - old.answered_ms
+        return elapsed_ms - self._group.options.interval_ms
+
+    async def _advance_alerts(
+        self, key: str, old: RuleState, answer: Answer, turn: Turn, *, is_complete: bool
+    ) -> _Outcome:
+        """Start, fire and end the alerts of a rule, and queue their series."""
+        profile = self._profiles[key]
+        gap_ms = self._measure_gap_ms(old)
+        skipped_ms = gap_ms if gap_ms > limits.RULE_TARDY_MS else 0
+        if old.seen_ahead and not profile.is_repeatable and self._now_ms >= old.ahead_ms:
+            old = await trio.to_thread.run_sync(adopt_seen_ahead, old, skipped_ms)
+        found, dropped = await self._make_alerts(key, old, answer.samples)
+        final: Container[LabelSet] = ()
+        # Without ``for``, the look ahead has already fired the final alerts of this time.
+        if turn.stall is not None and (profile.rule.for_ms or self._now_ms > old.ahead_ms):
+            if await trio.to_thread.run_sync(select_unfired, old.alerts, found):
+                final = await self._find_final(key, old, answer.samples, turn)
+        changes = Transitions(self._before.evaluations + 1, self._now_ms)
+        advance = partial(
+            changes.advance,
+            is_complete=is_complete,
+            may_fire=not turn.hole_ms,
+            stale_ms=turn.hole_ms + self._group.options.interval_ms if turn.hole_ms else 0,
+            final=final,
+            elapsed_ms=gap_ms + self._group.options.interval_ms,
+            skipped_ms=skipped_ms,
+            ahead_ms=old.ahead_ms,
+        )
+        is_quick = len(found) + len(old.alerts) <= limits.RULE_INLINE_ROWS // 4
+        alerts = await run_step(partial(advance, profile.rule, old.alerts, found), is_quick=is_quick)
+        size_bytes = await run_step(lambda: sum(map(measure_alert, alerts)), is_quick=is_quick)
+        if self._writes_alert_series(profile.rule, answer):
+            await run_step(partial(self._queue_alerts, key, old, alerts), is_quick=is_quick)
+        self.transitions.events += changes.events
+        self.transitions.resolved += changes.resolved
+        return _Outcome(alerts, size_bytes, dropped, changes.has_held)
 
     async def _query(self, profile: Profile, old: RuleState, turn: Turn) -> Answer:
         rule = profile.rule
@@ -296,7 +313,7 @@ class Evaluation:
             return "A full disk keeps new rows from the rule's tables"
         if old.alerts or rule.kind == "recording":
             failed = (self._failed_metrics | self._failed_elsewhere) - {rule.name}
-            if failed and names_any(rule, failed):
+            if failed and not failed.isdisjoint(list_names(rule)):
                 return "The rule reads a metric whose recording has failed"
         return ""
 
@@ -316,8 +333,7 @@ class Evaluation:
 
     async def _make_alerts(self, key: str, old: RuleState, samples: list[Sample]) -> FoundAlerts:
         """Expand a rule's templates on a worker thread, and again after running the queries that they call."""
-        answers: dict[str, list[Sample] | None] = {}
-        identity = read_identity(self._services.cluster.state)
+        templates = Templates(read_identity(self._services.cluster.state))
         profile = self._profiles[key]
         # A large outage leaves a little room, so that it does not silence the group's other rules.
         free_bytes = limits.GROUP_ALERT_BYTES_MAX - sum(state.size_bytes for state in self.states.values())
@@ -326,30 +342,32 @@ class Evaluation:
             make_alerts,
             profile.rule,
             samples,
-            identity,
-            answers,
+            templates,
             now_ms=self._now_ms,
             active=old.alerts,
             room=room,
             aggregate_labels=profile.aggregate_labels,
         )
         scope = replace(profile.scope, schema="" if self._group.sources else self._group.name.schema)
-        group, rows = replace(self._group, options=replace(self._group.options, limit=0)), 0
+        group = replace(self._group, options=replace(self._group.options, limit=0))
+        rows = 0
         for _ in range(RULE_TEMPLATE_ROUNDS_MAX):
-            try:
-                return await trio.to_thread.run_sync(make)
-            except QueriesNeeded as needed:
-                texts = needed.args
-            for text in texts:
-                answers[text] = None
-                if len(answers) <= RULE_TEMPLATE_QUERIES_MAX and rows <= limits.RULE_SERIES_MAX:
+            found = await trio.to_thread.run_sync(make)
+            if not templates.unanswered:
+                return found
+            for text in templates.unanswered:
+                templates.answers[text] = None
+                if len(templates.answers) <= RULE_TEMPLATE_QUERIES_MAX and rows <= limits.RULE_SERIES_MAX:
                     with suppress(CrateError):
                         # As in Prometheus, the group's offset does not apply here.
                         asked = replace(profile.rule, language="promql", query=text)
                         answer = await run_query(self._session, group, asked, scope, time_ms=self._now_ms)
                         await self._note_tables(asked, answer, self._now_ms, is_shown=True)
-                        answers[text], rows = answer.samples, rows + len(answer.samples)
-        return await trio.to_thread.run_sync(partial(make, is_last_round=True))
+                        templates.answers[text] = answer.samples
+                        rows += len(answer.samples)
+            templates.unanswered.clear()
+        templates.is_last_round = True
+        return await trio.to_thread.run_sync(make)
 
     async def _note_tables(self, rule: Rule, answer: Answer, time_ms: int, *, is_shown: bool) -> None:
         """Note the tables that a user must be able to read in order to see the alerts from an answer.
@@ -376,7 +394,9 @@ class Evaluation:
 
     def _writes_alert_series(self, rule: Rule, answer: Answer) -> bool:
         """Return True if ``ALERTS`` was asked for, or has a table whose readers learn nothing of other tables."""
-        group, schema, catalog = self._group, self._group.series_schema, session_catalog(self._session)
+        group = self._group
+        schema = self._group.series_schema
+        catalog = session_catalog(self._session)
         if group.options.series_schema:
             return True
         others = self._rule_tables - {RelationName(schema, "samples")}
@@ -405,7 +425,8 @@ class Evaluation:
         return bool(metrics) and (rule.language == "sql" or any(name in rule.query for name in (*metrics, NAME_LABEL)))
 
     async def _write(self) -> None:
-        parts, self._unwritten = self._unwritten, {}
+        parts = self._unwritten
+        self._unwritten = {}
         if not parts:
             return
         try:

@@ -216,7 +216,9 @@ def _convert_batch(rule: Rule, batch: pa.RecordBatch, columns: Sequence[OutputCo
 def _convert_rows(rule: Rule, rows: Iterable[Row], columns: Sequence[OutputColumn]) -> list[Sample]:
     if rule.language == "promql":
         return [_convert_series(rule, row[0], row[2]) for row in rows]
-    names, types, samples = [column.name for column in columns], {column.name: column.type for column in columns}, []
+    names = [column.name for column in columns]
+    types = {column.name: column.type for column in columns}
+    samples = []
     if "labels" in types:
         types = {field.name: field.type for field in types["labels"].fields} | types
     for row in rows:

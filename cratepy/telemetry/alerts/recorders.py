@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 import trio
 
@@ -16,7 +16,10 @@ from cratepy.sql.promql.parser import parse_query
 from cratepy.sql.promql.rule_scopes import RuleScope, lacks_label
 from cratepy.telemetry.alerts.series import ALERTS_METRIC
 
-_NAME: Final = re.compile(r"[\w:.]+")
+
+def list_names(rule: Rule) -> list[str]:
+    """Return the words of a query that may be metrics or labels. In SQL, those stand within strings."""
+    return re.findall(r"[\w:.]+", rule.query)
 
 
 class Recorder(NamedTuple):
@@ -49,7 +52,7 @@ class Recorders:
         """Return the writers of each metric that the query of a rule names."""
         sources = group.sources or (METRICS_SCHEMA,)
         found: dict[str, list[Recorder]] = {}
-        for metric in dict.fromkeys(_NAME.findall(rule.query)):
+        for metric in dict.fromkeys(list_names(rule)):
             for recorder in self._by_metric.get(metric, ()):
                 is_among_sources = recorder.rule.kind == "recording" and recorder.group.series_schema in sources
                 if is_among_sources or recorder.group.name.schema == group.name.schema:
@@ -84,7 +87,7 @@ class Recorders:
         if label in rule.labels:
             return False
         if rule.language == "sql":
-            return label not in _NAME.findall(rule.query)
+            return label not in list_names(rule)
         return lacks_label(parse_query(rule.query), label, self._list_without(label, group, rule, seen))
 
 

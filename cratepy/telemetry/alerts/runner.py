@@ -21,6 +21,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, RemoteFailed, ResourceUnknown
 from cratepy.model.catalog.catalog_objects import Receiver, RuleGroup
 from cratepy.model.catalog.rules import Rule
+from cratepy.model.cluster.repositories import Authority
 from cratepy.model.cluster.rule_states import NO_GROUP_STATE, Alert, AlertEvent, Delivery, GroupState, read_identity
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.outbound.receivers import post
@@ -86,7 +87,9 @@ class GroupRunner:
 
     def __init__(self, resources: RuleResources, group: RuleGroup) -> None:
         self._resources = resources
-        self._cluster, self._store, self._clock = resources.cluster, resources.store, resources.services.clock
+        self._cluster = resources.cluster
+        self._store = resources.store
+        self._clock = resources.services.clock
         self.group = group
         self._checksum = _compute_checksum(group)
         #: The receivers by name. One that the group names and that does not exist is None.
@@ -112,7 +115,9 @@ class GroupRunner:
         is_current = self._cluster.has_master and self._fetched_in == self._store.epoch
         if is_current and group is self.group and receivers == self.receivers:
             return False
-        self.group, self._checksum, self.receivers = group, _compute_checksum(group), receivers
+        self.group = group
+        self._checksum = _compute_checksum(group)
+        self.receivers = receivers
         self._announce()
         self._is_redefined.set()
         return True
@@ -246,14 +251,14 @@ class GroupRunner:
 
     async def send(self, name: str, state: GroupState) -> bool:
         """Send a receiver its messages for a state. Return False if there are none. Raises CrateError."""
-        cluster, resources = self._cluster.state, self._resources
+        cluster = self._cluster.state
         if (receiver := self.receivers.get(name)) is None:
             raise ResourceUnknown(f"The receiver '{name}' does not exist")
         if not _find_last_change(state):
             return False
         named_by = notifier.authorize_receiver(cluster, receiver, self.group, state)
         if state.resolved:
-            known = resources.services.rule_states
+            known = self._resources.services.rule_states
             state = await trio.to_thread.run_sync(
                 notifier.without_false_ends, cluster, known, receiver, self.group, state
             )
@@ -266,12 +271,20 @@ class GroupRunner:
             now_ms=self._clock.wall_ms(),
         )
         messages = await trio.to_thread.run_sync(encode, receiver, self.group, state, read_identity(cluster))
+        await self._post(receiver, messages, named_by)
+        return bool(messages)
+
+    async def _post(self, receiver: Receiver, messages: list[notifier.Message], named_by: Authority) -> None:
+        """Post the messages that the receiver has not accepted in an earlier attempt. Raises CrateError."""
+        name = receiver.name.name
         accepted = self._accepted[name] = self._accepted.get(name, set()) & {message.key for message in messages}
-        refusal, refused_alerts, limiter = 0, set[str](), resources.senders[receiver.key]
+        refusal = 0
+        refused_alerts = set[str]()
+        limiter = self._resources.senders[receiver.key]
         for body, key in messages:
             if key is not None and (key in accepted or key[0] in refused_alerts):
                 continue
-            request = partial(post, receiver, body, resources.outside, named_by)
+            request = partial(post, receiver, body, self._resources.outside, named_by)
             status = await trio.to_thread.run_sync(request, limiter=limiter, abandon_on_cancel=True)
             if 200 <= status < 300:
                 accepted.add(key)
@@ -284,7 +297,6 @@ class GroupRunner:
         if refusal:
             raise RemoteFailed(f"{receiver.origin} has answered with the status {refusal}")
         self._accepted.pop(name, None)
-        return bool(messages)
 
     async def retire(self, before: GroupState) -> None:
         """End the alerts and series of a dropped group, and try once to tell each receiver."""
@@ -342,7 +354,8 @@ class GroupRunner:
                 await self._cluster.catch_up()
             except CrateError:
                 return False
-        is_in_charge, latest = await self._take_over(), self._store.get(group.id)
+        is_in_charge = await self._take_over()
+        latest = self._store.get(group.id)
         if not is_in_charge or latest.evaluations != before.evaluations:
             return False
         deliveries = {name: _find_delivery(latest, name) for name in self.receivers}
@@ -374,7 +387,8 @@ def _conclude(
     evaluation: Evaluation, before: GroupState, built_in: Mapping[LabelSet, Alert], now_ms: int
 ) -> GroupState:
     """Return the state after an evaluation, without the resolved alerts that no receiver needs any more."""
-    changes, history = evaluation.transitions, before.history
+    changes = evaluation.transitions
+    history = before.history
     delivered = min((delivery.evaluation for delivery in before.deliveries.values()), default=math.inf)
     oldest_ms = now_ms - limits.RESOLVED_ALERT_RESENT_MS
     resolved = tuple(a for a in before.resolved if a.resolved_in > delivered or (a.resolved_ms or 0) > oldest_ms)

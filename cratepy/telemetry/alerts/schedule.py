@@ -56,7 +56,8 @@ class RuleSchedule:
         self._resources = RuleResources(
             cluster=cluster, services=services, store=store, watch=watch, load=load, outside=outside
         )
-        self._cluster, self._store = cluster, store
+        self._cluster = cluster
+        self._store = store
         self._runners: dict[str, GroupRunner] = {}
         #: By the id of a group and the name of a receiver, or None for the group's evaluation.
         self._scopes: dict[tuple[str, str | None], trio.CancelScope] = {}
@@ -80,7 +81,9 @@ class RuleSchedule:
             await tasks.repeat(Task.RULE_SCHEDULE, partial(self._follow_state, nursery))
 
     async def _follow_state(self, nursery: trio.Nursery) -> Pause:
-        state, epoch, resources = self._cluster.state, self._store.epoch, self._resources
+        state = self._cluster.state
+        epoch = self._store.epoch
+        resources = self._resources
         groups = {group.id: group for group in state.objects_of_kind(RuleGroup)}
         # Every node runs phases of all rules. Without room for them, each would be bound anew and run on a thread.
         rule_count = min(sum(len(group.rules) for group in groups.values()), RULE_PLANS_MAX)
@@ -129,14 +132,16 @@ class RuleSchedule:
 
     async def _resend_without_master(self) -> Pause:
         """Keep the firing alerts, except heartbeats, from expiring in Alertmanager while no node can evaluate them."""
-        state, wait_for = self._cluster.state, partial(self._cluster.wait_for, timeout_s=math.inf)
+        state = self._cluster.state
+        wait_for = partial(self._cluster.wait_for, timeout_s=math.inf)
         if has_majority(self._cluster):
             self._resends_without_master = 0
             return Pause(limits.ALERT_RESEND_S)
         self._resends_without_master += 1
         if self._resends_without_master > ALERT_RESENDS_WITHOUT_MASTER_MAX:
             return Pause(until=partial(wait_for, lambda later: later.master_id is not None))
-        known, failed = index_receivers(state), set()
+        known = index_receivers(state)
+        failed = set()
         for group in state.objects_of_kind(RuleGroup):
             runner = GroupRunner(self._resources, group)
             runner.update(group, _choose_receivers(group, known))
@@ -153,10 +158,12 @@ class RuleSchedule:
 
 def _find_own_groups(state: ClusterState, node_id: str) -> dict[str, _Receivers]:
     """Return the receivers of each group that the node evaluates, by the group's id."""
-    known, groups = index_receivers(state), state.objects_of_kind(RuleGroup)
+    known = index_receivers(state)
+    groups = state.objects_of_kind(RuleGroup)
     return {group.id: _choose_receivers(group, known) for group in groups if choose_node(state, group) == node_id}
 
 
 def _choose_receivers(group: RuleGroup, known: Mapping[str, Mapping[str, Receiver]]) -> _Receivers:
-    of_schema, named = known.get(group.name.schema, {}), group.options.receivers
+    of_schema = known.get(group.name.schema, {})
+    named = group.options.receivers
     return {name: of_schema.get(name) for name in (of_schema if named is None else named)}

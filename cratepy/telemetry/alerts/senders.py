@@ -278,11 +278,7 @@ def _advance(sender: Sender, receipt: Receipt, newest_ms: int) -> None:
     # Of a burst of requests, only the first says something about the pace.
     is_burst = now_ms // 1000 <= sender.arrived_ms // 1000
     if newest_ms > sender.newest_ms and not was_recovering and not is_burst and not _is_backfill(sender, receipt):
-        # However slowly a lag grows, it must not become usual.
-        age_ms = min(now_ms, newest_ms + limits.SENDER_CURRENT_MS) - sender.newest_ms
-        if sender.is_regular:  # A slower pace shows as a gap between samples, whereas a stall must not become usual.
-            age_ms = min(age_ms, gap_ms + sender.usual_age_ms + limits.SENDER_BATCH_MS)
-        sender.ages_ms.append(age_ms)
+        sender.ages_ms.append(_measure_age_ms(sender, now_ms=now_ms, newest_ms=newest_ms, gap_ms=gap_ms))
         sender.pauses_ms.append(gap_ms)
     sender.gaps_ms.append(0 if receipt.has_several_requests else gap_ms)
     del sender.ages_ms[:-SENDER_HISTORY]
@@ -300,6 +296,15 @@ def _advance(sender: Sender, receipt: Receipt, newest_ms: int) -> None:
             del sender.watermarks[0]
 
 
+def _measure_age_ms(sender: Sender, *, now_ms: int, newest_ms: int, gap_ms: int) -> int:
+    """Return how old the newest sample had become before a request: 17 s for scrapes every 15 s that take 2 s."""
+    # However slowly a lag grows, it must not become usual.
+    age_ms = min(now_ms, newest_ms + limits.SENDER_CURRENT_MS) - sender.newest_ms
+    if sender.is_regular:  # A slower pace shows as a gap between samples, whereas a stall must not become usual.
+        age_ms = min(age_ms, gap_ms + sender.usual_age_ms + limits.SENDER_BATCH_MS)
+    return age_ms
+
+
 def _is_backfill(sender: Sender, receipt: Receipt) -> bool:
     """Return True if a new sender goes back in time again, or goes through it much faster than the clock."""
     if sender.is_regular:
@@ -311,6 +316,7 @@ def _is_backfill(sender: Sender, receipt: Receipt) -> bool:
 
 
 def _assess_sender(sender: Sender, now_ms: int, wait_ms: int) -> Progress:
+    """Return the progress of a sender that is punctual, is no longer waited for, has stopped, or is catching up."""
     watermark_ms = sender.find_watermark(now_ms)
     holes = () if sender.hole is None else (sender.hole,)
     # A sender that lags counts as stopped at a time which it is not about to reach, and which moves in steps.

@@ -68,7 +68,8 @@ def _encode_requests(parts: Iterable[Values], time_ms: int) -> list[bytes]:
         pair: encode_bytes_field(1, encode_bytes_field(1, pair[0].encode()) + encode_bytes_field(2, pair[1].encode()))
         for pair in set().union(*merged)
     }
-    time, series = encode_integer_field(2, time_ms), []
+    time = encode_integer_field(2, time_ms)
+    series = []
     for labels, value in merged.items():
         bits = struct.pack("<Q", STALE_BITS) if value is None else struct.pack("<d", value)
         sample = encode_bytes_field(2, _VALUE_TAG + bits + time)

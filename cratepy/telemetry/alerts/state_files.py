@@ -35,8 +35,8 @@ class StateFiles:
 
     def load(self) -> dict[str, GroupState]:
         """Return the states that can be read, by the ids of their groups."""
-        files, states = self._files, {}
-        for name in files.names(self._directory) if files.exists(self._directory) else ():
+        states = {}
+        for name in self._files.names(self._directory) if self._files.exists(self._directory) else ():
             if name != _TEMPORARY and (state := self._read(self._directory / name, GroupState)) is not None:
                 states[name] = state
         return states

@@ -124,8 +124,10 @@ class StateStore:
     async def save_changes(self) -> Pause:
         """Write the changed states to the disk. This is one round of a task."""
         changed = {group_id: self._states.get(group_id) for group_id in sorted(self._unsaved)}
-        ended, self._save_ended = self._save_ended, trio.Event()
-        self._unsaved, self._has_unsaved = set(), trio.Event()
+        ended = self._save_ended
+        self._save_ended = trio.Event()
+        self._unsaved = set()
+        self._has_unsaved = trio.Event()
         try:
             if changed:
                 await trio.to_thread.run_sync(self._files.save, changed)
@@ -151,7 +153,8 @@ class StateStore:
             await transport.request(node_id, PUT_STATE, PutState(group_id, state, is_short=False), reply_type=PutReply)
 
     def _on_put(self, _source: str, request: PutState) -> PutReply:
-        state, known = request.state, self.get(request.group_id)
+        state = request.state
+        known = self.get(request.group_id)
         if request.is_short:
             if known.durable_version != state.durable_version:
                 return PutReply(needs_whole=True)

@@ -2,6 +2,10 @@
 
 Each rule follows the group's schedule at its own pace. While a sender stalls, the rules that read its table stay
 behind, and a heartbeat or a rule over an ordinary table goes on. Nothing here does I/O.
+
+Suppose that a rule runs every minute, and that a sender stalls from 10:00:30 to 10:03. The *turn* of 10:01 is not
+*ready* until then. Meanwhile the rule *looks ahead* at 10:01 and 10:02, for the alerts of the other senders. Afterwards
+it evaluates both times in full. If the sender never delivers those samples, they are a *hole*, in which no alert ends.
 """
 
 from __future__ import annotations
@@ -76,25 +80,12 @@ class Timing:
         ready_ms = int(min(bounds))
         if last_ms is None:
             return Turn(ready_ms, ready_ms, self.now_ms, missed=0)
-        if profile.reads_agents and last_ms < self.resumed_ms <= self.now_ms < self.resumed_ms + limits.RULE_RESUME_MS:
-            # Agents retry after a pause, and not all of them are known as senders.
-            if self.changed_ms < self.resumed_ms:
-                ready_ms = min(ready_ms, last_ms)
-
         state = self._get_state(self.group, key)
-        if state.is_retrying and 0 <= self.now_ms - (state.evaluated_ms or 0) < 1000 * limits.RULE_RETRY_MAX_S:
+        if self._must_pause(profile, state, last_ms):
             ready_ms = min(ready_ms, last_ms)
-
         if not profile.is_repeatable and last_ms < state.ahead_ms <= self.now_ms:
             last_ms = state.ahead_ms  # It does not go back to the times at which it has looked ahead.
-        time_ms = find_next_slot(self.group, last_ms)
-        reach_ms = self.catch_up_ms if profile.is_repeatable and not self.is_overloaded else limits.RULE_TARDY_MS
-        # A time is left out only if a later one is ready.
-        too_old = math.ceil((self.now_ms - reach_ms - time_ms) / options.interval_ms)
-        missed = max(min(too_old, (ready_ms - time_ms) // options.interval_ms), 0)
-        time_ms += missed * options.interval_ms
-        if last_ms < self.changed_ms < time_ms and not missed:
-            time_ms = self.changed_ms
+        time_ms, missed = self._choose_time(profile, last_ms=last_ms, ready_ms=ready_ms)
         hole_ms = self._find_hole(time_ms, profile, sources)
         if time_ms + options.interval_ms > ready_ms + limits.RULE_GAP_MS:
             hole_ms = 0  # The next evaluation is too far away to leave the decision to it.
@@ -118,6 +109,25 @@ class Timing:
         stall = Stall(int(min(stopped_ms, *(source.watermark_ms for source in sources))), stopped_ms)
         turn = Turn(find_next_slot(self.group, last_ms), ready_ms, self.now_ms, missed=0, stall=stall, is_ahead=True)
         return turn if turn.is_ready else None
+
+    def _must_pause(self, profile: Profile, state: RuleState, last_ms: int) -> bool:
+        """Return True shortly after an evaluation has failed, or after the node has come back from an outage."""
+        if state.is_retrying and 0 <= self.now_ms - (state.evaluated_ms or 0) < 1000 * limits.RULE_RETRY_MAX_S:
+            return True
+        # Agents retry after a pause, and not all of them are known as senders.
+        has_just_resumed = 0 <= self.now_ms - self.resumed_ms < limits.RULE_RESUME_MS
+        return profile.reads_agents and has_just_resumed and max(last_ms, self.changed_ms) < self.resumed_ms
+
+    def _choose_time(self, profile: Profile, *, last_ms: int, ready_ms: int) -> tuple[int, int]:
+        """Return a rule's next time, and how many are left out because they are too old and a later one is ready."""
+        interval_ms = self.group.options.interval_ms
+        time_ms = find_next_slot(self.group, last_ms)
+        reach_ms = self.catch_up_ms if profile.is_repeatable and not self.is_overloaded else limits.RULE_TARDY_MS
+        too_old = math.ceil((self.now_ms - reach_ms - time_ms) / interval_ms)
+        missed = max(min(too_old, (ready_ms - time_ms) // interval_ms), 0)
+        if last_ms < self.changed_ms < time_ms and not missed:
+            return self.changed_ms, 0  # A new definition is evaluated at once.
+        return time_ms + missed * interval_ms, missed
 
     def _get_state(self, group: RuleGroup, key: str) -> RuleState:
         return self.states.get(group.id, NO_GROUP_STATE).rules.get(key, NO_RULE_STATE)

@@ -1,10 +1,14 @@
-"""Decides which alerts the rows of a rule start, fire and end. All functions are pure."""
+"""Decides which alerts the rows of a rule start, fire and end. All functions are pure.
+
+With ``for = '2m'``, a row that appears at 10:00 starts a *pending* alert. If the row stays, the alert is *ripe* at
+10:02, and fires. It is *resolved* by the first complete result without the row, once ``keep_firing_for`` has passed.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -41,8 +45,49 @@ class FoundAlerts(NamedTuple):
     dropped: int
 
 
-class QueriesNeeded(Exception):
-    """Raised if templates call ``query`` with the texts in ``args``, for which there are no answers yet."""
+class _Unanswered(Exception):
+    """Ends the expansion of a template that calls a query which has not run yet."""
+
+
+class Templates:
+    """Expands the labels and annotations of a rule. The caller runs the ``unanswered`` queries, and tries again."""
+
+    def __init__(self, identity: Identity) -> None:
+        self._identity = identity
+        self._parse = cache(parse_template)
+        #: The results of the queries, with None for one that has failed. In the last round, all others fail too.
+        self.answers: dict[str, list[Sample] | None] = {}
+        self.unanswered: dict[str, None] = {}
+        self.is_last_round = False
+
+    def expand(self, texts: Mapping[str, str], sample: Sample, *, is_label: bool) -> dict[str, str]:
+        return {name: self._expand_text(text, sample, is_label=is_label) for name, text in texts.items()}
+
+    def _expand_text(self, text: str, sample: Sample, *, is_label: bool) -> str:
+        if "{{" not in text:
+            return text
+        template = self._parse(text)
+        try:
+            return template.expand(
+                labels=sample.labels,
+                value=sample.value,
+                external_labels=self._identity.labels,
+                external_url=self._identity.url,
+                query=partial(self._query, is_label=is_label),
+            )
+        except _Unanswered:
+            return ""
+        except CrateError as error:  # As in Prometheus, the alert matters more than its text.
+            return f"<error expanding template: {error.message}>"
+
+    def _query(self, text: str, *, is_label: bool) -> list[Sample]:
+        if text not in self.answers and not self.is_last_round:
+            self.unanswered[text] = None
+            raise _Unanswered
+        if (answer := self.answers.get(text)) is None:
+            # An alert with other labels would be another alert, so that has to fail the rule.
+            raise (Condition if is_label else SQLParseError)("A query in a template has failed")
+        return answer
 
 
 def to_label_set(labels: Mapping[str, str]) -> LabelSet:
@@ -70,53 +115,18 @@ def make_series(rule: Rule, samples: Sequence[Sample]) -> dict[LabelSet, float]:
 def make_alerts(
     rule: Rule,
     samples: Sequence[Sample],
-    identity: Identity,
-    answers: Mapping[str, list[Sample] | None],
+    templates: Templates,
     *,
     now_ms: int,
     active: Sequence[Alert],
     room: Room,
     aggregate_labels: Sequence[str] = (),
-    is_last_round: bool = False,
 ) -> FoundAlerts:
-    """Return a new, pending alert for each sample that has room. Raises CrateError and QueriesNeeded.
+    """Return a new, pending alert for each sample that has room. Raises CrateError.
 
     The ``active`` alerts keep their places, so a lack of room ends none. A sample continues one of them even if it has
     other ``aggregate_labels``.
-
-    ``answers`` has the results of the queries in templates, with None for one that has failed. In the last round,
-    a query that it lacks counts as failed too.
     """
-    texts = (*rule.labels.values(), *rule.annotations.values())
-    templates = {text: parse_template(text) for text in texts if "{{" in text}
-
-    needed: dict[str, None] = {}
-
-    def query(text: str, *, is_label: bool) -> list[Sample]:
-        if text not in answers and not is_last_round:
-            raise QueriesNeeded(text)
-        if (answer := answers.get(text)) is None:
-            # An alert with other labels would be another alert, so that has to fail the rule.
-            raise (Condition if is_label else SQLParseError)("A query in a template has failed")
-        return answer
-
-    def expand(text: str, sample: Sample, *, is_label: bool) -> str:
-        if text not in templates:
-            return text
-        try:
-            return templates[text].expand(
-                labels=sample.labels,
-                value=sample.value,
-                external_labels=identity.labels,
-                external_url=identity.url,
-                query=partial(query, is_label=is_label),
-            )
-        except QueriesNeeded as missing:
-            needed.update(dict.fromkeys(missing.args))
-            return ""
-        except CrateError as error:  # As in Prometheus, the alert matters more than its text.
-            return f"<error expanding template: {error.message}>"
-
     known = {to_label_set(alert.labels): alert for alert in active}
     blanks = dict.fromkeys(aggregate_labels, "")
     similar = {to_label_set(alert.labels | blanks): key for key, alert in known.items() if blanks}
@@ -126,17 +136,17 @@ def make_alerts(
     free_places = room.alerts_max - len(known)
     free_bytes = room.bytes_max - sum(map(measure_alert, active))
     for sample in samples:
-        added = {name: expand(text, sample, is_label=True) for name, text in rule.labels.items()}
+        added = templates.expand(rule.labels, sample, is_label=True)
         key = to_label_set(sample.labels | added | {NAME_LABEL: "", "alertname": rule.name})
         if blanks and rows[to_label_set(sample.labels | blanks)] == 1:  # Otherwise they are what tells rows apart.
             key = similar.get(to_label_set(dict(key) | blanks), key)
-        if key in alerts and not needed:
+        if key in alerts and not templates.unanswered:
             raise SQLParseError("The query has returned several rows with the same labels, after applying the rule's")
         old = known.get(key)
         if old is None and (dropped or free_places <= 0):
             dropped += 1
             continue
-        annotations = {name: expand(text, sample, is_label=False) for name, text in rule.annotations.items()}
+        annotations = templates.expand(rule.annotations, sample, is_label=False)
         alert = Alert(labels=dict(key), annotations=annotations, value=sample.value, active_ms=now_ms)
         growth_bytes = measure_alert(alert) - (0 if old is None else measure_alert(old))
         if growth_bytes <= max(free_bytes, 0):
@@ -147,8 +157,6 @@ def make_alerts(
             dropped += 1
         else:
             alerts[key] = replace(alert, annotations=old.annotations)
-    if needed:
-        raise QueriesNeeded(*needed)
     return FoundAlerts(alerts, dropped)
 
 
@@ -186,7 +194,9 @@ class Transitions:
 
         An alert stays if it has fired at a later time, up to which the rule has looked ahead (``ahead_ms``).
         """
-        known, alerts, now_ms = {to_label_set(alert.labels): alert for alert in before}, [], self._now_ms
+        known = {to_label_set(alert.labels): alert for alert in before}
+        alerts = []
+        now_ms = self._now_ms
         for key, new in found.items():
             old = known.pop(key, None)
             alert = new if old is None else replace(old, annotations=new.annotations, value=new.value, missing_ms=None)

@@ -50,7 +50,8 @@ def _describe_alerts(api: ApiCall) -> dict[str, Any]:
 
 
 def _describe_page(api: ApiCall) -> dict[str, Any]:
-    size, token = api.parameters.integer("group_limit", default=0), api.parameters.text("group_next_token")
+    size = api.parameters.integer("group_limit", default=0)
+    token = api.parameters.text("group_next_token")
     if size <= 0 and (token or api.parameters.text("group_limit")):
         raise invalid_parameter("group_limit", "group_limit needs to be greater than 0")
     groups = dict(_describe_groups(api))
@@ -71,7 +72,8 @@ def _describe_groups(api: ApiCall) -> Iterator[tuple[str, dict[str, Any]]]:
     selectors = [parse_selector(text).matchers for text in parameters.list_values("match[]")]
     has_alerts = parameters.text("exclude_alerts").lower() not in ("true", "t", "1")
     for shown in _show(api):
-        name, options = shown.group.name, shown.group.options
+        name = shown.group.name
+        options = shown.group.options
         file = options.file or name.schema
         if (groups and name.name not in groups) or (files and file not in files):
             continue

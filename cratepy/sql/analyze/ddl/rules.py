@@ -51,7 +51,8 @@ _AGGREGATES: Final = ("count", "sum", "avg", "min", "max")
 def analyze_rule_statement(context: Context, node: RuleStatement) -> Plan:
     """Return the plan of CREATE, ALTER or DROP for a group, an alert or a receiver."""
     context.is_cacheable = False
-    name, user = context.catalog.new_name(node.name), context.session.user
+    name = context.catalog.new_name(node.name)
+    user = context.session.user
     context.catalog.access.require("DDL", name.schema)
     blank = Receiver(name=name, owner=user) if node.kind == "receiver" else RuleGroup(name=name, owner=user)
     known = context.catalog.state.objects.get(blank.key)
@@ -146,7 +147,8 @@ def _build_group(context: Context, node: RuleStatement, blank: RuleGroup, known:
         raise SQLParseError(f"A group has at most {GROUP_RULES_MAX} rules")
     of_group, of_alert = _read_changes(context, node)
     options = replace(GroupOptions(enabled=known is None or known.options.enabled), **of_group)
-    catalog, session_path = context.catalog, context.catalog.search_path
+    catalog = context.catalog
+    session_path = context.catalog.search_path
     if not options.search_path and any(rule.query is not None for rule in node.rules):
         options = replace(options, search_path=tuple(schema for schema in session_path if not is_temporary(schema)))
     catalog.search_path = options.search_path or session_path
