@@ -12,6 +12,7 @@ from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.rule_states import NO_GROUP_STATE, NO_RULE_STATE, list_keyed_rules
 from cratepy.statements.session.session import SessionServices
+from cratepy.telemetry.alerts.placement import find_next_slot
 from cratepy.telemetry.alerts.profiles import Profile, build_profile
 from cratepy.telemetry.alerts.queries import has_metrics, open_session
 from cratepy.telemetry.alerts.recorders import RecorderCache
@@ -77,21 +78,28 @@ class GroupSources:
         return list(dict.fromkeys(tables))
 
     async def _find_related_tables(self, group: RuleGroup) -> None:
-        """Find out which late tables matter, so that a stalled Collector holds up no rule over Prometheus' metrics."""
+        """Find out which late tables matter, so that a stalled Collector holds up no rule over Prometheus' metrics.
+
+        That costs a query for each rule and table. On a busy node, senders lag for a moment before every scrape, so a
+        mere lag is looked into only once the rule itself is that late.
+        """
         known = self._is_related
         self._is_related = {}
         punctual_ms = self._services.clock.wall_ms() - limits.SENDER_LAG_MS
-        for profile in self.profiles.values():
-            tables = [table for table in profile.tables if table.name in _SCANNED_BY_ALL]
+        states = self._services.rule_states.get(group.id, NO_GROUP_STATE).rules
+        for key, profile in self.profiles.items():
             if profile.rule.language == "sql" or len({table.schema for table in profile.tables}) < 2:
                 continue
-            for table in tables:
+            for table in (table for table in profile.tables if table.name in _SCANNED_BY_ALL):
+                pair = table, profile.rule.query
                 progress = self._watch.find_progress(table) or Progress()
                 late_ms = min([progress.stalled_ms, *(sender.newest_ms for sender in progress.silent)])
                 if progress.watermark_ms < punctual_ms:
-                    late_ms = min(late_ms, progress.watermark_ms)
+                    due_ms = find_next_slot(group, states.get(key, NO_RULE_STATE).scheduled_ms or 0)
+                    has_lost_samples = any(end_ms > due_ms for _, end_ms in progress.holes)
+                    if due_ms < punctual_ms or has_lost_samples or late_ms < math.inf or pair in known:
+                        late_ms = min(late_ms, progress.watermark_ms)
                 if late_ms < math.inf:
-                    pair = table, profile.rule.query
                     if pair not in known:
                         query = profile.expansion.unfiltered if profile.expansion else profile.rule.query
                         known[pair] = await self._has_metrics(group, table, query, int(late_ms))
