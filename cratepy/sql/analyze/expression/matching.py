@@ -571,7 +571,7 @@ def _analyze_options(
     if checked.analyzer is not None and find_analyzer(checked.analyzer, definition.analyzers) is None:
         raise SQLParseError(f"[match] analyzer [{checked.analyzer}] not found")
     if has_log_words([checked.analyzer], definition.analyzers):
-        a.context.require("The analyzer {}", checked.analyzer)
+        a.context.require("The analyzer {}", str(checked.analyzer))
     return checked.kind, tuple(found.items()), late
 
 
