@@ -29,9 +29,11 @@ from cratepy.model.cluster.routing import key_text, shard_of
 from cratepy.model.cluster.series_placement import find_series_placement, place_target
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.derived import derive
+from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import HashPartition, Phase, ShardSource, StatementContext
 from cratepy.model.plan.relations import (
     ExchangeInput,
+    Project,
     Relation,
     Scan,
     SeriesEvaluation,
@@ -75,6 +77,7 @@ class _Analysis(msgspec.Struct, frozen=True, kw_only=True):
     reads_system_table: bool
     #: True if no operator has several inputs, apart from the first stage of a PromQL query that only scans.
     is_chain: bool
+    is_only_second_stage: bool
     #: The variants so far, by their input's phase id or identity. Executions that merge phases in the same way get the
     #: same object, and so share its bound program.
     variants: dict[int, _Variant]
@@ -116,6 +119,27 @@ def keep_partitions(phases: tuple[Phase, ...], uuids: Container[str]) -> tuple[P
     return _merge_local_phases(_drop_idle_nodes(kept, analyses), analyses)
 
 
+def merge_stages_on_sender(phases: tuple[Phase, ...]) -> Phase | None:
+    """Return one phase that evaluates a whole PromQL query on the only node that reads samples for it.
+
+    Return None for other queries, and if the last phase computes anything else, which may need the session.
+    """
+    if len(phases) != 2 or len(phases[0].nodes) != 1:
+        return None
+    first, last = phases
+    analysis = derive(last.relation, _analyze)
+    if not analysis.is_only_second_stage or not derive(first.relation, _analyze).is_chain:
+        return None
+    return replace(first, relation=_find_variant(last.relation, analysis, first.relation))
+
+
+def _is_only_second_stage(relation: Relation) -> bool:
+    """Return True for the second stage of a PromQL query, and for a choice of its columns."""
+    if isinstance(relation, Project) and all(isinstance(item.expression, Column) for item in relation.items):
+        (relation,) = children(relation)
+    return isinstance(relation, SeriesEvaluation) and bool(relation.spreads) and not relation.is_partial
+
+
 def _may_rule_out_shards(scan: Scan) -> bool:
     return scan.filter is not None and bool(scan.routing_source or scan.partition_columns)
 
@@ -135,6 +159,7 @@ def _analyze(relation: Relation) -> _Analysis:
         reads_system_table=any(isinstance(step, SystemScan) for step in steps),
         is_chain=not has_subquery_or_recursion(relation)
         and ((is_first_stage and not senders) or all(len(children(step)) <= 1 for step in steps)),
+        is_only_second_stage=_is_only_second_stage(relation),
         variants={},
     )
 

@@ -92,6 +92,7 @@ class Collected(msgspec.Struct, frozen=True):
 
     rows: bytes | None
     path_notes: PathNotes = {}
+    warnings: list[str] = []
 
 
 class PathsTried(msgspec.Struct, frozen=True):

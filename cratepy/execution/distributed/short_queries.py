@@ -4,6 +4,8 @@ The query has either one phase, or one that scans and one that merges the gather
 request, and replies with its rows (:mod:`cratepy.execution.distributed.fragment_host`). Whenever a node finds its part
 too large, or cannot be asked, the attempt is dropped and the query runs with streams. The attempt only reads, and no
 row has reached the client by then. A plan whose attempts keep being dropped makes them less and less often.
+
+If one other node has all samples of a PromQL query, it evaluates the whole query, and its reply is the result.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ import msgspec
 import pyarrow as pa
 import trio
 
+from cratepy import limits
 from cratepy.errors import PeerUnavailable, RequestTimeout, StaleRouting
 from cratepy.execution.distributed import messages
 from cratepy.execution.distributed.fragment_host import list_batches
@@ -34,6 +37,7 @@ from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import Gather, Phase
 from cratepy.model.plan.relations import ExternalScan, Relation, Scan, Values, output_columns
 from cratepy.model.settings.access_paths import AccessPath, Declined, add_notes, run_path_async
+from cratepy.plan_analysis.shard_pruning import merge_stages_on_sender
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.future import Future
 
@@ -42,6 +46,9 @@ if TYPE_CHECKING:
 
 #: How often the executions that a plan starts with streams may double, while its rows keep being too many for replies.
 SHORT_QUERY_BACKOFF_DOUBLINGS_MAX: Final = 4
+
+#: How long another node may take for a whole PromQL query of a large table. The query then starts again with streams.
+WHOLE_EVALUATION_TIMEOUT_S: Final = 300.0
 
 _NO_REPLY: Final = Declined("a node has too many rows, or cannot be asked")
 _RECENTLY_LARGE: Final = Declined("recent executions had too many rows")
@@ -95,11 +102,12 @@ class ShortQueries:
         return await run_path_async(AccessPath.SHORT_FRAGMENTS, context, self._attempt, job, query, state_version)
 
     async def _attempt(self, job: Job, query: QueryContext, state_version: int) -> OperatorResult | Declined:
+        whole = self._find_whole_evaluation(query)
         match query.plan.phases:
             case (only,):
                 if any(isinstance(leaf, ExternalScan) for leaf in leaves(only.relation)):
                     return Declined("the query reads files or a foreign table")
-            case (Phase(output=Gather(is_small=True)) as first, last) if self._may_gather(first, last, query):
+            case (first, last) if (whole is not None or _has_few_rows(first)) and self._may_gather(first, last, query):
                 if derive(first.relation, _Backoff).should_skip():
                     return _RECENTLY_LARGE
                 # The other nodes remember that an execution has ended, so the streams would need another id.
@@ -108,16 +116,30 @@ class ShortQueries:
                 return Declined("the nodes may have many rows to exchange")
         self._registry.add(query)
         try:
-            received = await self._gather(query, state_version) if len(query.plan.phases) > 1 else []
-            if received is None:
-                return _NO_REPLY
-            result = await self._run_phase(query.plan.phases[-1], query, received)
+            *senders, last = query.plan.phases
+            received: list[FragmentInput] = []
+            if senders:
+                batches = await self._gather(whole or senders[0], query, state_version)
+                if batches is None:
+                    return _NO_REPLY
+                if whole is not None:
+                    return OperatorResult(batches=batches)
+                received = [FragmentInput(output_columns(leaf), [batches]) for leaf in leaves(last.relation)]
+            result = await self._run_phase(last, query, received)
         finally:
             self._registry.end(query)
         if result.is_complete:
             return result
         query.ready_inputs = list(result.inputs)
         return TOO_MANY_ROWS
+
+    def _find_whole_evaluation(self, query: QueryContext) -> Phase | None:
+        """Return a phase that has the query's result, if one other node can run it. A profile shows both stages."""
+        whole = merge_stages_on_sender(query.plan.phases)
+        if whole is None or query.plan.context.is_profiled:
+            return None
+        level = self._cluster.transport.message_version(whole.nodes[0])
+        return whole if level >= Capability.FRAGMENT_WARNINGS else None
 
     @staticmethod
     def _may_gather(first: Phase, last: Phase, query: QueryContext) -> bool:
@@ -138,26 +160,31 @@ class ShortQueries:
         with open_phase(phase, query, self._services) as opened:
             return await opened.run_short(received)
 
-    async def _gather(self, query: QueryContext, state_version: int) -> list[FragmentInput] | None:
-        """Return the first phase's rows from all nodes as the last one's input, or None if some are missing."""
-        (first, last), own_id = query.plan.phases, self._services.node_id
+    async def _gather(self, first: Phase, query: QueryContext, state_version: int) -> list[pa.RecordBatch] | None:
+        """Return the rows of a phase from all its nodes, or None if some are missing."""
+        own_id = self._services.node_id
+        backoff = derive(query.plan.phases[0].relation, _Backoff)
+        timeout_s = limits.REQUEST_TIMEOUT_S if _has_few_rows(first) else WHOLE_EVALUATION_TIMEOUT_S
         replies: dict[str, Future[Collected]] = {}
         try:
-            for node_id, action, request in self._build_requests(query, state_version):
-                reply = self._cluster.transport.request_nowait(node_id, action, request, reply_type=Collected)
+            for node_id, action, request in self._build_requests(first, query, state_version):
+                reply = self._cluster.transport.request_nowait(
+                    node_id, action, request, reply_type=Collected, timeout_s=timeout_s
+                )
                 if reply is None:
                     return None
                 replies[node_id] = reply
             batches = list_batches(await self._run_phase(first, query), first) if own_id in first.nodes else []
             if batches is None or not await _all_have_rows(replies.values()).wait():
-                derive(first.relation, _Backoff).record_failure()
+                backoff.record_failure()
                 return None
-            derive(first.relation, _Backoff).record_success()
+            backoff.record_success()
             for reply in replies.values():
                 collected = await reply.wait()
                 add_notes(query.plan.context.path_notes, collected.path_notes)
+                query.plan.context.warnings.update(dict.fromkeys(collected.warnings))
                 batches += pa.ipc.open_stream(collected.rows) if collected.rows else ()
-            return [FragmentInput(output_columns(leaf), [batches]) for leaf in leaves(last.relation)]
+            return batches
         except (PeerUnavailable, RequestTimeout, StaleRouting):
             return None
         finally:
@@ -165,9 +192,11 @@ class ShortQueries:
                 if not reply.is_complete:
                     self._cluster.transport.notify(node_id, messages.CANCEL, CancelRun(query.id))
 
-    def _build_requests(self, query: QueryContext, state_version: int) -> Iterator[tuple[str, str, msgspec.Struct]]:
+    def _build_requests(
+        self, first: Phase, query: QueryContext, state_version: int
+    ) -> Iterator[tuple[str, str, msgspec.Struct]]:
         """Yield each other node of the first phase, with the action and the request that ask for its rows."""
-        first, context = query.plan.phases[0], query.plan.context.for_other_node()
+        context = query.plan.context.for_other_node()
         for node_id in first.nodes:
             if node_id == self._services.node_id:
                 continue
@@ -180,6 +209,11 @@ class ShortQueries:
             relation = encode_fragment(first.relation)
             request = RunFragment(run_id=query.id, state_version=state_version, plan=plan, relation=relation)
             yield node_id, messages.FRAGMENT, request
+
+
+def _has_few_rows(phase: Phase) -> bool:
+    """Return True if the planner expects a phase to read few rows, and sends its result to the handler node."""
+    return isinstance(phase.output, Gather) and phase.output.is_small
 
 
 def _all_have_rows(replies: Collection[Future[Collected]]) -> Future[bool]:
