@@ -34,11 +34,16 @@ begins_with_fields: Final = re.compile(rf"\{{|{_KEY}=").match
 
 
 def split_body(body: str) -> tuple[LineHead, Fields]:
-    """Return the head of a body, and its fields with dotted names in place of nested objects."""
+    """Return the head of a body, and its fields with dotted names in place of nested objects.
+
+    For example, ``10:00:00 level=warn took=5`` has a head with a time, and the fields ``level`` and ``took``.
+    """
     if fields := _read_fields(body):
         # Docker, Fluent Bit and Vector put a program's line into an envelope.
         line = fields.get("log") or fields.get("message")
-        return _NO_HEAD, _read_fields(line) | fields if type(line) is str and begins_with_fields(line) else fields
+        if type(line) is str and begins_with_fields(line):
+            fields = _read_fields(line) | fields
+        return _NO_HEAD, fields
     head = read_head(body)
     rest = head.payload[head.time_end :].lstrip(" \t]:")
     return head, _read_fields(rest) if len(rest) < len(body) else {}
@@ -96,4 +101,5 @@ def read_scalar(text: str) -> Any:
         return _BOOLEANS.get(text, text)
     if number[1] is None:
         return int(text)
-    return fraction if repr(fraction := float(text)) == text else text
+    fraction = float(text)
+    return fraction if repr(fraction) == text else text

@@ -52,10 +52,12 @@ def take_field(
     """
     found = [None] * len(records) if found is None else found
     for name in filter(present.__contains__, names):
-        if not (gaps := found.count(None)):
+        gaps = found.count(None)
+        if not gaps:
             break
         values = read(list(map(dict.get, records, repeat(name))))
         if gaps == len(found) and None not in values and not is_kept:
+            # Usually every record has the field. The deque only runs the map, without a loop in Python.
             deque(map(dict.pop, records, repeat(name)), maxlen=0)
             found[:] = values
             break
@@ -103,13 +105,10 @@ def _copy_flat(source: Fields, prefix: str, flat: Fields) -> int:
 
 def is_deeper(value: Any, depth: int) -> bool:
     """Return True if a value of JSON is nested more than ``depth`` levels deep."""
-    level = [value]
+    level = [value] if type(value) in (dict, list) else []
     for _ in range(depth):
-        containers = (
-            container.values() if type(container) is dict else container
-            for container in level
-            if type(container) in (dict, list)
-        )
-        if not (level := [child for children in containers for child in children if type(child) in (dict, list)]):
+        children = chain.from_iterable(parent.values() if type(parent) is dict else parent for parent in level)
+        level = [child for child in children if type(child) in (dict, list)]
+        if not level:
             return False
     return True

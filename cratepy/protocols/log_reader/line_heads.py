@@ -2,7 +2,10 @@
 
 Loggers write these two in either order, among a few items such as the thread, the process and the logger's name. One
 grammar reads all such heads, and stops at the first ordinary word, so that a level or a time in the message itself does
-not count. It sees only the first `LOG_HEAD_CHARS_MAX` characters, and no item can be split in two ways.
+not count. It sees only the first `LOG_HEAD_CHARS_MAX` characters, and no item can be split in two ways::
+
+    api-1  | 2026-03-01 10:00:00.123 [main] WARN Retrying after ERROR 5
+    └wrapper┘└──────── time ───────┘ └item┘ level └───── message ─────┘
 """
 
 from __future__ import annotations
@@ -97,7 +100,8 @@ def read_head(line: str) -> LineHead:
         line = _COLOR.sub("", line[: 2 * end]) + line[2 * end :]
     wrapper = _WRAPPER.match(line, 0, end)
     assert wrapper is not None, "the expression also matches the empty string"
-    (container, time, priority), payload = wrapper.groups(), line[wrapper.end() :]
+    container, time, priority = wrapper.groups()
+    payload = line[wrapper.end() :]
     head = _read_payload(payload, time, container)
     # The time of syslog begins with a month, or has the T of ISO 8601.
     if head.time_end and (payload[0].isalpha() or payload[10:11] == "T"):
@@ -109,15 +113,20 @@ def read_head(line: str) -> LineHead:
 
 def _read_payload(payload: str, time: str | None, container: str | None) -> LineHead:
     """Return the head of what a program has written. ``time`` is that of its collector."""
-    level, time_end, found, end = None, 0, None, LOG_HEAD_CHARS_MAX
-    if timed := _TIME.match(payload, 0, end):
+    timed = _TIME.match(payload, 0, LOG_HEAD_CHARS_MAX)
+    time_end = 0
+    if timed:
         letter, initial, redis, own_time = timed.groups()
-        time, time_end = time or own_time, timed.end()
+        time = time or own_time
+        time_end = timed.end()
+        # Some loggers attach a single character to the time, as glog does in "W0301 10:00:00".
         level = _REDIS_MARKS.get(payload[time_end : time_end + 3]) if redis else _LETTERS.get(letter or initial)
-    if level is None:
-        if not timed or timed.start("time") > 1:
-            found = _FIRST_LEVEL.match(payload, 0, end)
-        if time and not found:
-            found = _LEVEL_AFTER_TIME.match(payload, time_end, end)
-        level = found[found.lastindex or 0] if found else None
+        if level:
+            return LineHead(time, level, container, payload, time_end)
+    begins_with_time = timed and timed.start("time") <= 1
+    found = None if begins_with_time else _FIRST_LEVEL.match(payload, 0, LOG_HEAD_CHARS_MAX)
+    if time and not found:
+        found = _LEVEL_AFTER_TIME.match(payload, time_end, LOG_HEAD_CHARS_MAX)
+    # Each form of a level has a group of its own.
+    level = found[found.lastindex or 0] if found else None
     return LineHead(time, level, container, payload, time_end)

@@ -2,6 +2,9 @@
 
 What a sender says about a record always wins over what its body says. Fields are read for many records at a time, and
 a record that has a time, a severity and a plain message costs only one look at the beginning of its body.
+
+For example, ``{"ts": 1772359200, "msg": "WARN disk is full", "host": "a"}`` gets its time and its body from fields, and
+its severity from the body. Only ``host`` remains as an attribute.
 """
 
 from __future__ import annotations
@@ -72,25 +75,44 @@ def read_documents(
     if "time" in present and restore_hidden_times(documents, spell):
         present.add("@timestamp")
     times_ns, sent_ns = take_times(documents, present, names, context)
+    bodies, is_body_json = _take_bodies(values, documents, present, names, spell)
+    # A severity that the sender wants in the resource stays among the fields.
+    shared = [name for name in usual.SEVERITY_FIELDS if name in names.resource] if names.resource else []
+    severities = take_field(documents, present, shared, _read_severities, is_kept=True) if shared else None
+    read = read_records(documents, bodies, times_ns, context, present=present - names.resource, severities=severities)
+    read.sent_ns = sent_ns
+    read.is_body_json = is_body_json
+    read.names = present
+    for index in compress(count(), is_body_json):
+        bodies[index] = spell(index)
+    _adopt_services(read)
+    return read
+
+
+def _take_bodies(
+    values: list[Any], documents: list[Fields], present: set[str], names: FieldNames, spell: Callable[[int], str]
+) -> tuple[list[str], list[bool]]:
+    """Return each record's message or line, and whether it is an object without a message.
+
+    The body of such an object is left empty for now, so that its fields are not read a second time.
+    """
     bodies: list[Any] = take_field(documents, present, (*names.message, *usual.MOVED_MESSAGE_FIELDS), usual.read_texts)
     take_field(documents, present, usual.KEPT_MESSAGE_FIELDS, usual.read_texts, found=bodies, is_kept=True)
     without_message = [index for index, body in enumerate(bodies) if body is None] if None in bodies else []
     is_body_json = [False] * len(values)
     for index in without_message:
         is_body_json[index] = type(values[index]) is dict
-        bodies[index] = "" if is_body_json[index] else spell(index)  # The fields of an object are not read twice.
-    # A severity that the sender wants in the resource stays among the fields.
-    shared = [name for name in usual.SEVERITY_FIELDS if name in names.resource] if names.resource else []
-    severities = take_field(documents, present, shared, _read_severities, is_kept=True) if shared else None
-    read = read_records(documents, bodies, times_ns, context, present=present - names.resource, severities=severities)
-    read.sent_ns, read.is_body_json, read.names = sent_ns, is_body_json, present
-    for index in filter(is_body_json.__getitem__, without_message):
-        bodies[index] = spell(index)
+        bodies[index] = "" if is_body_json[index] else spell(index)
+    return bodies, is_body_json
+
+
+def _adopt_services(read: ReadRecords) -> None:
+    """Give the records without a service the one that their body names."""
     for index, fields in read.body_fields.items():
-        if (service := usual.find_service(fields)) and not usual.find_service(documents[index]):
-            documents[index].setdefault("service.name", service)
-            present.add("service.name")
-    return read
+        service = usual.find_service(fields)
+        if service and not usual.find_service(read.attributes[index]):
+            read.attributes[index].setdefault("service.name", service)
+            read.names.add("service.name")
 
 
 def read_records(
@@ -154,26 +176,25 @@ def _choose_bodies(read: ReadRecords) -> list[int]:
 
 def _read_bodies(read: ReadRecords, indexes: list[int], context: ReadContext) -> None:
     """Fill the gaps of the records at the indexes from their bodies."""
-    allowance, size_bytes = context.allowance, 0
+    allowance = context.allowance
+    used_before = allowance.used_bytes
     for index in indexes:
         give_way()
-        head, fields = split_body(body := read.bodies[index])
+        body = read.bodies[index]
+        head, fields = split_body(body)
         if head.level and not read.severity_texts[index]:
             read.severity_texts[index] = head.level
         if head.time and not read.times_ns[index]:
             read.times_ns[index] = read_head_time_ns(head.time, context)
         if head.container and (head.time or head.level or fields or REPLICA_NUMBER.search(head.container)):
-            fields = {
-                "container.name": head.container,
-                "compose_service": REPLICA_NUMBER.sub("", head.container),
-            } | fields
+            service = REPLICA_NUMBER.sub("", head.container)
+            fields = {"container.name": head.container, "compose_service": service} | fields
         if fields:
             read.body_fields[index] = fields
-            allowance.take(taken := len(body) + _FIELD_BYTES * max(len(fields), body.count(",")))
-            size_bytes += taken
+            allowance.take(len(body) + _FIELD_BYTES * max(len(fields), body.count(",")))
     if read.body_fields:
         _take_body_fields(read, context)
-    allowance.used_bytes -= size_bytes  # The caller counts the attributes in the form in which it keeps them.
+    allowance.used_bytes = used_before  # The caller counts the attributes in the form in which it keeps them.
     if not context.is_file and None in read.sent_ns:
         # A local time east of UTC seems to lie ahead, and could get its record refused.
         latest_ns = (context.now_us + LOG_BODY_TIME_AHEAD_S * 10**6) * 1000
@@ -184,12 +205,14 @@ def _read_bodies(read: ReadRecords, indexes: list[int], context: ReadContext) ->
 
 def _take_body_fields(read: ReadRecords, context: ReadContext) -> None:
     """Move the fields of the bodies into the columns that are still empty."""
-    indexes, records = list(read.body_fields), list(read.body_fields.values())
+    indexes = list(read.body_fields)
+    records = list(read.body_fields.values())
     restore_hidden_times(records, lambda at: read.bodies[indexes[at]])
     present = set[str]().union(*records)
 
     def fill(column: list[Any], take: Callable[..., Any]) -> None:
-        take(records, present, found=(found := list(map(column.__getitem__, indexes))))
+        found = [column[index] for index in indexes]
+        take(records, present, found=found)
         for index, value in zip(indexes, found, strict=True):
             column[index] = value
 

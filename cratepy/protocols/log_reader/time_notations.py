@@ -76,13 +76,15 @@ def parse_notation(text: str, context: ReadContext, *, needs_day: bool) -> int |
             break
     else:
         return None
-    parts, has_day = found.groupdict(), notation is not _COMPILED[-1]
+    parts = found.groupdict()
+    has_day = notation is not _COMPILED[-1]
     hour, minute, second = int(parts["hour"]), int(parts["minute"]), int(parts["second"] or 0)
     if hour > 23 or minute > 59 or second > 60 or (needs_day and not has_day):
         return None
     if parts["half"]:
         hour = hour % 12 + 12 * (parts["half"].upper() == "PM")
-    if (day := _count_days(parts, context) if has_day else context.now_us // MICROS.per_day) is None:
+    day = _count_days(parts, context) if has_day else context.now_us // MICROS.per_day
+    if day is None:
         return None
     time_us = _to_utc((((day * 24 + hour) * 60 + minute) * 60 + second) * MICROS.per_second, parts, context)
     if not has_day:
@@ -97,11 +99,15 @@ def _count_days(parts: dict[str, str], context: ReadContext) -> int | None:
         if (order := _choose_order(parts, context.date_order)) is None:
             context.doubts.add("order")
             return None
-        year, month, day = (int(parts[("left", "middle", "right")[order.index(letter)]]) for letter in "ymd")
+        by_letter = dict(zip(order, (parts["left"], parts["middle"], parts["right"]), strict=True))
+        year, month, day = (int(by_letter[letter]) for letter in "ymd")
     else:
-        month, day = _MONTH_NUMBERS.get(parts["month"]) or int(parts["month"]), int(parts["day"])
-        if not (year := int(parts.get("year") or 0)):
-            context.doubts.update(("year",) if context.year is None else ())
+        year = int(parts.get("year") or 0)
+        month = _MONTH_NUMBERS.get(parts["month"]) or int(parts["month"])
+        day = int(parts["day"])
+        if not year:
+            if context.year is None:
+                context.doubts.add("year")
             year = choose_year(month, day, context)
     try:
         return (datetime.date(year + 2000 * (year < 100), month, day) - _EPOCH).days
@@ -137,7 +143,8 @@ def _to_utc(local_us: int, parts: dict[str, str], context: ReadContext) -> int:
         digits = offset[1:].replace(":", "").ljust(4, "0")
         offset_us = (int(digits[:2]) * 60 + int(digits[2:])) * 60 * MICROS.per_second
         return local_us + offset_us if offset[0] == "-" else local_us - offset_us
-    zone, name = context.zone, parts["zone"]
+    zone = context.zone
+    name = parts["zone"]
     if name in ABBREVIATIONS:
         # An abbreviation such as CST has several meanings, of which the given zone decides one.
         known = (setting for setting in reversed(zone.settings if zone else ()) if setting.abbreviation == name)

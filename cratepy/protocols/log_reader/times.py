@@ -8,7 +8,7 @@ from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from functools import partial
-from itertools import compress, count, repeat
+from itertools import repeat
 from typing import Any, Final
 
 import numpy as np
@@ -54,35 +54,44 @@ def take_times(
 ) -> tuple[Times, Times]:
     """Take the time out of each record. Return all times, and those that tell when a record was logged or shipped.
 
-    With ``found``, only its gaps are filled, in place.
+    The fields are tried from the most certain to the least: ``@timestamp`` is always the time, ``time`` may be a
+    duration, and ``date`` may be a customer's birthday. With ``found``, only its gaps are filled, in place.
     """
     found = take_field(records, present, names.time, partial(read_times_ns, context, names.time_unit_ns), found=found)
     unit_ns = None if names.time else names.time_unit_ns
-    take, read = partial(take_field, records, present, found=found), partial(read_times_ns, context, unit_ns)
-    read_time = read if unit_ns else partial(_read_unless_durations, context)
+    take = partial(take_field, records, present, found=found)
+    read = partial(read_times_ns, context, unit_ns)
+    read_warily = read if unit_ns else partial(_read_unless_durations, context)
+
     take(_BEFORE_TIME, read)
     if not present.isdisjoint(_AFTER_TIME_NAMES):
         # Any of these is more certain than whole seconds that are called time.
-        take(("time",), read if unit_ns else lambda values: read_time(list(map(_drop_whole_seconds, values))))
+        take(("time",), read if unit_ns else lambda values: read_warily(list(map(_drop_whole_seconds, values))))
         take(_AFTER_TIME, read)
         take(usual.KEPT_TIME_FIELDS, read, is_kept=True)
-    take(("time",), read_time)
+    take(("time",), read_warily)
     if None not in found:
         return found, found
-    # Fluent Bit calls its own time "date", and writes it as seconds with a fraction.
-    is_stamped = [
-        type(record.get("date")) is float and (context.is_fluent_bit or "log" in record) for record in records
-    ]
+
+    # The doubtful fields give a time, but do not prove when the record was sent, unless Fluent Bit has added them.
     sent_ns = found.copy()
+    stamped = [index for index, record in enumerate(records) if _has_date_of_fluent_bit(record, context)]
     for name in usual.DOUBTFUL_TIME_FIELDS:
-        take((name,), read_time if name == "t" else read, is_kept=name == "t")
-    for index in compress(count(), is_stamped):
+        take((name,), read_warily if name == "t" else read, is_kept=name == "t")
+    for index in stamped:
         if "date" not in records[index]:
             sent_ns[index] = found[index]
-    for index, record in enumerate(() if present.isdisjoint(_COMPOSED_NAMES) else records):
-        if found[index] is None:
-            found[index] = sent_ns[index] = read_time_ns(context, None, _compose_time(record))
+
+    if not present.isdisjoint(_COMPOSED_NAMES):
+        for index, record in enumerate(records):
+            if found[index] is None:
+                found[index] = sent_ns[index] = read_time_ns(context, None, _compose_time(record))
     return found, sent_ns
+
+
+def _has_date_of_fluent_bit(record: Fields, context: ReadContext) -> bool:
+    """Return True if ``date`` is the time that Fluent Bit adds, which it writes as seconds with a fraction."""
+    return type(record.get("date")) is float and (context.is_fluent_bit or "log" in record)
 
 
 def _compose_time(record: Fields) -> Any:
@@ -115,7 +124,8 @@ def _drop_whole_seconds(value: Any) -> Any:
 def _read_unless_durations(context: ReadContext, values: list[Any]) -> Times:
     """Return the times of a field that may be a duration. A small number counts only from 2001 until tomorrow."""
     times_ns = read_times_ns(context, None, values)
-    known, last_ns = list(filter(None, times_ns)), (context.now_us + MICROS.per_day) * 1000
+    known = list(filter(None, times_ns))
+    last_ns = (context.now_us + MICROS.per_day) * 1000
     if known and (min(known) < _FIRST_NUMBER_NS or max(known) > last_ns):
         for index, (value, time_ns) in enumerate(zip(values, times_ns, strict=True)):
             if time_ns is not None and ":" not in str(value) and float(value) < UNIT_THRESHOLDS["us"]:
@@ -152,15 +162,19 @@ def _convert_together(context: ReadContext, unit_ns: int | None, values: list[An
         return None
     if numbers is None:
         return None
-    least, most = min(numbers), max(numbers)
-    first_ns, last_ns = read_time_ns(context, unit_ns, least), read_time_ns(context, unit_ns, most)
-    if first_ns is None or last_ns != most * (first_ns // least):
+    first_ns = read_time_ns(context, unit_ns, min(numbers))
+    if first_ns is None:
         return None
-    return list(map(operator.mul, numbers, repeat(first_ns // least)))
+    # If the smallest and the largest number have the same unit, then all have.
+    first_unit_ns = first_ns // min(numbers)
+    if read_time_ns(context, unit_ns, max(numbers)) != max(numbers) * first_unit_ns:
+        return None
+    return list(map(operator.mul, numbers, repeat(first_unit_ns)))
 
 
 def _parse_iso_together(texts: list[str]) -> list[int] | None:
     """Return the times of ISO texts, or None unless all have a zone and are in range. Raises ValueError."""
+    # A request has few forms like "0000-00-00T00:00:00.000Z", so only those are matched with the expression.
     forms = "\n".join(texts).encode().translate(_DIGITS_TO_ZERO).split(b"\n")
     nanosecond_digits = {}
     for form in set(forms):
@@ -172,9 +186,10 @@ def _parse_iso_together(texts: list[str]) -> list[int] | None:
     if len(forms) > len(texts) or not all(map(operator.attrgetter("tzinfo"), moments)):
         return None
     times_ns = [(moment - _EPOCH) // _MICROSECOND * 1000 for moment in moments]
-    for index, digits in enumerate(map(nanosecond_digits.get, forms)) if nanosecond_digits else ():
-        if digits is not None:
-            times_ns[index] += int(texts[index][digits].ljust(3, "0"))
+    if nanosecond_digits:  # A datetime has only microseconds.
+        for index, digits in enumerate(map(nanosecond_digits.get, forms)):
+            if digits is not None:
+                times_ns[index] += int(texts[index][digits].ljust(3, "0"))
     return times_ns if min(times_ns) > 0 and max(times_ns) < 2**63 else None
 
 

@@ -167,8 +167,11 @@ class DialectParser(BasicParser):
         return bool(is_spaced) and name[0] in self._names and not (self._is_sentence and operator)
 
     def _parse_negation(self, field: str | None) -> Condition:
+        """Parse an operand of AND, which may also be written ``not level:info``, ``!level:info`` or ``+word``."""
         self._peek()
-        text, start, follows_word = self._text, self._at, self._follows(self._word_end)
+        text = self._text
+        start = self._at
+        follows_word = self._follows(self._word_end)
         follows_operand = self._follows(self._operand_end)
         if follows_word and (pasted := _PASTED_NEGATION.match(text, start)):
             self.notices.append(f"{pasted[0]} excludes records. To search for this text, put it in double quotes")
@@ -179,6 +182,7 @@ class DialectParser(BasicParser):
             self._at = after
             condition = Not(super()._parse_negation(field))
             if lower_not and field is None and (follows_word or not self._starts_field_test(after)):
+                # In "is not status: 5", the "not" may just as well belong to a pasted line.
                 condition = AnyOf((condition, self._make_term(None, text[start : self._at], start)))
         else:
             self._at += bool(_REQUIRED.match(text, start))
@@ -212,21 +216,29 @@ class DialectParser(BasicParser):
             self._field_tests[start + 1, self._text[start : self._at]] = test
         return test
 
+    def _match_name(self) -> re.Match[str] | None:
+        """Match what could be the name of a field: ``status``, ``"first name"``, or ``2xx`` if there is such a key."""
+        odd = _ODD_NAME.match(self._text, self._at)
+        if odd and self._text.startswith(":", odd.end()) and odd[0] in self._names:
+            return odd
+        return QUOTED.match(self._text, self._at) or NAME.match(self._text, self._at)
+
     def _parse_named_test(self) -> Condition | None:
-        text, start = self._text, self._at
-        written = QUOTED.match(text, start) or NAME.match(text, start)
-        odd = _ODD_NAME.match(text, start)
-        if odd and text.startswith(":", odd.end()) and odd[0] in self._names:
-            written = odd
+        """Parse a name, an operator and a value. Return None, and consume nothing, if they are only words."""
+        text = self._text
+        start = self._at
+        written = self._match_name()
         if written is None:
             return None
-        name, end = unescape(written[1]) if written.re is QUOTED else written[0], written.end()
+        name = unescape(written[1]) if written.re is QUOTED else written[0]
+        end = written.end()
         patterns = (_FIELD_OPERATOR, _SPACED_COLON, OPERATOR, SPACED_OPERATOR)
         found = next(filter(None, (pattern.match(text, end) for pattern in patterns)), None)
         if found is None or (self._is_stored and name not in self._names):
             return super()._parse_field_test()
         follows_word = self._follows(self._word_end)
         if text[found.end() :].lstrip()[:1] in ("", ")"):
+            # The value is missing. That is a mistake in "error:", but not in "failed with error:".
             return None if follows_word else super()._parse_field_test()
         if name not in self._names:
             return self._parse_unknown_field(name, found)
@@ -246,8 +258,11 @@ class DialectParser(BasicParser):
 
     def _parse_unknown_field(self, name: str, found: re.Match[str]) -> Condition | None:
         """Parse the test of a name that nothing declares, as that of a key if there may be one, and as text."""
-        names, start, symbol = self._names, self._at, found[0].strip()
-        is_spaced, value = symbol != found[0], self._text[found.end() :].lstrip()
+        names = self._names
+        start = self._at
+        symbol = found[0].strip()
+        is_spaced = symbol != found[0]
+        value = self._text[found.end() :].lstrip()
         is_prose = is_spaced and self._follows(self._word_end) and not value.startswith('"')
         if symbol.removeprefix(":") in ORDERINGS and value[0] not in '"-0123456789':
             return super()._parse_field_test()  # List<T>
@@ -265,7 +280,7 @@ class DialectParser(BasicParser):
             return test
         test = self._add_pasted(self._parse_operation(name, found), start, found)
         if not is_quiet:
-            self._note_unknown(name, " and as text" * isinstance(test, AnyOf))
+            self._note_unknown(name, " and as text" if isinstance(test, AnyOf) else "")
         return test
 
     def _note_unknown(self, name: str, otherwise: str = "") -> None:
@@ -283,7 +298,8 @@ class DialectParser(BasicParser):
         """Return a condition that also finds the text of the test that has just been parsed."""
         if isinstance(test, Not):
             return mark_terms(test, is_tentative=True)
-        name, value = self._text[start : operator.end()], self._text[operator.end() : self._at]
+        name = self._text[start : operator.end()]
+        value = self._text[operator.end() : self._at]
         has_wildcards = "*" in value and not value.startswith('"')
         if name[-1].isspace() and (quoted := QUOTED.fullmatch(value)):
             value = unescape(quoted[1])
@@ -292,7 +308,8 @@ class DialectParser(BasicParser):
 
     def _parse_operation(self, name: str, found: re.Match[str]) -> Condition:
         """Parse the operator that was found after the name of a field, and its operand."""
-        symbol, self._at = "".join(found[0].split()), found.end()
+        symbol = "".join(found[0].split())
+        self._at = found.end()
         if found.re is not _FIELD_OPERATOR:
             return self._parse_operand(name, symbol.removeprefix(":") or ":")
         test: Condition
@@ -307,7 +324,8 @@ class DialectParser(BasicParser):
     def _parse_operand(self, name: str, operator: str) -> Condition:
         if operator != ":" or (found := _RANGE.match(self._text, self._at)) is None:
             return super()._parse_operand(name, operator)
-        self._at, self.has_further_operator = found.end(), True
+        self._at = found.end()
+        self.has_further_operator = True
         symbols = {"low": ">=" if found[0][0] == "[" else ">", "high": "<=" if found[0][-1] == "]" else "<"}
         bounds = []
         for side, symbol in symbols.items():
@@ -345,14 +363,16 @@ class DialectParser(BasicParser):
         """Parse a selector, a filter of lines or a later stage of a pipeline, if one is here."""
         text, start = self._text, self._at
         if selector := _SELECTOR.match(text, start):
-            self._at, self._is_in_pipeline = selector.end(), True
+            self._at = selector.end()
+            self._is_in_pipeline = True
             matchers = []
             while not self._accept("}"):
                 matchers.append(self._parse_matcher())
                 self._accept(",")
             return AllOf(tuple(matchers))
         if (found := _LINE_FILTER.match(text, start)) and (self._is_in_pipeline or found[1][0] == "|"):
-            self._at, self._is_in_pipeline = found.end(), True
+            self._at = found.end()
+            self._is_in_pipeline = True
             return self._parse_line_filter(found[1])
         if self._is_in_pipeline and (self._accept("|") or self._accept(",")):
             return self._parse_stage()
@@ -378,7 +398,8 @@ class DialectParser(BasicParser):
     def _parse_line_filter(self, symbol: str) -> Condition:
         tests = []
         while True:
-            start, value = self._at, self._parse_string()
+            start = self._at
+            value = self._parse_string()
             if symbol[1] == "~" or "*" in value:
                 tests.append(self._make_term(None, value if symbol[1] == "~" else escape_regex(value), start, REGEX))
             else:

@@ -42,9 +42,17 @@ def read_search(text: str, fields: FieldNames, *, is_record: bool, is_stored: bo
         basic = parse_search(text, fields.declared, is_stored=is_stored)
     except InvalidSearch:
         return condition, parser.notices
+    return _extend_basic_reading(basic, condition, parser, fields)
+
+
+def _extend_basic_reading(basic: Condition, full: Condition, parser: DialectParser, fields: FieldNames) -> Reading:
+    """Return the basic reading with the further fields that the full one knows, and a notice if they still differ.
+
+    ``level:error`` is only a word in the basic syntax, and now finds that level too. ``a or b`` stays three words.
+    """
     tests = {term: test for term in list_terms(basic) if (test := parser.get_field_test(term)) is not None}
     kept = replace_terms(basic, lambda term: _add_field_test(term, tests[term], fields) if term in tests else term)
-    if replace_terms(basic, lambda term: tests.get(term, term)) == condition:
+    if replace_terms(basic, lambda term: tests.get(term, term)) == full:
         return kept, parser.notices
     hints = (
         find_hint(term.value, is_value=term.field is not None, is_bound=term.operator in ORDERINGS)

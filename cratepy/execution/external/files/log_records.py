@@ -1,7 +1,14 @@
 """Reads a chunk of any format as log records, with the columns of ``otel.logs`` and the reader that shippers use.
 
 A line is a JSON object or plain text, whatever its neighbours are, so no line is an error. A row of CSV or Parquet is
-read like an object. A plain line without a time, as in a stack trace, gets that of the line before it.
+read like an object. A plain line without a time, as in a stack trace, gets that of the line before it::
+
+    2026-03-01 10:00:00 ERROR closed       ─►  10:00:00  ERROR
+        at Pool.take(Pool.java:7)          ─►  10:00:00  ERROR, with its line number as an attribute
+    {"ts": 1772359201, "msg": "retried"}   ─►  10:00:01  no severity
+
+That line may be in the previous chunk. Record 0 is therefore the one before the chunk, and is dropped at the end, so
+the record at ``index`` is the chunk's row ``index - 1``.
 """
 
 from __future__ import annotations
@@ -61,12 +68,25 @@ _encode: Final = msgspec.json.Encoder(enc_hook=str).encode
 def parse_log_records(chunk: Chunk, options: CopyOptions) -> ParsedBlock:
     """Parse a chunk into the `RECORD_COLUMNS`. The times are strings in ISO 8601."""
     parsed, texts = _list_texts(chunk, options)
-    # The first record only gives its time and severity to those that follow it.
     texts.insert(0, chunk.record_before)
     values: list[Fields | None] = [decode_object(text) for text in texts]
     is_plain = [value is None and chunk.line_format is not None for value in values]
     if options.pattern:
         _match_pattern(texts, values, options, parsed)
+    read = _read_fields(values, texts, chunk, options, parsed)
+    if None in read.times_ns[1:]:
+        continued = _continue_records(read, is_plain, parsed)
+        _warn_of_missing_times(read, [] if options.multiline else continued, parsed)
+    columns = _build_columns(read, options)
+    parsed.targets = tuple(columns)
+    parsed.columns = [column[1:] for column in columns.values()]
+    return parsed
+
+
+def _read_fields(
+    values: list[Fields | None], texts: list[str], chunk: Chunk, options: CopyOptions, parsed: ParsedBlock
+) -> ReadRecords:
+    """Find the time, message and severity of each record, and warn of what had to be guessed."""
     context = ReadContext(
         now_us=options.now_ms * 1000,
         is_file=True,
@@ -82,15 +102,13 @@ def parse_log_records(chunk: Chunk, options: CopyOptions) -> ParsedBlock:
     )
     read = read_documents(values, texts.__getitem__, names, context)
     parsed.warnings |= {f".{doubt}": _DOUBTS[doubt] for doubt in sorted(context.doubts)}
-    _continue_records(read, is_plain, parsed, suggests_joining=not options.multiline)
-    if None in read.times_ns[1:]:
-        line = parsed.line_of(read.times_ns.index(None, 1) - 1)
-        parsed.warnings[".time"] = (
-            f"some records have no readable time, such as line {line}, and get the time of loading"
-        )
+    return read
+
+
+def _build_columns(read: ReadRecords, options: CopyOptions) -> dict[str, Any]:
     services, resources = _take_resources(read, options.service)
-    times = pa.array([time_ns // 1000 if time_ns else context.now_us for time_ns in read.times_ns], MICROS.arrow)
-    columns: dict[str, Any] = {
+    times = pa.array([time_ns // 1000 if time_ns else options.now_ms * 1000 for time_ns in read.times_ns], MICROS.arrow)
+    return {
         "time": pc.binary_join_element_wise(times.cast(pa.string()), "Z", ""),
         "severity_number": read.severity_numbers,
         "severity_text": read.severity_texts,
@@ -101,10 +119,8 @@ def parse_log_records(chunk: Chunk, options: CopyOptions) -> ParsedBlock:
         "span_id": read.span_ids,
         "service": services,
         "resource": resources,
-        "scope": [{} for _ in texts],
+        "scope": [{} for _ in services],
     }
-    parsed.targets, parsed.columns = tuple(columns), [column[1:] for column in columns.values()]
-    return parsed
 
 
 def _list_texts(chunk: Chunk, options: CopyOptions) -> tuple[ParsedBlock, list[str]]:
@@ -145,7 +161,8 @@ def _spell_rows(names: Sequence[str], columns: list[list[Any]], options: CopyOpt
     keys = list(names)
     for index, name in enumerate(names):
         is_named = name in (options.time_field, options.message_field)
-        if (lower := name.strip().lower()) in _USUAL_NAMES and lower not in keys and not is_named:
+        lower = name.strip().lower()
+        if lower in _USUAL_NAMES and lower not in keys and not is_named:
             keys[index] = lower
     rows = (zip(keys, row, strict=True) for row in zip(*columns, strict=True))
     return [_encode({key: value for key, value in row if value is not None}).decode() for row in rows]
@@ -164,27 +181,39 @@ def _match_pattern(texts: list[str], values: list[Fields | None], options: CopyO
             parsed.errors[index - 1] = BadCopyFileFormat("The line does not match the pattern")
 
 
-def _continue_records(read: ReadRecords, is_plain: list[bool], parsed: ParsedBlock, *, suggests_joining: bool) -> None:
+def _continue_records(read: ReadRecords, is_plain: list[bool], parsed: ParsedBlock) -> list[int]:
     """Give plain lines without a time that of the line before, and the lines of a stack trace its severity too.
 
-    The lines above the first time of a file get that time.
+    The lines above the first time of a file get that time. Return the indexes of the lines that have got a time.
     """
-    if None not in read.times_ns[1:]:
-        return
     is_trace = pc.match_substring_regex(pa.array(read.bodies, pa.string()), RECORD_TRACE_LINE).to_pylist()
-    last_ns, texts, numbers = next(filter(None, read.times_ns), None), read.severity_texts, read.severity_numbers
+    last_ns = next(filter(None, read.times_ns), None)
+    continued = []
     for index, time_ns in enumerate(read.times_ns):
-        last_ns = time_ns or last_ns
-        if index and time_ns is None and is_plain[index]:
+        if time_ns is not None:
+            last_ns = time_ns
+        elif index > 0 and is_plain[index]:
+            continued.append(index)
             read.times_ns[index] = last_ns
-            read.attributes[index][LINE_ATTRIBUTE] = line = parsed.line_of(index - 1)
-            if is_trace[index] and texts[index] is None:
-                texts[index], numbers[index] = texts[index - 1], numbers[index - 1]
-            if last_ns and suggests_joining and read.bodies[index] and ".continued" not in parsed.warnings:
-                parsed.warnings[".continued"] = (
-                    f"some lines have no time, such as line {line}, and get that of a neighbour; "
-                    "the option multiline joins the lines of a stack trace to one record"
-                )
+            read.attributes[index][LINE_ATTRIBUTE] = parsed.line_of(index - 1)
+            if is_trace[index] and read.severity_texts[index] is None:
+                read.severity_texts[index] = read.severity_texts[index - 1]
+                read.severity_numbers[index] = read.severity_numbers[index - 1]
+    return continued if last_ns else []
+
+
+def _warn_of_missing_times(read: ReadRecords, continued: list[int], parsed: ParsedBlock) -> None:
+    example = next((index for index in continued if read.bodies[index]), None)
+    if example is not None:
+        parsed.warnings[".continued"] = (
+            f"some lines have no time, such as line {parsed.line_of(example - 1)}, and get that of a neighbour; "
+            "the option multiline joins the lines of a stack trace to one record"
+        )
+    if None in read.times_ns[1:]:
+        line = parsed.line_of(read.times_ns.index(None, 1) - 1)
+        parsed.warnings[".time"] = (
+            f"some records have no readable time, such as line {line}, and get the time of loading"
+        )
 
 
 def _take_resources(read: ReadRecords, default_service: str | None) -> tuple[list[str | None], list[Fields]]:

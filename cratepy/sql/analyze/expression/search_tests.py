@@ -358,7 +358,9 @@ class RowTests:
         least = self._words.ask(term, _number_level)
         if least is None or numbers is None or not numbers.type.is_integer:
             return tests
-        most = least + (_NUMBERS_PER_LEVEL - 1) * (least % _NUMBERS_PER_LEVEL == 1)
+        # "error" stands for ERROR to ERROR4, which are 17 to 20, but "error2" only for 18.
+        is_whole_level = least % _NUMBERS_PER_LEVEL == 1
+        most = least + _NUMBERS_PER_LEVEL - 1 if is_whole_level else least
 
         def compare(symbol: str, number: int) -> Expression:
             return self._call(f"op_{symbol}", self._a.analyze(numbers.node), Literal(number, numbers.type))
