@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import itertools
+import random
 import re
 import socket
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -23,6 +25,7 @@ LIMIT_MIB: Final = 512
 #: A crowd has arrived once it has sent nothing for this long.
 _SETTLE_S: Final = 1.0
 _TRICKLE_S: Final = 0.1
+_TEXTS_PER_INSERT: Final = 2_000
 _QUIET_PERCENT: Final = 10
 _BUSY_S_MAX: Final = 30.0
 _HELD: Final = re.compile(rb'^cratepy_client_memory_bytes\{part="(\w+)"\} (?!0\.0$)(\S+)$', re.MULTILINE)
@@ -34,11 +37,17 @@ class _SmallCluster(Cluster):
 
 
 def run_crowds(
-    directory: Path, crowds: Iterable[Crowd], *, commit: str | None = None, report: Callable[[str], None] = print
+    directory: Path,
+    crowds: Iterable[Crowd],
+    *,
+    commit: str | None = None,
+    indexed_rows: int = 0,
+    report: Callable[[str], None] = print,
 ) -> list[str]:
     """Send the crowds to a node in turn, and return the findings. After one, the next crowd gets a restarted node.
 
-    With a ``commit``, the node runs that version.
+    With a ``commit``, the node runs that version. With ``indexed_rows``, it builds a text index of that many rows
+    again and again while each crowd is there.
     """
     findings = []
     with _SmallCluster(directory, size=1, settings=(f"memory.limit={LIMIT_MIB}mb",)) as cluster:
@@ -49,8 +58,9 @@ def run_crowds(
             _restart(cluster)
         with contextlib.closing(Client(node, threading.Event())) as client:
             load_data(client)
+            _load_texts(client, indexed_rows)
         for crowd in crowds:
-            with peak_memory_mib(node) as peak:
+            with peak_memory_mib(node) as peak, _build_text_indexes(node, indexed_rows):
                 before_mib = _anonymous_mib(node)
                 problem = _try_crowd(node, crowd)
             report(f"{crowd.count} clients, {crowd.name}: from {before_mib:.0f} to {peak():.0f} MiB")
@@ -61,6 +71,38 @@ def run_crowds(
                 node.kill()
                 _restart(cluster)
     return findings
+
+
+def _load_texts(client: Client, rows: int) -> None:
+    """Write lines of about 300 bytes whose words are all different, which take the most memory to index."""
+    client.sql("CREATE TABLE texts (n bigint, t text INDEX USING FULLTEXT) CLUSTERED INTO 1 SHARDS")
+    noise = random.Random(0).randbytes
+    for first in range(0, rows, _TEXTS_PER_INSERT):
+        values = ", ".join(f"({n}, 'line {noise(140).hex(' ', 5)}')" for n in range(first, first + _TEXTS_PER_INSERT))
+        client.sql(f"INSERT INTO texts VALUES {values}")
+    client.sql("REFRESH TABLE texts")
+
+
+@contextlib.contextmanager
+def _build_text_indexes(node: WatchedNode, rows: int) -> Iterator[None]:
+    """Keep the node indexing during the ``with`` block. A merge that drops a row has to index all others again."""
+    is_over = threading.Event()
+
+    def build() -> None:
+        with contextlib.closing(Client(node, threading.Event())) as client:
+            while rows and not is_over.wait(_SETTLE_S):
+                client.sql("UPDATE texts SET t = 'line' WHERE n = (SELECT min(n) FROM texts WHERE t <> 'line')")
+                client.sql("REFRESH TABLE texts")
+                client.sql("OPTIMIZE TABLE texts WITH (max_num_segments = 1)")
+                assert client.sql("SELECT count(*) FROM texts WHERE MATCH(t, 'line')") == [[rows]]
+
+    with ThreadPoolExecutor(1) as pool:
+        building = pool.submit(build)
+        try:
+            yield
+        finally:
+            is_over.set()
+        building.result()
 
 
 def _anonymous_mib(node: WatchedNode) -> float:

@@ -34,6 +34,12 @@ def test_crowds_of_idle_and_stalled_clients_find_nothing(tmp_path: Path) -> None
     assert not findings, "\n\n".join(findings)
 
 
+@pytest.mark.long
+def test_crowds_find_nothing_while_text_indexes_are_built(tmp_path: Path) -> None:
+    findings = run_crowds(tmp_path, list_crowds(is_mixed=True), indexed_rows=200_000)
+    assert not findings, "\n\n".join(findings)
+
+
 def test_wrong_rows_errors_tracebacks_and_crashes_are_findings(tmp_path: Path) -> None:
     with SwitchingCluster(tmp_path, size=1) as cluster:
         (node,) = cluster.nodes

@@ -5,6 +5,7 @@ One writer thread and one commit ensure that document numbers equal row numbers.
 only, because after a failure its later commits succeed without writing rows.
 
 A merge that keeps all rows in their order joins the indexes of its sources (:mod:`cratepy.storage.text.joining`).
+tantivy keeps an index in memory until its commit, so one that is too large for that is built in pieces and joined too.
 
 Fields have the same numbers in all segments of a shard, so that one searcher can read them all. The fields of existing
 segments come first, followed by new ones in oid order.
@@ -32,6 +33,7 @@ from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
 from cratepy.storage.segment.segment import LiveSegment, Segment, segment_name
 from cratepy.storage.segment.segment_writing import write_file
+from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.text.failures import TextIndexFailed, translating_errors
 from cratepy.storage.text.fields import TextField, field_values, text_fields
 from cratepy.storage.text.formats import (
@@ -45,7 +47,7 @@ from cratepy.storage.text.formats import (
     encode_unused_store,
     has_valid_footer,
 )
-from cratepy.storage.text.joining import join_indexes
+from cratepy.storage.text.joining import IndexPiece, join_indexes
 from cratepy.storage.text.scratch import build_directory
 from cratepy.storage.text.view import has_text_index, read_text_meta
 
@@ -97,7 +99,7 @@ def build_text_index(
                 logger.warning("the texts of %s are indexed again: %s", target, error)
         with build_directory(files, directory, bytes_expected=size) as scratch:
             with translating_errors(f"the text index of {target} cannot be built"):
-                meta = _build(scratch, segment, ordered, check)
+                meta = _build_in_pieces(scratch, segment, ordered, check)
             return _store(files, scratch, target, meta)
 
 
@@ -140,8 +142,34 @@ def _text_bytes(segment: Segment, fields: Sequence[TextField]) -> int:
     return size * (2 if len(fields) == 1 else len(fields))
 
 
-def _build(scratch: Path, segment: Segment, fields: Sequence[TextField], check: Callable[[], None]) -> TextMeta:
-    """Index the segment's texts in the directory ``scratch``, and return the index's metadata."""
+def _build_in_pieces(
+    scratch: Path, segment: Segment, fields: Sequence[TextField], check: Callable[[], None]
+) -> TextMeta:
+    """Index the segment's texts in the directory ``scratch``, within the memory that one build may hold."""
+    piece_bytes = LEDGER.accounts[Use.TEXT_INDEXES].capacity_bytes // 2 // _MEMORY_PER_BYTE // len(fields)
+    groups: dict[int, list[StoredBlock]] = {}
+    offset = 0
+    for block in segment.blocks:
+        groups.setdefault(offset // piece_bytes, []).append(block)
+        offset += block.raw_bytes
+    if len(groups) <= 1:
+        return _build(scratch, segment.blocks, fields, check)
+    pieces = []
+    for number, blocks in groups.items():
+        directory = scratch / f"piece-{number}"
+        directory.mkdir()
+        meta = _build(directory, blocks, fields, check)
+        pieces.append(IndexPiece(directory, meta.rows))
+    meta = msgspec.structs.replace(meta, rows=segment.rows)
+    join_indexes(scratch, pieces, meta, number=segment.number)
+    return meta
+
+
+def _build(
+    scratch: Path, blocks: Sequence[StoredBlock], fields: Sequence[TextField], check: Callable[[], None]
+) -> TextMeta:
+    """Index the texts of some blocks in the directory ``scratch``, and return the index's metadata."""
+    rows = sum(block.row_count for block in blocks)
     builder = tantivy.SchemaBuilder()
     builder.add_tie_breaker_field(TIE_FIELD)
     analyzers = [get_analyzer(field.analyzer) for field in fields]
@@ -153,7 +181,7 @@ def _build(scratch: Path, segment: Segment, fields: Sequence[TextField], check: 
         index.register_tokenizer(field.source, made.native)
     writer = index.writer(_HEAP_BYTES, num_threads=1)
     try:
-        for block in segment.blocks:
+        for block in blocks:
             check()
             columns = [field_values(field, made, block) for field, made in zip(fields, analyzers, strict=True)]
             _add_rows(writer, [field.source for field in fields], columns)
@@ -164,11 +192,11 @@ def _build(scratch: Path, segment: Segment, fields: Sequence[TextField], check: 
     meta = json.loads((scratch / "meta.json").read_bytes())
     found = [(indexed["max_doc"], indexed["deletes"]) for indexed in meta["segments"]]
     if len(found) > 1:
-        raise TextIndexFailed(f"the texts of {segment.rows} rows need more than {_HEAP_BYTES} bytes of memory")
-    if found != [(segment.rows, None)]:
-        raise TextIndexFailed(f"{segment.rows} rows became index segments of {found}")
+        raise TextIndexFailed(f"the texts of {rows} rows need more than {_HEAP_BYTES} bytes of memory")
+    if found != [(rows, None)]:
+        raise TextIndexFailed(f"{rows} rows became index segments of {found}")
     return TextMeta(
-        rows=segment.rows,
+        rows=rows,
         tie_base=-1,
         fields=tuple(FieldMeta(field.source, field.analyzer) for field in fields),
         schema=json.dumps(meta["schema"]).encode(),

@@ -17,7 +17,7 @@ import shutil
 from collections import Counter
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import tantivy
 from pyroaring import BitMap
@@ -37,7 +37,14 @@ _TERM_FILES: Final = ("idx", "pos", "term")
 _LENGTHS_FILE: Final = "fieldnorm"
 
 
-def join_indexes(scratch: Path, sources: Sequence[Segment], meta: TextMeta, *, number: int) -> None:
+class IndexPiece(NamedTuple):
+    """The index of some rows of a segment, which tantivy has just built in a directory of its own."""
+
+    directory: Path
+    rows: int
+
+
+def join_indexes(scratch: Path, sources: Sequence[Segment | IndexPiece], meta: TextMeta, *, number: int) -> None:
     """Write the files of one index with all rows of the sources, in their order, into the directory ``scratch``.
 
     All sources have the fields of ``meta``. ``number`` is that of the new segment. Raises SegmentDamaged, OSError,
@@ -49,11 +56,9 @@ def join_indexes(scratch: Path, sources: Sequence[Segment], meta: TextMeta, *, n
     tokens: Counter[int] = Counter()
     for source, segment in zip(sources, listed, strict=False):
         for kind in (*_TERM_FILES, _LENGTHS_FILE):
-            entry = find_entry(source, f"{PREFIX}{kind}")
-            data = source.source.open(source.number, entry).read()  # This verifies the checksum.
-            source.source.link(source.number, entry, work / f"{segment.stem}.{kind}", lambda: None)
+            data = _take_file(source, kind, work / f"{segment.stem}.{kind}")
             if kind == "idx":
-                tokens.update(formats.read_token_counts(memoryview(data).cast("B")))
+                tokens.update(formats.read_token_counts(data))
     for segment in listed[len(sources) :]:
         for kind in _TERM_FILES:
             (work / f"{segment.stem}.{kind}").write_bytes(formats.encode_file_without_fields())
@@ -70,6 +75,21 @@ def join_indexes(scratch: Path, sources: Sequence[Segment], meta: TextMeta, *, n
     # tantivy's own random starts have 32 bits, so these values overlap those of no other segment.
     (scratch / f"{stem}.fast").write_bytes(formats.encode_tie_file(first=number << 32, rows=starts[-1]))
     _correct_token_counts(scratch / f"{stem}.idx", tokens)
+
+
+def _take_file(source: Segment | IndexPiece, kind: str, target: Path) -> memoryview:
+    """Put a file of a source's index at ``target``, and return its contents after verifying their checksum."""
+    if isinstance(source, IndexPiece):
+        (path,) = source.directory.glob(f"*.{kind}")
+        with open(path.rename(target), "rb") as file:
+            data = memoryview(mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ))
+        if not formats.has_valid_footer(data):
+            raise TextIndexFailed(f"{path.name} was written wrongly")
+        return data
+    entry = find_entry(source, f"{PREFIX}{kind}")
+    data = memoryview(source.source.open(source.number, entry).read()).cast("B")
+    source.source.link(source.number, entry, target, lambda: None)
+    return data
 
 
 def _list_segments(work: Path, rows: Sequence[int], meta: TextMeta) -> list[ViewSegment]:

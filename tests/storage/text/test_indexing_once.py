@@ -6,6 +6,7 @@ import errno
 import random
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import msgspec
 import pytest
@@ -22,6 +23,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.text import building, joining
 from tests.fake_clock import FakeClock
 from tests.named_limits import limits
+from tests.resources.ledgers import limit_memory
 from tests.storage.shards import delete, insert, open_shard
 from tests.storage.text.texts import found, fulltext, match
 
@@ -131,6 +133,22 @@ def test_a_joined_index_equals_one_that_is_built(tmp_path: Path, indexed: list[i
     for query in [match("get"), match("timeouts get", source="c9"), *(draw_query(chance) for _ in range(6))]:
         assert found(joined, query, sources=("_id", "_score")) == found(built, query, sources=("_id", "_score"))
         assert list_matches(joined, query) == list_matches(built, query)
+
+
+def test_an_index_that_is_built_in_pieces_equals_a_whole_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 16)
+    monkeypatch.setattr(building, "join_indexes", join := mock.Mock(wraps=joining.join_indexes))
+    chance = random.Random(0)
+    rows = {f"r{n}": (n, None if 30 < n < 70 else draw_line(chance)) for n in range(300)}
+    whole, pieced = (open_shard(tmp_path / name, definition=LOGS) for name in "ab")
+    for shard, limit_bytes in ((whole, 0), (pieced, 1000)):
+        shard.write(insert(rows))
+        limit_memory(monkeypatch, limit_bytes)
+        shard.build_segment()
+        limit_memory(monkeypatch, 0)
+    assert [len(call.args[1]) > 8 for call in join.call_args_list] == [True]
+    for query in [match("get"), *(draw_query(chance) for _ in range(20))]:
+        assert found(pieced, query, sources=("_id", "_score")) == found(whole, query, sources=("_id", "_score"))
 
 
 def write_segments(shard: Shard, ids: str) -> None:
