@@ -86,6 +86,26 @@ def test_requests_beyond_the_rate_are_deferred_and_shown_to_their_user_and_to_op
     assert send_lines(node, "fast", [1], [0])[0] == 204
 
 
+def test_every_node_shows_its_memory_and_its_pools_of_threads(nodes):
+    node = nodes[0]
+    totals = node.sql("SELECT used_bytes, limit_bytes, pressure FROM sys.memory WHERE account = 'total'")["rows"]
+    assert len(totals) == len(nodes)
+    for used_bytes, limit_bytes, pressure in totals:
+        assert used_bytes > 10**7
+        assert pressure == used_bytes / limit_bytes
+    ceilings = dict(node.sql("SELECT account, limit_bytes FROM sys.memory")["rows"])
+    assert ceilings["text indexes"] == min(ceilings["total"] // 4, 2**31)
+    # The long comment makes the question itself a request that is counted.
+    held = f"SELECT max(used_bytes) > 100000 FROM sys.memory WHERE account = 'requests' -- {'x' * 100_000}"
+    assert node.sql(held)["rows"] == [[True]]
+
+    node.sql("CREATE TABLE optimized (n int) CLUSTERED INTO 1 SHARDS")
+    node.sql("INSERT INTO optimized VALUES (1)")
+    node.sql("OPTIMIZE TABLE optimized")
+    pool = "SELECT DISTINCT username, running, started_count > 0 FROM sys.scheduler WHERE lane = 'optimizing'"
+    assert node.sql(pool)["rows"] == [[None, 0, True]]
+
+
 def test_slow_panels_count_for_their_user_on_every_node_and_let_that_user_ask_more(nodes):
     node = nodes[0]
     create_user(node, "slow")
