@@ -111,6 +111,8 @@ class SearchWords:
                 return None
             for number, term in enumerate(list_terms(reading[0]), search.first_term):
                 terms[number] = term
+        if _find_repetitions(terms) != _find_repetitions(self._terms):
+            return None  # The optimizer tests a repeated word only once.
         for (question, number, arguments), answer in self._answers.items():
             if number in self._variable_terms and question(terms[number], *arguments) != answer:
                 return None
@@ -124,6 +126,12 @@ def get_value(term: Term) -> str:
 
 def _matches(term: Term, pattern: re.Pattern[str]) -> bool:
     return pattern.fullmatch(term.value) is not None
+
+
+def _find_repetitions(terms: list[Term]) -> list[int]:
+    """Return for each term the number of the first one with its value: ``a b a`` gives 0, 1, 0."""
+    first_numbers: dict[str, int] = {}
+    return [first_numbers.setdefault(term.value, number) for number, term in enumerate(terms)]
 
 
 def _outline(reading: Reading) -> Reading:

@@ -168,6 +168,8 @@ def test_the_usual_searches_are_not_compiled_for_new_words(tmp_path: Path, funct
                         await searcher.compare(f"{start} '{text}') AND time < '2026-03-0{day}'", runs=day == 3),
                     ]
                 assert [outcome.is_kept for outcome in outcomes] == [True] * 3, form
+            for text in ("service:(a OR b)", "service:(c OR d)", "service:(db OR db)"):
+                await searcher.compare(f"{start} ?)", text, runs=False)
 
     run_local_script(script, tmp_path)
 
