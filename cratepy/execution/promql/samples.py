@@ -38,6 +38,8 @@ from cratepy.storage.series.sample_rows import read_array
 
 #: Runs of this many samples on average are copied as slices, which is then faster than an index for each sample.
 _SLICED_RUN_ROWS_MIN = 80
+#: Starting to build those indexes takes as long as slicing so many runs.
+_SLICED_RUNS = 12
 
 
 class SelectedSeries:
@@ -157,7 +159,7 @@ def _arrange(labels: Labels, series: np.ndarray, lengths: np.ndarray, parts: Seq
 
 def _move_runs(columns: Sequence[np.ndarray], starts: np.ndarray, lengths: np.ndarray) -> list[np.ndarray]:
     """Return each column with its runs in the given order."""
-    if len(columns[0]) < _SLICED_RUN_ROWS_MIN * len(starts):
+    if len(columns[0]) < _SLICED_RUN_ROWS_MIN * (len(starts) - _SLICED_RUNS):
         rows = expand_runs(starts, lengths)
         return [column[rows] for column in columns]
     slices = list(map(slice, starts.tolist(), (starts + lengths).tolist()))

@@ -37,7 +37,7 @@ from cratepy.execution.promql.input_rows import InputRows
 from cratepy.execution.promql.parts import Part, QueryTimes, list_parts, make_steps
 from cratepy.execution.promql.results import build_label_batches, build_result_batches, cast_batch
 from cratepy.execution.promql.samples import SelectedSeries
-from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
+from cratepy.functions.evaluate import NO_COLUMNS, PreparedExpression, evaluate_expression
 from cratepy.functions.promql import exchange, series
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import Mask
@@ -47,7 +47,8 @@ from cratepy.functions.promql.listed_labels import reduce_to_listed
 from cratepy.functions.promql.matchers import matches_empty_string
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
 from cratepy.functions.promql.thinning import merge_thinned
-from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.derived import derive
+from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.promql import (
     MATRIX,
@@ -61,6 +62,7 @@ from cratepy.model.plan.promql import (
 )
 from cratepy.model.plan.relations import LABEL_SETS, PartitionColumn, SeriesEvaluation, SeriesSpread
 from cratepy.model.plan.walk import subexpressions
+from cratepy.plan_analysis.time_arithmetic import prepare_constant
 from cratepy.resources.work_budget import expect_work, is_on_event_loop, spend_work
 from cratepy.types.fixed_width import from_numpy, is_constant
 
@@ -186,23 +188,30 @@ def _bind(operator: SeriesEvaluation, times: QueryTimes, statement: StatementCon
     return replace(operator, expression=bind_execution(operator.expression, values, compute))
 
 
+def _prepare_times(operator: SeriesEvaluation) -> dict[str, PreparedExpression]:
+    times = {"start": operator.start, "end": operator.end, "step": operator.step, "lookback": operator.lookback}
+    return {name: prepare_constant(expression) for name, expression in times.items() if expression is not None}
+
+
 def _evaluate_times(operator: SeriesEvaluation, statement: StatementContext) -> QueryTimes:
     """Compute the times of the query. Raises BadRequest or PromqlEvaluationError."""
 
-    def evaluate(name: str, expression: Expression) -> int:
-        value: int | None = evaluate_expression(expression, NO_COLUMNS, statement)
+    prepared = derive(operator, _prepare_times)
+
+    def evaluate(name: str) -> int:
+        value: int | None = prepared[name](NO_COLUMNS, statement)
         if value is None:
             raise BadRequest(f"The {name} of a PromQL query must not be NULL")
         if value <= 0 and name in ("step", "lookback"):
             raise BadRequest(f"The {name} of a PromQL query must be at least a millisecond")
         return max(-_DISTANCE_MS_MAX, min(value, _DISTANCE_MS_MAX))
 
-    start = evaluate("start", operator.start)
-    end = evaluate("end", operator.end)
+    start = evaluate("start")
+    end = evaluate("end")
     if end < start:
         raise BadRequest("The end of a PromQL query must not be before its start")
-    steps = Steps(start, 1, 1) if operator.step is None else make_steps(start, end, evaluate("step", operator.step))
-    return QueryTimes(steps=steps, end_ms=end, lookback_ms=evaluate("lookback", operator.lookback))
+    steps = Steps(start, 1, 1) if operator.step is None else make_steps(start, end, evaluate("step"))
+    return QueryTimes(steps=steps, end_ms=end, lookback_ms=evaluate("lookback"))
 
 
 def _evaluate(

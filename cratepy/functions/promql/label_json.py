@@ -14,7 +14,7 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from cratepy.functions.promql.labels import EMPTY, FEW_SERIES, Labels, remember, to_dicts
+from cratepy.functions.promql.labels import EMPTY, FEW_SERIES, Labels, find_dicts, remember, to_dicts
 from cratepy.types.string_arrays import string_offsets
 
 _SPACE, _QUOTE, _BACKSLASH = b' "\\'
@@ -34,7 +34,10 @@ def print_label_sets(labels: Labels) -> pa.Array:
 
 def _print_label_sets(labels: Labels) -> pa.Array:
     if labels.count <= FEW_SERIES or not 0 < len(labels.columns) <= _DENSE_NAMES_MAX:
-        return pa.array([msgspec.json.encode(label_set).decode() for label_set in to_dicts(labels)], pa.string_view())
+        return pa.array(
+            [msgspec.json.encode(label_set).decode() for label_set in find_dicts(labels) or to_dicts(labels)],
+            pa.string_view(),
+        )
     parts = []
     size_bytes = sum(int(ends[-1] - ends[0]) for ends in map(string_offsets, labels.columns.values()))
     step = min(_SLICE_SERIES, 1 + labels.count * _SLICE_BYTES // max(size_bytes, 1))

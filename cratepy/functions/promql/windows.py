@@ -7,6 +7,7 @@ on how much the ranges overlap.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import pairwise
 from typing import Final
 
 import numpy as np
@@ -23,6 +24,9 @@ from cratepy.support.records import dataclass
 PROMQL_CHUNK_SERIES: Final = 16_384
 #: One round of bisection for one time costs as much as shifting this many samples.
 _BISECTION_COST: Final = 4
+#: Starting the search of a series costs as much as searching for so many times in it, and so does starting to guess.
+_SEARCH_EDGES: Final = 100
+_GUESSING_EDGES: Final = 4_000
 #: Rough times in nanoseconds for a window of floats, and for a sample that is a native histogram.
 _WINDOW_NS, _HISTOGRAM_NS = 50, 3_000
 
@@ -99,8 +103,9 @@ def find_after(samples: Samples, edges: Indexes) -> Indexes:
     Only the wrong guesses are searched for, which costs ten times as much.
     """
     times, offsets = samples.times, samples.offsets
-    if len(offsets) == 2:
-        return times.searchsorted(edges, "right")[None, :]
+    if len(offsets) == 2 or (len(offsets) - 1) * (len(edges) + _SEARCH_EDGES) <= _GUESSING_EDGES:
+        spans = pairwise(offsets.tolist())
+        return np.array([times[start:end].searchsorted(edges, "right") for start, end in spans]) + offsets[:-1, None]
     starts, lengths = offsets[:-1], np.diff(offsets)
     first, last = times.take(starts, mode="clip"), times.take(offsets[1:] - 1, mode="clip")
     # A guess is the last sample at or before the edge, limited to those that have a successor in their series.

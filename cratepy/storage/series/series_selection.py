@@ -179,19 +179,17 @@ class SegmentSeries:
         self.series = selected.series
         self.decided = selected.decided
 
-    def select_passing(self, tests: Sequence[ValueTest]) -> bool:
-        """Keep only the series that pass all tests, and return True. Return False if one cannot be evaluated."""
-        required = []
-        for test in tests:
-            postings = self._find_postings(test)
-            if postings is None:
-                return False
-            if not postings.series_count and not postings.is_negated:
-                self.series = NO_NUMBERS  # For example, the metric is in another table.
-                return True
-            required.append(postings)
-        self.series = self._intersect(required, self.series)
-        return True
+    def is_passed_by_none(self, test: ValueTest) -> bool:
+        """Return True if the directory knows that none of its series passes a test."""
+        postings = self._find_postings(test)
+        return postings is not None and not postings.series_count and not postings.is_negated
+
+    def select_by_all(self, conditions: Sequence[SeriesCondition]) -> bool:
+        """Do what :meth:`select` does, for a caller with its own cache. Return False if a condition is undecided."""
+        selected, _ = self._select([condition for condition in conditions if condition.options])
+        self.series = selected.series
+        self.decided = selected.decided
+        return selected.decided == sum([condition.bits for condition in conditions])
 
     def _has_column(self, test: ValueTest) -> bool:
         if test.label is not None:

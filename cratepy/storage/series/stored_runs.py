@@ -6,9 +6,9 @@ time at the ends of the period. A stretch stays adjacent if rows of it are delet
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from bisect import bisect_left, bisect_right
+from collections.abc import Hashable, Sequence
 from functools import partial
-from itertools import pairwise
 from typing import Final
 
 import msgspec
@@ -27,7 +27,7 @@ from cratepy.types.memory_checks import reserve
 
 #: Rough times in nanoseconds: for a block, for sorting a stretch, and for listing a row and testing its time.
 _BLOCK_NS: Final = 20_000
-_STRETCH_NS: Final = 50
+_STRETCH_NS: Final = 150
 _ROW_NS: Final = 10
 #: The memory of a block's cached stretches beyond their table.
 _BLOCK_BYTES: Final = 400
@@ -73,44 +73,47 @@ def list_stretches(
     for source in selector.columns.series_sources:
         if not directory.is_constant(source, layout):
             return None
+    selection = SegmentSeries(live, directory, layout, ())
+    if selector.tests and selection.is_passed_by_none(selector.tests[0]):
+        return {}  # For example, the metric is in another table.
     conditions = selector.list_conditions(partial(_list_keys, directory, layout))
     if selector.filters:
-        blocks, _ = _find_stretches(live, directory, layout, conditions)  # A view's conditions have no names.
+        blocks, _ = _find_stretches(selection, conditions, None)  # A view's conditions have no names.
     else:
         # The entry serves later queries too, which ask for other times.
         name = ("stretches", *[condition.name for condition in conditions])
-        blocks = directory.file.cached(name, partial(_find_stretches, live, directory, layout, conditions))
+        blocks = directory.file.cached(name, partial(_find_stretches, selection, conditions, name))
     if blocks is None:
         return None
     return {block.index: block for block in blocks if selector.overlaps(block.first_time, block.last_time)}
 
 
 def _find_stretches(
-    live: SearchableSegment, directory: SeriesDirectory, layout: Layout, conditions: Sequence[SeriesCondition]
+    selection: SegmentSeries, conditions: Sequence[SeriesCondition], name: Hashable
 ) -> tuple[list[BlockStretches] | None, int]:
     """Return the stretches of the series that pass, or None if a condition is undecided, and their size in bytes."""
-    name_bytes = sum([len(str(condition.name)) for condition in conditions])
-    selection = SegmentSeries(live, directory, layout, ())
-    selection.select(conditions)
-    if selection.decided != (1 << len(conditions)) - 1:
+    name_bytes = len(str(name))
+    if not selection.select_by_all(conditions):
         return None, name_bytes
-    stretches = selection.stretches
-    if not len(stretches):
-        return [], name_bytes
-    spend_bytes(_STRETCH_NS * len(stretches))
-    stretches = stretches.take(stretches.first_rows.argsort())
-    indexes = np.searchsorted(live.segment.starts, stretches.first_rows, side="right") - 1
-    # The stretches of one block are adjacent now. These are the places at which each block's begin.
-    firsts = [0, *((indexes[1:] != indexes[:-1]).nonzero()[0] + 1).tolist()]
-    spend_bytes(_BLOCK_NS * len(firsts))
-    first_times = np.minimum.reduceat(stretches.first_times, firsts).tolist()
-    last_times = np.maximum.reduceat(stretches.last_times, firsts).tolist()
-    spans = pairwise([*firsts, len(stretches)])
-    blocks = [
-        BlockStretches(indexes.item(first), Stretches(stretches.table[:, first:end]), first_time, last_time)
-        for (first, end), first_time, last_time in zip(spans, first_times, last_times, strict=True)
-    ]
-    return blocks, name_bytes + stretches.table.nbytes + _BLOCK_BYTES * len(blocks)
+    table = selection.stretches.table
+    count = table.shape[1]
+    spend_bytes(_STRETCH_NS * count)
+    if count > 1:
+        table = table[:, Stretches(table).first_rows.argsort()]
+    # The stretches of one block are adjacent now.
+    first_rows = Stretches(table).first_rows.data
+    block_starts = selection.live.segment.starts
+    blocks = []
+    first = 0
+    while first < count:
+        spend_bytes(_BLOCK_NS)
+        index = bisect_right(block_starts, first_rows[first]) - 1
+        end = bisect_left(first_rows, block_starts[index + 1], first)
+        in_block = Stretches(table[:, first:end])
+        first_times, last_times = in_block.time_bounds.tolist()
+        blocks.append(BlockStretches(index, in_block, min(first_times), max(last_times)))
+        first = end
+    return blocks, name_bytes + table.nbytes + _BLOCK_BYTES * len(blocks)
 
 
 def read_stretches(block: LiveBlock, selected: BlockStretches, selector: SeriesSelector) -> Runs | None:
