@@ -137,11 +137,11 @@ def read_stretches(block: LiveBlock, selected: BlockStretches, selector: SeriesS
     if has_all_times and block.selection is None:
         return Runs(rows, None, lengths.cumsum() - lengths, lengths, known, stretches)
 
-    first_positions = stretches.first_rows - rows.first_row
+    first_positions: np.ndarray = stretches.first_rows - rows.first_row
     if block.selection is not None:
         # Positions count only live rows. If the stored row 0 is deleted, the stored row 5 has the position 4.
         ends = block.selection.searchsorted(first_positions + lengths)
-        first_positions = block.selection.searchsorted(first_positions)
+        first_positions = np.asarray(block.selection.searchsorted(first_positions))
         lengths = ends - first_positions
     positions = expand_ranges(first_positions, lengths)
     spend_work(_ROW_NS * len(positions))
