@@ -27,6 +27,16 @@ _COUNT_NODES: Final = """SELECT count(DISTINCT node['id']) FROM sys.shards
 
 def compare_heavy_table(options: Options) -> list[Claim]:
     """Compare a table that has grown by itself with one that has had a shard for each node from the start."""
+    growth_s, scrapes, grown_s = measure_growing_table(options)
+    fixed_s = measure_fixed_table(options, scrapes)
+    return [
+        Claim("a hundredfold load reaches all nodes", growth_s, 300, "s", "five minutes", 1, True),
+        Claim("the busiest node afterwards", grown_s, fixed_s, "CPU s", "a shard for each node", 1.1, True),
+    ]
+
+
+def measure_growing_table(options: Options) -> tuple[float, int, float]:
+    """Return the seconds and the scrapes until the table uses all nodes, and then its busiest node's processor time."""
     with options.running(_NODES) as nodes, contextlib.closing(_Fleet(nodes)) as fleet:
         fleet.scrape(Scraper(hosts=max(1, options.heavy_hosts // _GROWTH), pods=1))
         if _is_everywhere(nodes):
@@ -38,18 +48,18 @@ def compare_heavy_table(options: Options) -> list[Claim]:
             fleet.scrape(scraper)
             scrapes += 1
         growth_s = time.perf_counter() - began
-        print(f"  {nodes[0].sql('SELECT number_of_shards, reason FROM sys.auto_shards')['rows']}", flush=True)
-        grown_s = fleet.measure_busiest_node(scraper, options.scrapes)
+        print(f"  after {growth_s:.0f} s: {nodes[0].sql('SELECT reason FROM sys.auto_shards')['rows']}", flush=True)
+        return growth_s, scrapes, fleet.measure_busiest_node(scraper, options.scrapes)
+
+
+def measure_fixed_table(options: Options, scrapes: int) -> float:
+    """Return the busiest node's processor time for a table with a shard for each node, after so many scrapes."""
     with options.running(_NODES) as nodes, contextlib.closing(_Fleet(nodes)) as fleet:
         nodes[0].sql("SET GLOBAL ingest.number_of_shards = 0")
         scraper = Scraper(hosts=options.heavy_hosts, pods=1)
         for _ in range(scrapes):
             fleet.scrape(scraper, seconds=0)
-        fixed_s = fleet.measure_busiest_node(scraper, options.scrapes)
-    return [
-        Claim("a hundredfold load reaches all nodes", growth_s, 300, "s", "five minutes", 1, True),
-        Claim("the busiest node afterwards", grown_s, fixed_s, "CPU s", "a shard for each node", 1.1, True),
-    ]
+        return fleet.measure_busiest_node(scraper, options.scrapes)
 
 
 def _is_everywhere(nodes: Sequence[Node]) -> bool:

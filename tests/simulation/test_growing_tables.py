@@ -167,3 +167,22 @@ def test_a_dump_keeps_the_setting_and_the_number_of_shards() -> None:
         assert await count_lines(cluster) == {"line": 40}
 
     run(script)
+
+
+@pytest.mark.long
+def test_a_partition_can_be_moved_to_a_repository_while_it_grows() -> None:
+    async def script(cluster: Cluster) -> None:
+        await cluster.sql("CREATE TABLE t (id INT, day INT) PARTITIONED BY (day) WITH (auto_shards = true)")
+        await cluster.sql(f"CREATE REPOSITORY r TYPE fs WITH (location = '{REPOSITORY_PATH}')")
+        await cluster.sql(GROW_QUICKLY)
+        count = 0
+        with mock.patch("cratepy.shards.mirroring.resizing.describe_resize_wait", return_value="it takes hours"):
+            while not await cluster.sql("SELECT 1 FROM sys.resizes"):
+                assert count < 500
+                await cluster.sql("INSERT INTO t VALUES (1, 1)")
+                count += 1
+            await cluster.sql("ALTER TABLE t PARTITION (day = 1) MOVE TO REPOSITORY r")
+        assert await cluster.sql("SELECT count(*) FROM t") == [[count]]
+        assert await list_shards(cluster, "t") == [3, 1]
+
+    run(script)

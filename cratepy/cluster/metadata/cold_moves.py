@@ -14,6 +14,7 @@ from cratepy.cluster.allocation import allocation
 from cratepy.cluster.allocation.deciders import Deciders
 from cratepy.cluster.allocation.shard_copies import assign_remote_copy
 from cratepy.cluster.metadata.cold_releases import record_progress
+from cratepy.cluster.metadata.resizes import cancel_growth
 from cratepy.cluster.metadata.snapshots import get_repository
 from cratepy.cluster.metadata.table_commands import with_definitions
 from cratepy.errors import OperationOnInaccessibleRelation, PartitionUnknown, RepositoryFailed, upgrade_needed
@@ -32,6 +33,8 @@ replace = msgspec.structs.replace
 
 def move_partition(state: ClusterState, command: MovePartition) -> ClusterState:
     """Start moving a partition, turn a move around, or do nothing if it is already on its way."""
+    if command.repository is not None and not command.is_policy:
+        state = cancel_growth(state, command.table_uuid)
     table = state.current(command.table_uuid)
     if table is None:
         raise PartitionUnknown("The partition was dropped at the same time")

@@ -95,6 +95,18 @@ def adjust_shards(state: ClusterState, command: AdjustShards, avoided: Collectio
     return state if command.resize is None else begin_resize(state, command.resize, avoided)
 
 
+def cancel_growth(state: ClusterState, uuid: str) -> ClusterState:
+    """Cancel the resize of a table or partition with ``auto_shards``, so that it is not in the way of a statement."""
+    table = state.current(uuid)
+    if table is None or not table.definition.has_auto_shards:
+        return state
+    source = table.definition
+    if source.running_resize is None or find_leader(state, source).rewrite is not None:
+        return state
+    state = drop_tables(state, (source.running_resize.mirror_uuid,))
+    return with_definitions(state, (replace(source, resize=None, growth=None),))
+
+
 def begin_rewrite(state: ClusterState, command: BeginRewrite, avoided: Collection[str]) -> ClusterState:
     """Start rewriting a table to another definition by adding a mirror for it and for each of its partitions.
 

@@ -70,6 +70,10 @@ class ChangeUnderSizeLimit(retention.Expire):
         if self.change == "load":
             days_ms.append(find_start_ms(database.today - 4))
             await cluster.sql(_LOAD, args=[days_ms[-1]])
+        elif self.change == "grow":  # This is not drawn, because it needs a setup whose tables grow.
+            with mock.patch.object(limits, "CHANGE_PAGE_BYTES", limits.MIB):
+                await cluster.sql(f"ALTER TABLE {_TABLE} SET (auto_shards = true)")
+                await cluster.wait_until(lambda: _has_grown(cluster), "the table does not grow")
         else:
             with mock.patch.object(limits, "CHANGE_PAGE_BYTES", limits.MIB):  # The simulation's pages are tiny.
                 await cluster.sql(f"ALTER TABLE {_TABLE} {_ALTERS[self.change].format(day_ms=days_ms[0])}")
@@ -81,3 +85,8 @@ class ChangeUnderSizeLimit(retention.Expire):
         if rows != len(days_ms) * _DAY_ROWS:
             raise Violation(f"retention drops rows because of a passing size: {rows} are left")
         await cluster.sql(f"DROP TABLE {_TABLE}")
+
+
+def _has_grown(cluster: Cluster) -> bool:
+    definitions = (table.definition for table in cluster.state.tables.values())
+    return all(definition.shards > 2 for definition in definitions if definition.name.name == _TABLE)
