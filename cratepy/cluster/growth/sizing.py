@@ -32,8 +32,11 @@ SHARD_BYTES_MAX: Final = 30 * limits.GIB
 _HEADROOM: Final = 2
 #: Copying all rows pays only if it multiplies the shards by at least this factor.
 GROWTH_FACTOR_MIN: Final = 1.5
-#: Copied rows may take this multiple of their space until they are merged.
-_UNMERGED_FACTOR: Final = 4
+#: Copied samples take up to this multiple of their space until they are merged, but merges keep that part bounded.
+_UNMERGED_FACTOR: Final = 20
+_UNMERGED_BYTES_MAX: Final = 2 * limits.GIB
+#: The merged rows need this multiple, because a merge keeps its sources until it has ended.
+_MERGING_FACTOR: Final = 3
 
 
 def read_rate_per_shard(state: ClusterState) -> int:
@@ -105,7 +108,9 @@ class Sizing:
         node_ids = list_eligible_nodes(self._deciders, table)
         machines = len({get_machine_id(self._state.nodes[node_id]) for node_id in node_ids})
         shards_per_machine = math.ceil(shards * self._count_copies(table) / max(machines, 1))
-        needed_bytes = _UNMERGED_FACTOR * load.size_bytes * shards_per_machine / shards
+        shard_bytes = load.size_bytes / shards
+        unmerged_bytes = min(_UNMERGED_FACTOR * shard_bytes, _UNMERGED_BYTES_MAX)
+        needed_bytes = shards_per_machine * (_MERGING_FACTOR * shard_bytes + unmerged_bytes)
         return all(spare_bytes.get(node_id, 0) >= needed_bytes for node_id in node_ids)
 
     def _count_copies(self, table: TableDefinition) -> int:
