@@ -145,6 +145,8 @@ class OutgoingConnection:
         self._batched_actions = {} if batched_actions is None else batched_actions
         #: True if the last batched request was sent while others were in flight.
         self._was_busy = False
+        #: The size of the next burst, or 0 if it is not known. See ``Transport.announce_request``.
+        self.announced_requests = 0
         self._next_number = 0
         self._unanswered_pings = 0
         self._waiting: dict[int, trio.lowlevel.Task | _PendingRequest] = {}
@@ -201,8 +203,11 @@ class OutgoingConnection:
         A batched request waits for the end of the turn if more are likely to follow. A lone writer does not pay for it.
         """
         batched = self._batched_actions.get(action)
-        is_deferred = batched is not None
-        if batched is not None and not batched.comes_in_bursts:
+        is_deferred = False
+        if batched is not None and batched.comes_in_bursts:
+            is_deferred = self.announced_requests != 1 or bool(self._waiting)
+            self.announced_requests = 0
+        elif batched is not None:
             is_deferred = self._was_busy or bool(self._waiting)
             self._was_busy = bool(self._waiting)
         self.wire.send(Kind.REQUEST, number, encode_request(action, timeout_s * 1000, payload), is_deferred=is_deferred)

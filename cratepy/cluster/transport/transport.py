@@ -255,6 +255,15 @@ class Transport:
             action, _encode(request), decode=self._decoder(reply_type).decode, timeout_s=timeout_s
         )
 
+    def announce_request(self, node_id: str) -> None:
+        """Note that a request whose action ``comes_in_bursts`` is about to be sent to a node.
+
+        If it remains the only one, it does not wait for the end of the turn. A wrong count only costs a little time.
+        """
+        peer = self._peers.get(node_id)
+        if peer is not None and peer.connection is not None:
+            peer.connection.announced_requests += 1
+
     def _decoder(self, reply_type: type) -> msgspec.msgpack.Decoder[Any]:
         """Return the cached MessagePack decoder for a reply type."""
         decoder = self._decoders.get(reply_type)

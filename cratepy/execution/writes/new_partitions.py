@@ -32,12 +32,12 @@ async def create_partitions(
 ) -> None:
     """Create the missing partitions of a table, all or none. Raises BadRequest if there are too many."""
     partitions = tuple(NewPartition(new_id(), values) for values in missing)
-    own = _Creation(CreatePartitions(table_uuid=definition.uuid, partitions=partitions), Future())
-    await _try_together(cluster, await _CREATING.gather([own]))
-    if await own.is_applied.wait():
+    creation = _Creation(CreatePartitions(table_uuid=definition.uuid, partitions=partitions), Future())
+    await _try_together(cluster, await _CREATING.gather([creation]))
+    if await creation.is_applied.wait():
         return
     try:
-        await cluster.submit(own.command)
+        await cluster.submit(creation.command)
     except BadRequest as error:
         error.obstacle = Obstacle.SHARD_LIMIT
         raise

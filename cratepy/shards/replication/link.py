@@ -128,7 +128,8 @@ class ReplicaLink:
 
     def wake(self) -> None:
         """Wake the link's task because writes are waiting for replication, unless a message is already in flight."""
-        if not self._is_sending:
+        if not self._is_sending and not self._wakeup.is_set():
+            self._transport.announce_request(self.node_id)
             self._wakeup.set()
 
     async def run(self, tasks: TaskSupervisor) -> None:
