@@ -42,7 +42,9 @@ def describe_stages(pids: Sequence[int], ask: Callable[[], object]) -> str:
         for path in Path(directory).iterdir():
             for line in path.read_text(errors="replace").splitlines():
                 stack, _, count = line.rpartition(" ")
-                shares[_find_stage(stack)] += int(count)
+                # py-spy does not stop the node, so a line can be garbled. It also catches the loop as that wakes up.
+                if count.isdecimal() and "get_events" not in stack:
+                    shares[_find_stage(stack)] += int(count)
     described = ", ".join(f"{stage} {count / shares.total():.0%}" for stage, count in shares.most_common())
     return described or "py-spy could not sample the nodes"
 
