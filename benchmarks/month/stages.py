@@ -50,5 +50,5 @@ def describe_stages(pids: Sequence[int], ask: Callable[[], object]) -> str:
 
 
 def _find_stage(stack: str) -> str:
-    functions = {frame.partition(" ")[0] for frame in stack.split(";")}
+    functions = {frame.partition(" ")[0].rpartition(".")[2] for frame in stack.split(";")}
     return next((stage for stage, names in _STAGES.items() if functions.intersection(names)), "statement and reply")
