@@ -36,7 +36,7 @@ def total(windows: Windows) -> Floats:
 
 def mean(windows: Windows) -> Floats:
     """Return ``avg_over_time``, which is finite even if the sum of the samples is not."""
-    counts = windows.ends - windows.starts
+    counts = windows.counts
     totals = total(windows)
     if np.isfinite(totals).all():
         return totals / counts

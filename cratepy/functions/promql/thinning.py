@@ -66,6 +66,7 @@ NEEDS: Final[Mapping[str, Need]] = {
     "min_over_time": Need.EXTREMES,
     "max_over_time": Need.EXTREMES,
     "sum_over_time": Need.SUM,
+    "avg_over_time": Need.SUM,
 }
 
 
