@@ -19,6 +19,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from functools import partial
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 import numpy as np
@@ -32,6 +33,8 @@ from cratepy.functions.promql.windows import search_times
 
 #: Larger values are not added in advance. Their sum may overflow, or depend on the order as it does in Prometheus.
 _TERM_MAX: Final = 2.0**64
+#: Up to this many runs are searched one by one, which takes fewer calls than a bisection of all together.
+_FEW_RUNS: Final = 16
 #: The number of samples that stand in for a summary.
 STAND_INS: Final = 4
 
@@ -146,19 +149,26 @@ def _find_pieces(runs: Samples, thinning: Thinning) -> Indexes:
     offsets = runs.offsets
     first = runs.times.take(offsets[:-1], mode="clip")
     last = runs.times.take(offsets[1:] - 1, mode="clip")
-    lengths = np.diff(offsets)
-    counts = np.where(lengths > 0, thinning.count_edges(first, last), 0)
-    if counts.sum() > len(runs.times):
-        return np.arange(len(runs.times) + 1)  # The steps are closer than the samples, so nothing is gained.
-    edges = thinning.edges[expand_runs(thinning.edges.searchsorted(first), counts)]
-    cuts = search_times(runs, owners_of(counts), edges, first=first, last=last) if len(edges) else edges
-    bounds = np.sort(np.concatenate([offsets, cuts]), kind="stable")
-    return bounds[np.append(True, bounds[1:] > bounds[:-1])]
+    first_edges = thinning.edges.searchsorted(first)
+    counts = (thinning.edges.searchsorted(last) - first_edges) * (offsets[1:] > offsets[:-1])
+    if len(counts) <= _FEW_RUNS:
+        spans = zip(pairwise(offsets.tolist()), first_edges.tolist(), counts.tolist(), strict=True)
+        cuts = [
+            runs.times[start:end].searchsorted(thinning.edges[edge : edge + count], "right") + start
+            for (start, end), edge, count in spans
+        ]
+    else:
+        edges = thinning.edges[expand_runs(first_edges, counts)]
+        cuts = [search_times(runs, owners_of(counts), edges, first=first, last=last)]
+    is_bound: np.ndarray = np.zeros(len(runs.times) + 1, np.bool_)
+    is_bound[np.concatenate([offsets, *cuts])] = True
+    return is_bound.nonzero()[0]
 
 
 def _keep(runs: Samples, kept: Indexes) -> Samples:
     """Return the samples at ascending positions, among which are the first and the last of each piece."""
-    weights = np.diff(kept, prepend=-1)
+    weights = kept + 1
+    np.subtract(kept[1:], kept[:-1], out=weights[1:])
     return Samples(runs.labels, kept.searchsorted(runs.offsets), runs.times[kept], runs.values[kept], weights=weights)
 
 

@@ -388,6 +388,8 @@ def _join_planes(planes: list[np.ndarray]) -> np.ndarray:
 
 def _list_planes(packed: Planes) -> list[int]:
     """Return a parameter of all runs, modulo 2**64. For a few, Python is several times as fast as NumPy."""
+    if not packed.planes and packed.first is None:
+        return [packed.base & _LOW_64_BITS] * packed.count
     if packed.count >= _FRAME_BYTES_MIN:
         listed: list[int] = _unpack_planes(packed).view(np.uint64).tolist()
         return listed

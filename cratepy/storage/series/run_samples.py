@@ -35,7 +35,8 @@ from cratepy.storage.series.streamed_rows import StreamedRows
 SAMPLE_BYTES: Final = 48
 _RUN_BYTES: Final = 120
 #: Fewer rows than this are joined with those of the next block, because thinning has a high fixed cost.
-_BATCH_ROWS: Final = 100_000
+#: Larger batches would not stay in the processor's cache.
+_BATCH_ROWS: Final = 32_768
 #: Thinned samples may exceed the size of a chunk by this factor, before fewer series are read at a time.
 _EXCESS_MAX: Final = 4
 

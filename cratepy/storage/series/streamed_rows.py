@@ -7,6 +7,7 @@ hours, which every dashboard reads again and again.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import accumulate
 from typing import Final
 
 import numpy as np
@@ -85,17 +86,17 @@ class StreamedRows(StoredRows):
             are_regular = directory.are_regular(first_rows)
         except SegmentDamaged as error:
             raise self.block.fail_as_corrupt(error) from error
-        parts = []
-        for length, first, last in zip(lengths, first_times, last_times, strict=True):
+        times: np.ndarray = np.empty(sum(lengths), np.int64)
+        spend_work(_ROW_NS * len(times))
+        for end, length, first, last in zip(accumulate(lengths), lengths, first_times, last_times, strict=True):
             interval, rest = divmod(last - first, max(length - 1, 1) * unit)
             if not are_regular or rest:
-                times, _ = self.numbers_in(column, self.list_ranges(stretches))
-                return times if unit == 1 else times // unit
-            spend_work(_ROW_NS * length)
-            times = _ROW_NUMBERS[:length] * interval
-            times += first // unit
-            parts.append(times)
-        return parts[0] if len(parts) == 1 else np.concatenate(parts)
+                stored, _ = self.numbers_in(column, self.list_ranges(stretches))
+                np.floor_divide(stored, unit, out=times)
+                break
+            of_stretch = np.multiply(_ROW_NUMBERS[:length], interval, out=times[end - length : end])
+            of_stretch += first // unit
+        return times
 
     def numbers_in(self, column: Column, ranges: Sequence[range]) -> tuple[np.ndarray, np.ndarray | None]:
         """Do what :meth:`numbers` does for the result of :meth:`list_ranges`, without a position for each row."""
