@@ -172,6 +172,7 @@ def test_long_ranges_with_late_and_deleted_samples_get_the_answers_of_prometheus
     failures = []
     with cluster:
         node = cluster.nodes[0]
+        node.sql("SET GLOBAL ingest.number_of_shards = 0")
         disturbed = {seed: _disturb(dataset) for seed, dataset in datasets.items()}
         for message in _encode_parts({seed: timely for seed, (timely, _) in disturbed.items()}):
             _write(f"{node.url}/api/v1/write", message)
