@@ -65,7 +65,7 @@ def samples_to_batch(samples: Samples) -> pa.RecordBatch:
         slots = np.full(is_used.shape, -1, np.int64)
         slots[is_used] = samples.histograms.slots
         packed = _pack(HistogramCells(slots, samples.histograms.table))
-    if samples.weights is None:
+    if samples.weights is None or (samples.weights == 1).all():
         values = _to_lists(samples.offsets, pa.array(samples.values, pa.float64()))
     else:
         pairs = np.column_stack([samples.values, samples.weights])

@@ -78,7 +78,7 @@ class SeriesReader:
             else:
                 self._check()
                 rows = select_rows(block, choice, self._selector)
-                runs = None if rows is None else self._arrange(block, rows.positions)
+                runs = None if rows is None else self._arrange(block, rows.positions, may_stream=True)
             if runs is not None:
                 found.append(runs)
         self._expect_columns(found)
@@ -119,11 +119,13 @@ class SeriesReader:
             if (rows := select_rows(block, choice, self._selector)) is not None:
                 yield block, rows
 
-    def _arrange(self, block: LiveBlock, positions: Positions) -> Runs:
+    def _arrange(self, block: LiveBlock, positions: Positions, *, may_stream: bool = False) -> Runs:
         """Return some rows of a block as runs, which their keys have to tell."""
         columns = self._selector.columns
         row_count = block.row_count if positions is None else len(positions)
-        runs = find_runs(open_rows(block, self._selector), positions, row_count, columns.keys)
+        # A list reads few rows and is often repeated, so it uses the caches however long its period is.
+        rows = open_rows(block, self._selector) if may_stream else StoredRows(block, columns.sources)
+        runs = find_runs(rows, positions, row_count, columns.keys)
         reserve("a PromQL query", 0, work_bytes=runs.held_bytes)
         return runs
 
