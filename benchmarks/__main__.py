@@ -6,7 +6,6 @@ import argparse
 import sys
 
 from benchmarks import (
-    access_paths,
     aged,
     agents,
     aggregates,
@@ -40,6 +39,7 @@ from benchmarks import (
     vectors,
     watching,
 )
+from benchmarks.access_paths import report as access_paths
 from benchmarks.common import Claim, print_claims
 from benchmarks.live import report as live
 from benchmarks.logs import report as logs

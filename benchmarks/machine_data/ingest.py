@@ -22,13 +22,11 @@ def bulk_body(stream: Stream, table: str, first: int, count: int) -> bytes:
     return orjson.dumps({"stmt": stream.insert.format(table), "bulk_args": stream.rows(first, count)})
 
 
-def _http_sender(node: Node, stream: Stream, table: str, requests: list[range], setup: str = "") -> Callable[[], int]:
+def _http_sender(node: Node, stream: Stream, table: str, requests: list[range]) -> Callable[[], int]:
     bodies = [bulk_body(stream, table, rows.start, len(rows)) for rows in requests]
 
     def send() -> int:
         with contextlib.closing(Client(node)) as client:
-            if setup:
-                client.rows(setup)
             for body in bodies:
                 client.post(body)
         return sum(map(len, requests))
@@ -36,7 +34,7 @@ def _http_sender(node: Node, stream: Stream, table: str, requests: list[range], 
     return send
 
 
-def _postgres_sender(node: Node, stream: Stream, table: str, requests: list[range], setup: str) -> Callable[[], int]:
+def _postgres_sender(node: Node, stream: Stream, table: str, requests: list[range]) -> Callable[[], int]:
     to_time = functools.partial(datetime.datetime.fromtimestamp, tz=datetime.UTC)
     batches = [
         [
@@ -48,8 +46,6 @@ def _postgres_sender(node: Node, stream: Stream, table: str, requests: list[rang
 
     async def send() -> int:
         connection = await asyncpg.connect(node.dsn)
-        if setup:
-            await connection.execute(setup)
         for batch in batches:
             await connection.executemany(stream.insert.format(table), batch)
         await connection.close()
@@ -70,7 +66,7 @@ class Load:
     rows: int
     connections: int = 4
     #: Prepares the requests of one connection, and returns the function that sends them.
-    sender: Callable[[Node, Stream, str, list[range], str], Callable[[], int]] = _http_sender
+    sender: Callable[[Node, Stream, str, list[range]], Callable[[], int]] = _http_sender
 
 
 LOADS: Final = (
@@ -82,11 +78,10 @@ LOADS: Final = (
 )
 
 
-def measure_load(nodes: Sequence[Node], load: Load, *, share: float, setup: str = "") -> Cost:
+def measure_load(nodes: Sequence[Node], load: Load, *, share: float) -> Cost:
     """Write a share of the load's rows into a new table, through all nodes of a cluster.
 
     The table has one replica if there are several nodes. The processor time includes the final refresh of all copies.
-    Each connection first runs the statement ``setup``, if one is given.
     """
     node = nodes[0]
     node.sql("DROP TABLE IF EXISTS written")
@@ -100,7 +95,7 @@ def measure_load(nodes: Sequence[Node], load: Load, *, share: float, setup: str 
     rows = range(warm_up.stop, warm_up.stop + max(int(load.rows * share), load.request_rows * load.connections))
     requests = list(_split(rows, load.request_rows))
     turns = [(nodes[turn % len(nodes)], requests[turn :: load.connections]) for turn in range(load.connections)]
-    sent = measure(nodes, [load.sender(one, load.stream, "written", own, setup) for one, own in turns])
+    sent = measure(nodes, [load.sender(one, load.stream, "written", own) for one, own in turns])
     refreshed = measure(nodes, [functools.partial(_show_rows, nodes)])
     assert refreshed.count == rows.stop
     node.sql("DROP TABLE written")

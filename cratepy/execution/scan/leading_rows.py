@@ -11,7 +11,7 @@
 Shards and blocks are visited in the order of their best value. The rows found so far set a cutoff (:mod:`cutoffs`), and
 a shard, block or row that ranks behind it is left out. For groups there is a cutoff for each, and a block's dictionary
 says which groups it holds. Directories of series narrow that search first, and also serve DISTINCT
-(``series_groups``).
+(:mod:`cratepy.storage.series.series_groups`).
 
 The operators above the scan stay in the plan, and give the same result for the rows that are left as for all rows. If
 only the engine can apply the filter or the order, :mod:`late_materialization` does the search instead.

@@ -1,0 +1,1 @@
+"""Measures each access path, open and closed, on the work that it exists for."""
