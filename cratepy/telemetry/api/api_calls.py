@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -19,6 +19,7 @@ from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import Row, rows_of_batch
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.decoding.batches import table_name
 from cratepy.protocols.promql.parameters import Parameters, invalid_parameter
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
@@ -41,6 +42,10 @@ PROMQL_API_INLINE_FORM_BYTES: Final = 4 * limits.KIB
 #: A request's ``timeout`` beyond this is the same as none.
 PROMQL_API_TIMEOUT_MS_MAX: Final = 2**31 - 1
 
+#: How long a request waits for another that compiles the same statement, before it does so itself.
+PROMQL_API_COMPILATION_WAIT_S: Final = 1.0
+#: The statements that requests are compiling now, by their node's compiler, their user and their text.
+_COMPILATIONS: Final[dict[Hashable, trio.Event]] = {}
 _FORM: Final = "application/x-www-form-urlencoded"
 
 _T = TypeVar("_T")
@@ -124,7 +129,7 @@ class ApiCall:
     @contextlib.asynccontextmanager
     async def _execute(self, text: str, arguments: Arguments, shown: str = "") -> AsyncIterator[Result]:
         """Run a query during the ``with`` block, and yield its result as batches."""
-        compiled = await self.session.compile(text, tuple(kind for kind, _ in arguments))
+        compiled = await self._compile(text, arguments)
         result = await self.session.execute(replace(compiled, text=shown or text), [value for _, value in arguments])
         try:
             if result.rows is None:
@@ -137,9 +142,23 @@ class ApiCall:
         finally:
             await result.aclose()
 
+    async def _compile(self, text: str, arguments: Arguments) -> CompiledStatement:
+        """Compile a query. The panels of a dashboard arrive together, so those of one shape wait for the first."""
+        types = tuple([kind for kind, _ in arguments])
+        key = (self.session.services.compiler, self.session.user, text)
+        if (under_way := _COMPILATIONS.get(key)) is not None:
+            with trio.move_on_after(PROMQL_API_COMPILATION_WAIT_S):
+                await under_way.wait()
+            return await self.session.compile(text, types)
+        _COMPILATIONS[key] = trio.Event()
+        try:
+            return await self.session.compile(text, types)
+        finally:
+            _COMPILATIONS.pop(key).set()
+
     async def select(self, text: str, arguments: Arguments = ()) -> list[tuple[Any, ...]]:
         """Run a query that has only a few rows, and return them."""
-        compiled = await self.session.compile(text, tuple(kind for kind, _ in arguments))
+        compiled = await self._compile(text, arguments)
         return await collect_rows(await self.session.execute(compiled, [value for _, value in arguments]))
 
     async def find_tables(self, table: str) -> list[tuple[RelationName, Columns]]:
