@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 #: The shards in one request, and the requests whose shards are looked up in an object store at the same time.
-MANIFEST_REQUEST_SHARDS_MAX: Final = 64
+MANIFEST_REQUEST_SHARDS_MAX: Final = 128
 MANIFEST_REQUESTS_MAX: Final = 4
 
 

@@ -13,6 +13,7 @@ import msgspec
 
 from cratepy.errors import ShardFailed
 from cratepy.storage.manifest import FileEntry, Manifest
+from cratepy.storage.repository.directories import DirectoryStore
 from cratepy.storage.repository.layout import damage_mark, data_names, shard_folder
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, confirm_missing
 from cratepy.storage.segment.segment import files_of
@@ -54,11 +55,14 @@ def missing_files(store: ObjectStore, manifest: Manifest) -> list[ShardFile]:
 
 def has_all_files(store: ObjectStore, manifest: Manifest, marks: Container[str]) -> bool:
     """Return True if :func:`missing_files` would find none. ``marks`` are all the repository's marks of damage."""
-    sizes = {found.name: found.size for found in store.names(shard_folder(manifest))}
-    return all(
-        sizes.get(file.object) == file.entry.size and damage_mark(file.object) not in marks
-        for file in shard_files(manifest)
-    )
+    files = shard_files(manifest)
+    sizes: dict[str, int] = {}
+    if isinstance(store, DirectoryStore):
+        for folder in dict.fromkeys([file.object.rpartition("/")[0] for file in files]):
+            sizes |= store.find_sizes(folder)
+    else:
+        sizes = {found.name: found.size for found in store.names(shard_folder(manifest))}
+    return all(sizes.get(file.object) == file.entry.size and damage_mark(file.object) not in marks for file in files)
 
 
 def send_file(store: ObjectStore, file: ShardFile, pieces: Iterable[bytes], *, pace: Pace) -> None:
