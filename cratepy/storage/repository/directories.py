@@ -149,7 +149,7 @@ class DirectoryStore:
                 yield StoredObject(name, size, found.st_mtime, is_linked=entry.is_symlink() or is_below_link)
 
     def find_sizes(self, folder: str) -> dict[str, int]:
-        """Return the size of each object directly in a folder. This takes a third of the time of :meth:`names`.
+        """Return the size of each object directly in a folder. It needs fewer system calls than :meth:`names`.
 
         The folder is listed, because a network file system may answer for a deleted file from its cache.
         """
