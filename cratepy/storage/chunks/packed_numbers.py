@@ -274,7 +274,7 @@ def unpack_numbers(packed: PackedNumbers, width: int, wanted: Sequence[range] | 
         values = _unpack_runs(integers, lengths, runs, rows)
         if exponents is not None:
             values = _float_bits(values, take_ranges(_unpack_planes(exponents), runs), lengths, width)
-    bits = take_ranges(values, kept).astype(_SIGNED[width], copy=False)
+    bits: np.ndarray = take_ranges(values, kept).astype(_SIGNED[width], copy=False)
     if isinstance(packed, Decimals) and packed.positions.count:
         _add_corrections(bits, packed, wanted)
     return bits
@@ -317,7 +317,7 @@ def _add_corrections(bits: np.ndarray, packed: Decimals, wanted: Sequence[range]
     corrections = _unpack_planes(packed.corrections, bits.itemsize)
     done = 0
     for rows in wanted:
-        first, end = positions.searchsorted((rows.start, rows.stop)).tolist()
+        first, end = np.asarray(positions.searchsorted((rows.start, rows.stop))).tolist()
         if first < end:
             bits[positions[first:end] + (done - rows.start)] += corrections[first:end]
         done += len(rows)
@@ -412,7 +412,7 @@ def _unpack_single_runs(
     if residuals.first is None and residuals.planes:
         # The base and the factor of the residuals are applied together with those of each run.
         numbers = _join_planes([take_ranges(plane, rows) for plane in _decompress_planes(residuals, offsets[-1], 8)])
-        values = numbers.astype(np.uint64)
+        values: np.ndarray = numbers.astype(np.uint64)
         base = residuals.base
         scale = residuals.factor
     else:
@@ -421,8 +421,8 @@ def _unpack_single_runs(
         scale = 1
     firsts, slopes, factors = map(_list_planes, (packed.firsts, packed.slopes, packed.factors))
     exponents = [_BITS] * len(firsts) if packed_exponents is None else _list_planes(packed_exponents)
-    integers = values.view(np.int64)
-    floats = values.view(np.float64)
+    integers: np.ndarray = values.view(np.int64)
+    floats: np.ndarray = values.view(np.float64)
     end = 0
     for run in chain.from_iterable(runs):
         start = end

@@ -364,7 +364,8 @@ def unpack_ranges(
     wanted = ranges
     is_valid: np.ndarray | None = None
     if chunk.null_count:
-        bits = np.unpackbits(np.frombuffer(unpack_sections(sections[:1]), np.uint8), bitorder="little").view(bool)
+        validity = np.frombuffer(unpack_sections(sections[:1]), np.uint8)
+        bits: np.ndarray = np.unpackbits(validity, bitorder="little").view(bool)
         is_valid = take_ranges(bits, ranges)
         wanted = _skip_nulls(ranges, bits)
         if not wanted:

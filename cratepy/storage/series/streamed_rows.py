@@ -118,7 +118,7 @@ class StreamedRows(StoredRows):
         directory = self.block.live.segment.directory
         if directory is None or self.selected is None or positions is None:
             return None
-        block_rows = self.selected.first_rows - self.first_row
+        block_rows: np.ndarray = self.selected.first_rows - self.first_row
         series = self.selected.series[block_rows.searchsorted(self.block.stored_positions(positions), side="right") - 1]
         try:
             listed = directory.find_column(self.sources[column.id], self.block.layout)
