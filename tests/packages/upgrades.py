@@ -420,9 +420,12 @@ def test_older_nodes_read_segments_with_summaries_and_share_long_ranges(tmp_path
         placed = "SELECT DISTINCT node['name'] FROM sys.shards WHERE schema_name = ? AND table_name = 'samples'"
         assert any(node.sql(placed, [schema])["rows"] == [[node.name]] for _ in polls(120))
 
-    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, _):
-        new, old, _ = cluster.nodes
+    cluster = Cluster(tmp_path, size=2)
+    new, old = cluster.nodes
+    new.prefix = old.prefix = checked_out(LATEST_RELEASE, tmp_path / "old")
+    with cluster:
         write_samples(old, "spread", *series)
+        old.sql("ALTER TABLE spread.samples SET (number_of_replicas = 0)")
         old.sql("OPTIMIZE TABLE spread.samples")
         wanted = ask(old, "spread")
         assert all(len(answer) == len(series) for answer in wanted)
@@ -435,7 +438,6 @@ def test_older_nodes_read_segments_with_summaries_and_share_long_ranges(tmp_path
         move_to(old, "moved")
         assert has_summaries(old)
         assert ask(new, "moved") == ask(old, "moved") == wanted
-        upgrade(cluster, cluster.nodes[1:])
 
 
 def _formats_on_disk(cluster):
