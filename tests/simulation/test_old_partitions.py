@@ -65,7 +65,7 @@ def _is_today_started(state: ClusterState) -> bool:
     return partitions[(str(_TODAY_MS),)].routing[0].primary is not None
 
 
-@pytest.mark.parametrize("old_days", [10, pytest.param(1_000, marks=pytest.mark.long)])
+@pytest.mark.parametrize("old_days", [10, pytest.param(1_000, marks=[pytest.mark.long, pytest.mark.timeout(1_200)])])
 def test_the_copies_that_a_node_touches_do_not_depend_on_its_old_partitions(old_days: int) -> None:
     counts = {}
 
