@@ -19,7 +19,7 @@ from typing import Final
 from tests.nightly.parts import PART_MINUTES_MAX, ROOT, Part, Run, list_parts
 from tests.nightly.report import format_report
 from tests.nightly.results import Status, format_command, load_attempts
-from tests.nightly.runner import choose_parts, run_parts
+from tests.nightly.runner import choose_parts, is_worth_resuming, run_parts
 
 EXIT_FAILED, EXIT_UNFINISHED = 1, 3
 #: A run in which every part has one of these results is over, unless the clock has cut a part short.
@@ -124,7 +124,7 @@ def _choose_seed(runs: Path, options: argparse.Namespace, list_parts: PartLister
 
 def _is_settled(directory: Path, part: Part) -> bool:
     attempts = load_attempts(directory, part)
-    return bool(attempts) and attempts[-1].status in _SETTLED and not attempts[-1].is_cut_short
+    return bool(attempts) and attempts[-1].status in _SETTLED and not is_worth_resuming(attempts)
 
 
 def _find_statuses(directory: Path, parts: Sequence[Part]) -> set[Status | None]:

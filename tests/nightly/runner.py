@@ -115,6 +115,16 @@ def _can_resume(earlier: Sequence[Result], commit: str) -> bool:
     return earlier[-1].status in (Status.INCOMPLETE, Status.INTERRUPTED)
 
 
+def is_worth_resuming(attempts: Sequence[Result]) -> bool:
+    """Return True if a part that the clock has cut short should keep its run open.
+
+    It starts again on each commit. With a new commit every night, a slow machine would therefore repeat its beginning
+    for ever, and never run the other parts again. So it gets only one such new start.
+    """
+    commits = {attempt.commit for attempt in attempts if attempt.is_cut_short}
+    return attempts[-1].is_cut_short and (len(commits) == 1 or _can_resume(attempts, _describe_commit()))
+
+
 def _find_unfinished_input(directory: Path, part: Part) -> str | None:
     for other in part.after:
         attempts = load_attempts(directory, other)

@@ -236,6 +236,15 @@ def test_a_search_below_its_minimum_goes_on_with_other_seeds_of_the_same_commit(
     assert history(tmp_path, total) == [Status.NOT_RUN, Status.NOT_RUN, Status.PASSED]
 
 
+def test_a_part_that_never_ends_between_two_commits_does_not_hold_back_the_next_run(tmp_path, monkeypatch) -> None:
+    parts = [script("slow", "print('completed: 1 rounds')", completed_min=2), script("quick")]
+    for commit in ("monday", "tuesday", "wednesday"):
+        monkeypatch.setattr(runner, "_describe_commit", lambda commit=commit: commit)
+        assert run(tmp_path, parts) == EXIT_UNFINISHED
+    (attempt,) = load_attempts(tmp_path / (tmp_path / "latest").read_text(), parts[1])
+    assert attempt.commit == "wednesday"
+
+
 def test_a_search_that_reports_no_progress_has_not_passed(tmp_path) -> None:
     assert run(tmp_path, [script("silent", completed_min=1)]) == EXIT_UNFINISHED
 
