@@ -3,6 +3,9 @@
 The text is tokenized, so a secret is found regardless of quotes, comments and spacing, and an expression that computes
 one is masked as a whole. The text need not be valid SQL, because mistyped statements are logged too. For that reason
 this module has its own tokenizer, which accepts any input.
+
+A secret is either a part of a URL, as in ``s3://key:secret@bucket``, or the value after a telling name, as in
+``password = 'a' || 'b'``. The kind of statement decides which names count, and where a value ends.
 """
 
 from __future__ import annotations
@@ -85,6 +88,16 @@ class _Token(NamedTuple):
     text: str
     start: int
     end: int
+
+
+class _StatementKind(NamedTuple):
+    """What a statement seems to be, judging by its words alone."""
+
+    #: It is about something that has credentials, such as a user, a repository or a receiver.
+    is_definition: bool
+    is_about_user: bool
+    is_receiver: bool
+    is_copy: bool
 
 
 def mask_secrets(text: str) -> str:
@@ -222,6 +235,24 @@ def _find_secrets_in_plain_text(text: str, start: int, end: int) -> Iterator[_Sp
 def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Span]:
     """Yield (start, end, mask) for each secret in the tokens of one statement."""
     words = [token.text for token in tokens if token.kind in ("word", "sign")]
+    kind = _guess_kind(words)
+    literals = [token for token in tokens if token.kind in ("string", "quoted", "address")]
+    for token in literals:
+        has_closing_quote = text[token.end - 1] in "'\"`"
+        yield from _find_secrets_in_url(text, token.start, token.end - has_closing_quote)
+    if kind.is_receiver:  # The path of a webhook is often its secret, even under a mistyped option.
+        yield from ((token.start, token.end, MASK) for token in literals if "://" in token.text)
+    takes_options = kind.is_definition or kind.is_copy or any(word.startswith("read_") for word in words)
+    if takes_options and not _BUILDERS.isdisjoint(words):
+        # In 's3://key:' || 'secret' || '@bucket', no single string looks like a secret.
+        strings = [token for token in literals if token.kind == "string"]
+        joined = "".join(token.text for token in strings)
+        if any(_find_secrets_in_url(joined, 0, len(joined))):
+            yield from ((token.start, token.end, MASK) for token in strings)
+    yield from _find_secret_values(text, tokens, kind)
+
+
+def _guess_kind(words: list[str]) -> _StatementKind:
     subject = next((word for word in words if word in _OBJECTS_WITH_SECRETS or word in _DATA_WORDS), "")
     # The names in a GRANT are no options, even if one is ``server`` and the next ends in ``key``.
     is_grant = not _GRANT_WORDS.isdisjoint(words[:1]) and "create" not in words and "alter" not in words
@@ -230,19 +261,11 @@ def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Spa
     is_receiver = not is_grant and next((word for word in words if word in ("receiver", subject)), "") == "receiver"
     if "create" in words and subject not in _DATA_WORDS and "type" in words[:-1]:  # Even RECEIVER may be mistyped.
         is_receiver |= words[words.index("type") + 1] in ("webhook", "alertmanager")
-    is_definition |= is_receiver
-    is_copy = "copy" in words[:4]
-    takes_options = is_definition or is_copy or any(word.startswith("read_") for word in words)
-    literals = [token for token in tokens if token.kind in ("string", "quoted", "address")]
-    for token in literals:
-        yield from _find_secrets_in_url(text, token.start, token.end - (text[token.end - 1] in "'\"`"))
-    if is_receiver:  # The path of a webhook is often its secret, even under a mistyped option.
-        yield from ((token.start, token.end, MASK) for token in literals if "://" in token.text)
-    if takes_options and not _BUILDERS.isdisjoint(words):
-        strings = [token for token in literals if token.kind == "string"]
-        joined = "".join(token.text for token in strings)
-        if any(_find_secrets_in_url(joined, 0, len(joined))):
-            yield from ((token.start, token.end, MASK) for token in strings)
+    return _StatementKind(is_definition or is_receiver, subject in ("user", "role"), is_receiver, "copy" in words[:4])
+
+
+def _find_secret_values(text: str, tokens: list[_Token], kind: _StatementKind) -> Iterator[_Span]:
+    """Try each token as the name of a secret option, and yield the span of the value that follows it."""
     index = depth = 0
     while index + 1 < len(tokens):
         name, following = tokens[index], tokens[index + 1]
@@ -252,27 +275,36 @@ def _find_secrets_in_statement(text: str, tokens: list[_Token]) -> Iterator[_Spa
             continue
         is_user_name = index == 3 and tokens[1].text in ("user", "role") and name.text != "password"
         if is_user_name and following.kind == "word" and following.text in _AFTER_USER_NAME:
+            continue  # CREATE USER monkey WITH …
+        if not _names_secret(name, following, kind, depth):
             continue
-        if (name.text, following.kind, following.text) == ("connection", "word", "limit"):
-            continue
-        is_assigned = following.kind in ("sign", "word") and following.text in _ASSIGNMENTS
-        is_secret = _SECRET_NAME.search(name.text[-40:]) or (is_definition and name.text in _SECRET_OPTIONS)
-        if is_receiver and not is_secret:
-            is_secret = name.text in ("url", "headers") or (is_assigned and "header" in name.text)
-        if subject in ("user", "role") and depth == 1 and following.text == "=":
-            # An unknown option of a user is probably a mistyped password.
-            is_secret = name.text != "jwt" and not _is_user_option(name.text, or_setting=True)
-        elif subject in ("user", "role") and depth == 0 and following.kind == "string":
-            is_secret = name.text != "until" and not _is_user_option(name.text, or_setting=False)
-        if not is_secret or (name.kind == "string" and not is_definition and following.kind != "sign"):
-            continue
-        first = index + is_assigned
-        if is_definition or following.text in ("=>", ":=") or (is_copy and following.text == "="):
-            index = _value_end(tokens, first)
+        first = index + _is_assignment(following)
+        if kind.is_definition or following.text in ("=>", ":=") or (kind.is_copy and following.text == "="):
+            index = _value_end(tokens, first)  # An option's value may be any expression.
         elif first < len(tokens) and tokens[first].kind == "string":
-            index = first + 1
+            index = first + 1  # In WHERE password = 'a' AND …, only the string is masked.
         if index > first and not _NO_SECRET.fullmatch(text[tokens[first].start : tokens[index - 1].end].lower()):
             yield tokens[first].start, tokens[index - 1].end, MASK
+
+
+def _is_assignment(token: _Token) -> bool:
+    return token.kind in ("sign", "word") and token.text in _ASSIGNMENTS
+
+
+def _names_secret(name: _Token, following: _Token, kind: _StatementKind, depth: int) -> bool:
+    """Return True if a secret comes after this name, which stands within ``depth`` parentheses or braces."""
+    if (name.text, following.kind, following.text) == ("connection", "word", "limit"):
+        return False
+    if name.kind == "string" and not kind.is_definition and following.kind != "sign":
+        return False  # SELECT 'password' AS …
+    # An unknown option of a user is probably a mistyped password, as in WITH (pasword = 'a') or PASWORD 'a'.
+    if kind.is_about_user and depth == 1 and following.text == "=":
+        return name.text != "jwt" and not _is_user_option(name.text, or_setting=True)
+    if kind.is_about_user and depth == 0 and following.kind == "string":
+        return name.text != "until" and not _is_user_option(name.text, or_setting=False)
+    if kind.is_receiver and (name.text in ("url", "headers") or (_is_assignment(following) and "header" in name.text)):
+        return True
+    return bool(_SECRET_NAME.search(name.text[-40:])) or (kind.is_definition and name.text in _SECRET_OPTIONS)
 
 
 def _value_end(tokens: list[_Token], first: int) -> int:

@@ -23,7 +23,7 @@ general/refresh, sql/statements/create-table "WITH"):
 - A partition learns from the others that all its rows are old. It is then merged once more, even if it is idle.
 - A shard that has no such work left and is not used for that time again becomes idle, and is not looked at until it is
   used. Both times are shorter while the node has more than ``ACTIVE_SHARDS_SOFT_MAX`` active shards.
-- A new partition that a backfill has left behind is flushed, merged and made idle without that wait.
+- A new partition that a backfill has left behind is *retired*: flushed, merged and made idle without that wait.
 """
 
 from __future__ import annotations
@@ -198,7 +198,9 @@ class Schedule:
     def _visit(self, shard: Shard, seen: _ShardTimes, now: float, due: DueWork) -> float:
         """Check a shard, note whether it is settled or urgent, and return the seconds until its next check."""
         try:
-            wait_s = self._check_shard(shard, seen, now, due, inactive_s=self._inactive_s)
+            self._check_files(shard, seen, now, due)
+            self._check_buffer(shard, seen, now, due)
+            wait_s = self._check_refresh(shard, seen, now, due)
         except Exception as error:  # The settings of one table must not hold up the other shards.
             due.errors.append((shard, error))
             return _TICK_S_MAX
@@ -242,13 +244,15 @@ class Schedule:
                 due.build.append(shard)
                 total -= size
 
-    def _check_shard(self, shard: Shard, seen: _ShardTimes, now: float, due: DueWork, *, inactive_s: float) -> float:
-        """Add the shard to the lists of ``due`` that apply, and return the seconds until it should be checked again."""
+    def _check_files(self, shard: Shard, seen: _ShardTimes, now: float, due: DueWork) -> None:
+        """Note whether the shard has been written, and add its flush, merges and translog sync if they are due."""
         settings = shard.definition.settings
         if shard.position != seen.position:
-            seen.position, seen.written_at, seen.has_leftovers = shard.position, now, True
+            seen.position = shard.position
+            seen.written_at = now
+            seen.has_leftovers = True
         if not shard.is_maintenance_deferred and not shard.is_buffer_stuck:
-            is_quiet = now - seen.written_at >= inactive_s
+            is_quiet = now - seen.written_at >= self._inactive_s
             is_long = shard.translog_bytes > shard.flush_bytes
             if is_long or shard.wants_space or (is_quiet and shard.is_unflushed):
                 due.flush.append(shard)
@@ -263,6 +267,9 @@ class Schedule:
         elif now - seen.synced_at >= sync_s:
             seen.synced_at = now
             due.sync.append(shard)
+
+    def _check_buffer(self, shard: Shard, seen: _ShardTimes, now: float, due: DueWork) -> None:
+        """Have the buffer become a segment if it is full, or else refreshed if the next search would wait for that."""
         seen.has_lines_since = min(seen.has_lines_since, now) if shard.has_lines_to_index else math.inf
         are_lines_due = now - seen.has_lines_since >= UNINDEXED_LINES_S
         is_awaited = shard.needs_refresh and shard.was_searched_recently
@@ -272,10 +279,14 @@ class Schedule:
                 due.build.append(shard)
             elif is_awaited or _has_unsorted_head(shard):
                 due.refresh.append(shard)
+
+    def _check_refresh(self, shard: Shard, seen: _ShardTimes, now: float, due: DueWork) -> float:
+        """Add a primary's periodic refresh if it is due, and return the seconds until the shard's next check."""
         if shard.is_replica:
             is_written = shard.has_unrefreshed_changes or now - seen.written_at < _REPLICA_WRITTEN_S
             return _REPLICA_TICK_S if is_written and shard.was_searched_recently else _TICK_S_MAX
-        interval_s = refresh_interval_ms(settings) / 1000
+        interval_s = refresh_interval_ms(shard.definition.settings) / 1000
+        # Refreshes pause after an error, unless that was a full disk.
         is_postponed = shard.is_maintenance_deferred and not shard.is_waiting_for_space
         if interval_s <= 0 or shard.is_search_idle or is_postponed:
             seen.refreshed_at = now
@@ -283,7 +294,7 @@ class Schedule:
         if now - seen.refreshed_at >= interval_s:
             seen.refreshed_at = now
             if shard.has_unrefreshed_changes:
-                shard.leave_refresh_to_first_search()
+                shard.leave_refresh_to_first_search()  # This may make the shard search-idle.
                 if not shard.is_search_idle:
                     due.refresh.append(shard)
         if not shard.has_unrefreshed_changes:

@@ -13,7 +13,7 @@ import copy
 from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
 from functools import partial
 from itertools import repeat
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import msgspec
 import trio
@@ -52,9 +52,15 @@ COMPILE_THREADS_MAX: Final = 8
 PLAN_CACHE_RECORDS_PER_ENTRY: Final = 512
 
 _T = TypeVar("_T")
-#: The version and the master of the cluster state, and the version of the row estimates. Without a master a plan reads
-#: from fewer nodes, although the state's version is the same.
-_Versions = tuple[int, str | None, int]
+
+
+class _Versions(NamedTuple):
+    """While these stay the same, no cached plan needs to be checked."""
+
+    state: int
+    #: Without a master a plan reads from fewer nodes, although the state's version is the same.
+    master_id: str | None
+    row_estimates: int
 
 
 class ClusterView(Protocol):
@@ -137,8 +143,8 @@ class _Basis:
     reads: StateReads
     #: True if :func:`_for_state` brings the plan up to date after a refresh of a rollup.
     follows_refreshes: bool
-    #: The protocol level and the busy nodes.
-    cluster: tuple[int, Set[str]]
+    protocol_level: int
+    busy_nodes: Set[str]
     #: The last versions at which all of that was found unchanged.
     versions: _Versions
 
@@ -183,7 +189,7 @@ class Compiler:
         self._threads = (scheduler or Scheduler()).add_lane("compiling", lane).limiter
         self._templates = PlanTemplates(entries_max)
         #: The versions at the start of the latest call of :meth:`compile`.
-        self._versions: _Versions = (-1, None, -1)
+        self._versions = _Versions(-1, None, -1)
         #: The text that :meth:`find_cached` has missed last, which its caller may go on to compile.
         self._missed_text: str | None = None
 
@@ -210,19 +216,22 @@ class Compiler:
         """
         if not self._cluster.is_joined:
             raise NotJoined("node has not joined the cluster yet")
-        # The parser refuses a text between the two limits that is no INSERT.
-        is_chosen = self.chars_max != limits.STATEMENT_CHARS_MAX
-        if len(text) > self.chars_max and (is_chosen or len(text) > limits.INSERT_CHARS_MAX):
+        # Under the default limit, an INSERT may be longer. The parser refuses any other statement of that length.
+        has_default_limit = self.chars_max == limits.STATEMENT_CHARS_MAX
+        if len(text) > (limits.INSERT_CHARS_MAX if has_default_limit else self.chars_max):
             raise statement_too_long(len(text), self.chars_max)
         searches = view.search_texts
-        is_missing = text is self._missed_text and not searches
-        if not is_missing and (found := self.find_cached(text, parameter_types, view_key, searches)) is not None:
+        has_just_missed = text is self._missed_text and not searches
+        if not has_just_missed and (found := self.find_cached(text, parameter_types, view_key, searches)) is not None:
             return found
         self._missed_text = None
-        state, versions, key = self._cluster.state, self._read_versions(), (text, parameter_types, view_key, searches)
-        may_cache = len(text) <= limits.PLAN_CACHE_TEXT_CHARS_MAX
-        cluster = self._describe_cluster()
-        view = msgspec.structs.replace(view, target=make_target(cluster[0]))
+
+        # Compile against a stand-in for the state, which records what the plan depends on.
+        state = self._cluster.state
+        versions = self._read_versions()
+        level = self.protocol_level()
+        busy_nodes = self._get_busy_nodes()
+        view = msgspec.structs.replace(view, target=make_target(level))
         recorder = StateRecorder(state)
         compile_text = partial(self._compile_uncached, view=view, state=recorder.state)
         work = partial(compile_text, text, parameter_types)
@@ -237,14 +246,16 @@ class Compiler:
         paths = PlanningScope(view.settings, compiled.path_notes)
         if type(compiled.plan) is QueryPlan and len(text) > limits.PLAN_TEMPLATE_CHARS_MAX:
             take_path(AccessPath.PLAN_TEMPLATES, paths, unless="the text is too long")
-        if not (may_cache and compiled.is_cacheable):
+        if len(text) > limits.PLAN_CACHE_TEXT_CHARS_MAX or not compiled.is_cacheable:
             return compiled
-        basis = _Basis(recorder.list_reads(), type(compiled.plan) in (QueryPlan, InsertPlan), cluster, versions)
-        self._plans.put(
-            key,
-            _CachedPlan(compiled, basis),
-            size=1 + basis.reads.count_records() // PLAN_CACHE_RECORDS_PER_ENTRY,
-        )
+
+        # Cache the plan for this very text.
+        follows_refreshes = type(compiled.plan) in (QueryPlan, InsertPlan)
+        basis = _Basis(recorder.list_reads(), follows_refreshes, level, busy_nodes, versions)
+        size = 1 + basis.reads.count_records() // PLAN_CACHE_RECORDS_PER_ENTRY
+        self._plans.put((text, parameter_types, view_key, searches), _CachedPlan(compiled, basis), size=size)
+
+        # Once ``WHERE id = 1`` is followed by ``WHERE id = 2``, make a template with a parameter for what has varied.
         if type(compiled.plan) not in SHARED_PLANS:
             return compiled
         if (split := find_shape(text, len(parameter_types), searches)) is None:
@@ -261,13 +272,14 @@ class Compiler:
                 # A parameter has microseconds, but a literal in whole milliseconds takes its column's type.
                 coarse = msgspec.structs.replace(view, has_exact_times=False)
                 template = await self.run(text, partial(make, partial(compile_text, view=coarse), coarse), off_loop)
-            wider = _Basis(recorder.list_reads(), basis.follows_refreshes, cluster, versions)
+            # Compiling the template may have read more of the state.
+            wider = _Basis(recorder.list_reads(), follows_refreshes, level, busy_nodes, versions)
             self._templates.add(split, scope, template, partial(self._holds, wider))
             return Declined(
                 template.reason if isinstance(template, Refusal) else "the template was made from this query"
             )
 
-        # The path is taken by the texts that a template serves. A template's statement has that note already.
+        # This always declines, with a reason for EXPLAIN. Only the later texts that a template serves take the path.
         await run_path_async(AccessPath.PLAN_TEMPLATES, paths, make_template_for_later, split)
         return compiled
 
@@ -294,8 +306,10 @@ class Compiler:
 
     def _read_versions(self) -> _Versions:
         """Note and return the current versions of what plans are made from."""
-        state, counts = self._cluster.state, self._row_counts
-        self._versions = (state.version, state.master_id, 0 if counts is None else counts.version)
+        state = self._cluster.state
+        current = (state.version, state.master_id, 0 if self._row_counts is None else self._row_counts.version)
+        if current != self._versions:
+            self._versions = _Versions(*current)
         return self._versions
 
     def _renew(self, cached: _CachedPlan) -> CompiledStatement | None:
@@ -307,27 +321,29 @@ class Compiler:
 
     def _update(self, compiled: CompiledStatement) -> CompiledStatement:
         """Return a statement that is still valid as the compiler would make it for the current cluster state."""
-        return compiled if compiled.state_version == self._versions[0] else _for_state(compiled, self._cluster.state)
+        if compiled.state_version == self._versions.state:
+            return compiled
+        return _for_state(compiled, self._cluster.state)
 
     def _holds(self, basis: _Basis) -> bool:
         """Return True if nothing that a plan was made from has changed. Call this before :meth:`compile` awaits."""
         if basis.versions == self._versions:
             return True
-        resized = {} if self._row_counts is None else self._row_counts.table_versions
-        level, busy_nodes = self._describe_cluster()
+        estimate_versions = {} if self._row_counts is None else self._row_counts.table_versions
+        table_uuids, _ = basis.reads.tables
+        newest_estimate = max(map(estimate_versions.get, table_uuids, repeat(0)), default=0)
         if (
-            basis.cluster[0] != level
-            or (basis.cluster[1] != busy_nodes and _has_replicas(basis.reads))
-            or max(map(resized.get, basis.reads.tables[0], repeat(0)), default=0) > basis.versions[2]
+            basis.protocol_level != self.protocol_level()
+            or (basis.busy_nodes != self._get_busy_nodes() and _has_replicas(basis.reads))
+            or newest_estimate > basis.versions.row_estimates
             or not basis.reads.hold_in(self._cluster.state, ignores_refreshes=basis.follows_refreshes)
         ):
             return False
         basis.versions = self._versions
         return True
 
-    def _describe_cluster(self) -> tuple[int, Set[str]]:
-        """Return the lowest protocol level of the cluster's nodes, and the busy nodes."""
-        return self.protocol_level(), frozenset() if self._row_counts is None else self._row_counts.busy_nodes
+    def _get_busy_nodes(self) -> Set[str]:
+        return frozenset() if self._row_counts is None else self._row_counts.busy_nodes
 
     async def check_syntax(self, text: str, statements: Sequence[tuple[int, str]], off_loop: OffLoop) -> None:
         """Raise ParsingError if any statement of the text does not parse, so that a script fails before its first
@@ -388,13 +404,14 @@ class Compiler:
             fold=self._fold,
             new_id=new_id,
             estimates={} if self._row_counts is None else self._row_counts.rows,
-            busy_nodes=frozenset() if self._row_counts is None else self._row_counts.busy_nodes,
+            busy_nodes=self._get_busy_nodes(),
         )
 
 
 def _has_replicas(reads: StateReads) -> bool:
     """Return True if a plan may have chosen between copies of a shard, which depends on the busy nodes."""
-    return any(table is not None and table.definition.replicas != "0" for table in reads.tables[1])
+    _, tables = reads.tables
+    return any(table is not None and table.definition.replicas != "0" for table in tables)
 
 
 def _for_state(compiled: CompiledStatement, state: ClusterState) -> CompiledStatement:

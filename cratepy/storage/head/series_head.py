@@ -10,6 +10,8 @@ A row has no stored id, version or sequence number. Its id follows from its key,
 number follows from its position. There is no index of rows either. A new sample is later than the last one of its
 series, which proves that its key is not here. Any other key is searched for among the rows of its time.
 
+An id gets a further number if the columns of its series change. Its last time is kept under its *first number*.
+
 The head is part of a write buffer, which knows the rows that are dead. One thread appends, under the shard's write
 lock, and any thread may read. A row is complete before ``row_count`` includes it, and never changes.
 """

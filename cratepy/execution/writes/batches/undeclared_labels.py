@@ -1,6 +1,9 @@
 """Finds the labels of an agent's batch that a full table keeps without declaring them, and counts them.
 
-The general path would store the same texts, after it has decoded and checked the object of every row.
+A table is full when it has reached its limit on columns. A new label such as ``pod`` then gets no column
+``labels['pod']``. It stays in the object's JSON text, and counts as one conflict for each row that has it.
+
+This module looks only at the batch's distinct objects, which spares decoding and checking the object of every row.
 """
 
 from __future__ import annotations
@@ -22,7 +25,8 @@ def find_undeclared_labels(table: TableDefinition, column: ColumnDefinition, nam
 
 
 def list_rows_of_labels(objects: pa.DictionaryArray, names: frozenset[str]) -> list[int]:
-    """Return each row's index as many times as its object has one of the names."""
+    """Return the row of each conflict. If row 0 has two of the names and row 2 has one, that is ``[0, 0, 2]``."""
     members = find_members(objects.dictionary.storage, [(name,) for name in sorted(names)])
-    counts = np.bincount(members.rows[members.paths >= 0], minlength=len(objects.dictionary))
-    return list(np.repeat(np.arange(len(objects)), counts[view_numbers(objects.indices)]).tolist())
+    is_wanted = members.paths >= 0
+    counts_by_object = np.bincount(members.rows[is_wanted], minlength=len(objects.dictionary))
+    return list(np.repeat(np.arange(len(objects)), counts_by_object[view_numbers(objects.indices)]).tolist())
