@@ -79,6 +79,7 @@ RE2_PATTERNS_CACHED_MAX: Final = 256
 # --- client connections ----------------------------------------------------------------------------------------------
 #: Setting ``http.max_content_length``; CrateDB's default. Bytes after decompression count, too.
 HTTP_BODY_BYTES_MAX: Final = 100 * MIB
+#: The headers of one request.
 HTTP_HEADER_BYTES_MAX: Final = 16 * KIB
 #: The parameters in the URL of a GET of Prometheus' API, in which a dashboard lists all values of a variable.
 HTTP_LONG_QUERY_BYTES_MAX: Final = 256 * KIB
@@ -125,7 +126,7 @@ ENCODE_SLICE_BYTES: Final = 2 * MIB
 CONNECTION_TURN_MAX: Final = 16
 #: Client connections of a node, per protocol.
 CONNECTIONS_MAX: Final = 4_096
-#: Extra connections reserved for clients on the node's own machine, and the most connections of one user.
+#: Extra connections reserved for clients on the node's own machine.
 CONNECTIONS_KEPT: Final = 8
 #: A larger result row is refused, because it is in memory several times while it is sent to the client.
 RESULT_ROW_BYTES_MAX: Final = 512 * MIB
@@ -181,6 +182,7 @@ RESOLVED_ALERT_RESENT_MS: Final = 15 * 60_000
 RECEIVER_REQUESTS_MAX: Final = 2
 
 # --- transport -------------------------------------------------------------------------------------------------------
+#: The largest frame between two nodes.
 TRANSPORT_FRAME_BYTES_MAX: Final = 128 * MIB
 #: Streams on one connection, and streams on a node that no receiver has claimed yet.
 TRANSPORT_STREAMS_MAX: Final = 4_096
@@ -197,8 +199,7 @@ VALUE_BYTES_MAX: Final = 128 * MIB
 #: Smaller values and smaller result batches are produced without checking the node's memory.
 LARGE_VALUE_BYTES: Final = 16 * KIB
 LARGE_BATCH_BYTES: Final = MIB
-#: A large value or batch is refused if this many copies of it would take the node above this fraction of its memory.
-#: Ten large ordinary queries at once fill 84 % of a 2 GiB node and must not be refused.
+#: A large value or batch is refused if this many copies of it would take the node above ``CRITICAL_PRESSURE``.
 RESULT_COPIES: Final = 3
 #: Characters of lpad and rpad (CrateDB's limit), and the width or precision of a specifier of format.
 PADDED_CHARS_MAX: Final = 50_000
@@ -300,7 +301,7 @@ BULK_INLINE_VALUES: Final = 512
 WRITE_ARRAY_IDS_ROWS: Final = 128
 #: From this many inserted rows on, a shard checks and indexes their ids by their hashes. Fewer go into a dict.
 WRITE_ARRAY_INSERTS_ROWS: Final = 640
-#: A batch that would have to be cut into this many parts is spread over all shards instead.
+#: A batch with generated ids is spread over all shards if keeping it together would cut it into this many parts.
 ID_POOL_PARTS_MAX: Final = 16
 #: A batch stays on one shard if its rows times the table's shards are at most this. The pool then has about as many
 #: ids.
@@ -337,10 +338,11 @@ KEY_TEXT_BYTES_MAX: Final = 32_766
 INGEST_REQUESTS_MAX: Final = 256
 #: How long an agent's request may wait in all.
 INGEST_WAIT_S: Final = 20.0
-#: A request that holds more than its pool divided by this is large.
+#: A request or another holder of memory is large if it has more than its account's ceiling divided by this.
 INGEST_LARGE_REQUEST_FRACTION: Final = 8
-#: Stays short even if the cause will last, since OpenTelemetry's exporters drop a batch rather than wait too long.
+#: ``Retry-After`` stays short even if the cause will last, since OpenTelemetry's exporters would drop the batch.
 INGEST_RETRY_AFTER_S: Final = 1
+#: The threads that decode the bodies of agents.
 INGEST_DECODE_THREADS_MAX: Final = 2
 #: The tables of an agent's request that are written at the same time.
 INGEST_CONCURRENT_TABLES_MAX: Final = 8
@@ -437,7 +439,7 @@ DIRECTORY_PAGE_NUMBERS: Final = 4_096
 DIRECTORY_PAGE_STRINGS: Final = 512
 #: A directory of series leaves out an object column with more labels.
 DIRECTORY_LABELS_MAX: Final = 4_096
-#: The blocks that share one filter. Building it takes 12 bytes of memory for each of their values.
+#: The blocks of a segment that share one filter of values. Building it takes 12 bytes of memory for each value.
 FILTER_BLOCKS_MAX: Final = 64
 #: The rows that a scan tests for one term of a search before it lets the statement be cancelled.
 TERM_TEST_ROWS_MAX: Final = 2_000_000
@@ -467,7 +469,7 @@ SCRUB_FIRST_S: Final = 600.0
 SCRUB_BYTES_PER_S: Final = 20 * MIB
 
 # --- snapshots -------------------------------------------------------------------------------------------------------
-#: The burst allowed before the rate limit applies, in seconds at that rate.
+#: The burst allowed before a repository's rate limit applies, in seconds at that rate.
 REPOSITORY_BURST_S: Final = 0.1
 #: Threads of a node that send files to one repository or fetch them, and those for the metadata of all.
 REPOSITORY_THREADS_MAX: Final = 4
@@ -529,7 +531,8 @@ STATE_LOG_RESERVE_BYTES: Final = 1 * MIB
 #: How long a client's DDL waits for the commit.
 DDL_TIMEOUT_S: Final = 30.0
 
-#: Longer patterns are refused. Compiling takes a microsecond or more per character and cannot be interrupted.
+# --- patterns --------------------------------------------------------------------------------------------------------
+#: The longest regular expression. Compiling takes a microsecond or more per character and cannot be interrupted.
 REGEX_PATTERN_CHARS_MAX: Final = 32_768
 #: The estimated memory of the compiled LIKE patterns, and of the regular expressions, that are cached.
 PATTERN_CACHE_BYTES_MAX: Final = 80 * MIB
@@ -537,6 +540,7 @@ PATTERN_CACHE_BYTES_MAX: Final = 80 * MIB
 REGEX_S: Final = 0.25
 REGEX_CHARACTER_S: Final = 0.000_001
 
+# --- mirrors and resizes ---------------------------------------------------------------------------------------------
 #: Rows, deletes and bytes in one page of a shard's changes; a single row may be bigger.
 CHANGE_PAGE_ROWS: Final = 65_536
 CHANGE_PAGE_BYTES: Final = 4 * MIB
@@ -553,6 +557,7 @@ ALTER_UNDO_S: Final = 5.0
 #: The number of resizes after which a running statement or a reconnecting subscriber can still find its table.
 FORMER_IDENTITIES_KEPT: Final = 32
 
+# --- cold partitions, retention and views ----------------------------------------------------------------------------
 #: The default of ``cluster.cold.cache_size``.
 COLD_CACHE_BYTES: Final = 10 * 1024 * MIB
 #: What a scan fetches ahead of the chunk that it needs. It is also at most a quarter of the cache.
@@ -578,6 +583,7 @@ VIEW_REFRESH_ATTEMPTS_MAX: Final = 100
 #: How long a failed or cancelled refresh waits for the master to record that. The background task tries again later.
 VIEW_RELEASE_WAIT_S: Final = 5.0
 
+# --- functions and files ---------------------------------------------------------------------------------------------
 #: Nesting of arrays and objects in a jsonb value.
 JSONB_DEPTH_MAX: Final = 200
 
@@ -599,6 +605,7 @@ LOG_SAMPLE_LINES: Final = 100
 #: The timeout for connecting to another server, and for each chunk of a file read from it.
 REMOTE_TIMEOUT_S: Final = 30.0
 
+# --- PromQL, rollups and reports -------------------------------------------------------------------------------------
 #: One round of work covers this many values at steps, so that its arrays stay in the processor's cache, and this many
 #: samples. A query can be stopped between rounds. A round has at least one whole series or one whole step.
 PROMQL_CHUNK_CELLS: Final = 32_768

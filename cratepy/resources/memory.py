@@ -31,7 +31,8 @@ LOW_PRESSURE: Final = 0.45
 MEDIUM_PRESSURE: Final = 0.5
 #: Above this, the large holders of an account take turns, and sessions may not exceed theirs.
 HIGH_PRESSURE: Final = 0.6
-#: Large values that would raise the pressure above this are refused.
+#: Large values that would raise the pressure above this are refused. Ten large ordinary queries at once fill 84 % of a
+#: 2 GiB node and must not be refused.
 CRITICAL_PRESSURE: Final = 0.9
 
 #: The node's memory is divided by these for the ceilings of the accounts.

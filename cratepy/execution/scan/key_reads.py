@@ -36,7 +36,7 @@ from cratepy.support.records import dataclass
 from cratepy.types.data_types import innermost
 from cratepy.types.equal_values import FindEqual, make_equal_finder
 
-#: The keys that all the doubles of one read by key may stand for in that way.
+#: Several integer or decimal keys can round to the same double. One read by key tries at most this many in all.
 ROUNDED_KEYS_PER_READ_MAX: Final = 100_000
 #: Types of key values whose string form is the row id.
 _ID_TYPES: Final = frozenset({int, str, type(None)})

@@ -20,7 +20,7 @@ from cratepy.functions.promql.series import Context, Samples, Scalar, Steps
 from cratepy.resources.work_budget import spend_work
 from cratepy.support.records import dataclass
 
-#: The series in one round. Their spans of time, laid end to end, must fit into 63 bits of milliseconds.
+#: The series that are evaluated together. Their spans of time, laid end to end, must fit into 63 bits of milliseconds.
 PROMQL_CHUNK_SERIES: Final = 16_384
 #: One round of bisection for one time costs as much as shifting this many samples.
 _BISECTION_COST: Final = 4

@@ -36,7 +36,7 @@ STRANGERS_KEPT: Final = 512
 #: The connections that are accepted in one turn, and those that may wait to be served.
 ACCEPTS_PER_TURN: Final = 64
 ACCEPTED_MAX: Final = 1_024
-#: After that time, the newest connections are served first, but one in so many is the oldest.
+#: After ``ACCEPTED_IN_ORDER_S``, the newest connections are served first, but one in so many is the oldest.
 ACCEPTED_OLDEST_EVERY: Final = 4
 
 

@@ -14,7 +14,7 @@ from cratepy.protocols.promql.alerts import print_time
 from cratepy.telemetry.alerts.profiles import Profile
 from cratepy.telemetry.alerts.senders import SilentSender
 
-#: The failures in a row after which its receivers get an alert.
+#: The failures of a rule in a row after which its receivers get an alert.
 RULE_FAILURES_ALERTED: Final = 3
 
 

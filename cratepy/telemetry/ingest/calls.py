@@ -59,7 +59,7 @@ INGEST_SERIES_MEMORY_FRACTION: Final = 12
 INGEST_SERIES_CACHE_BYTES_MAX: Final = 512 * limits.MIB
 #: The largest body of log records whose decoder is tried on the event loop.
 INGEST_INLINE_LOGS_BYTES: Final = 24 * limits.KIB
-#: The responses that a node builds at the same time. Further requests wait.
+#: The responses to remote reads that a node builds at the same time. Further requests wait.
 REMOTE_READS_MAX: Final = 4
 #: A node builds one reply of unknown size at a time for each this many bytes of its memory, but at least so many.
 UNSIZED_REPLY_MEMORY_BYTES: Final = 64 * limits.MIB

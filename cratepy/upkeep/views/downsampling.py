@@ -44,7 +44,7 @@ from cratepy.upkeep.views.incremental_refresh import ExpiringRows
 from cratepy.upkeep.views.maintenance import MAINTAINED_SQL, MaintenanceSession
 from cratepy.upkeep.views.refresh import ViewRefresher
 
-#: How long the master may fail to delete or look for those rows before writes to their times are refused.
+#: How long the master may fail to find or delete the rows that rollups skip before writes to their times are refused.
 RETENTION_SEAL_FAILING_S: Final = 30.0
 #: How long the expired rows of a published table stay unchanged before they go, so that subscribers get the last ones.
 #: A partition may be so new that they have yet to learn of it.

@@ -24,7 +24,7 @@ from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.types.data_types import FLOAT_KINDS, INTEGER_KINDS, TIMESTAMP_KINDS, DataType, TypeKind
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, unpack_booleans, unpack_validity, view_numbers
 
-#: The strings or lists of one column that it copies or repeats. The engine accounts for larger ones.
+#: The strings or lists of one column that the array executor copies or repeats. The engine accounts for larger ones.
 ARRAY_EXECUTOR_BYTES_MAX: Final = 8 * limits.MIB
 #: Kinds whose values are equal and ordered exactly as the integers that represent them.
 WHOLE_KINDS: Final = INTEGER_KINDS | TIMESTAMP_KINDS | {TypeKind.DATE}

@@ -32,8 +32,8 @@ from cratepy.types.memory_checks import check_result
 
 #: The short replacement strings of ``regexp_replace`` that stay parsed.
 REPLACEMENTS_CACHED_MAX: Final = 512
-#: A long literal may be compared at every position, so a pattern gets that microsecond once more for each so many of
-#: its characters, up to this factor.
+#: A long literal may be compared at every position, so a pattern gets ``REGEX_CHARACTER_S`` once more for each so many
+#: of its characters, up to this factor.
 REGEX_CHARS_PER_ALLOWANCE: Final = 128
 REGEX_ALLOWANCES_MAX: Final = 8
 

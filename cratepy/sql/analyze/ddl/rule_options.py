@@ -21,6 +21,7 @@ from cratepy.sql.parse import tree
 
 #: The schemas or receivers that one option lists.
 RULE_OPTION_NAMES_MAX: Final = 32
+#: The shortest interval of a group, and the longest duration in any option.
 RULE_INTERVAL_MS_MIN: Final = 1_000
 RULE_DURATION_MS_MAX: Final = 366 * 86_400_000
 #: The fields that the options of each kind of object set.
