@@ -21,13 +21,7 @@ from msgspec.structs import replace
 
 from cratepy.cluster.missing_nodes import MissingNodeTracker
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import (
-    CLIENT_DISCONNECTED,
-    CrateError,
-    JobKilled,
-    StaleRouting,
-    TooManyRequests,
-)
+from cratepy.errors import CLIENT_DISCONNECTED, CrateError, JobKilled, StaleRouting, TooManyRequests
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.key_updates import refuse_bulk_key_update
 from cratepy.execution.commands.statements import KillExecutor, classify_plan

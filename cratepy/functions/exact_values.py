@@ -24,12 +24,7 @@ from cratepy.types import parsing
 from cratepy.types.casts import cast_json_value, convert, format_for_message, to_json_value
 from cratepy.types.data_types import BIGINT, NUMERIC, TEXT, DataType, TypeKind, innermost, with_micros
 from cratepy.types.float_format import float_text
-from cratepy.types.temporal import (
-    FLOAT_SECONDS_MAX,
-    MICROS,
-    MILLIS,
-    TICKS_PER_DAY,
-)
+from cratepy.types.temporal import FLOAT_SECONDS_MAX, MICROS, MILLIS, TICKS_PER_DAY
 from cratepy.types.time_formatting import iso_timestamp_text
 from cratepy.types.values import INTEGER_RANGES, float32
 

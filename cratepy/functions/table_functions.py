@@ -23,10 +23,7 @@ from cratepy.model.catalog.keywords import KEYWORDS
 from cratepy.model.plan.expressions import Call, Cast, Literal
 from cratepy.types import intervals
 from cratepy.types.data_types import BIGINT, INT2VECTOR, INTEGER, JSONB, TEXT, DataType, TypeKind, array_of, innermost
-from cratepy.types.temporal import (
-    MICROS_PER_DAY,
-    TimeUnit,
-)
+from cratepy.types.temporal import MICROS_PER_DAY, TimeUnit
 from cratepy.types.time_zones import TimeZone, require_zone
 from cratepy.types.values import EXACT_CONTEXT, INTEGER_RANGES, numeric_text
 

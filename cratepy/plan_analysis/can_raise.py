@@ -27,12 +27,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.walk import child_expressions
 from cratepy.types.cast_rules import keeps_ticks
-from cratepy.types.data_types import (
-    CONSTRUCTED_KINDS,
-    FLOAT_KINDS,
-    DataType,
-    TypeKind,
-)
+from cratepy.types.data_types import CONSTRUCTED_KINDS, FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.registry import ORDERED_AS_TEXT
 
 _INTEGER_RANK: Final = {TypeKind.BYTE: 0, TypeKind.SMALLINT: 1, TypeKind.INTEGER: 2, TypeKind.BIGINT: 3}

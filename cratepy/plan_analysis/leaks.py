@@ -13,14 +13,7 @@ from msgspec.structs import replace
 
 from cratepy.functions.analysis.search_terms import HAS_TERM
 from cratepy.model.plan.expressions import Aggregate, Call, Case, Column, Expression, Literal, OuterColumn
-from cratepy.model.plan.relations import (
-    Aggregation,
-    Project,
-    ProjectSet,
-    Relation,
-    SetOperation,
-    output_columns,
-)
+from cratepy.model.plan.relations import Aggregation, Project, ProjectSet, Relation, SetOperation, output_columns
 from cratepy.model.plan.walk import child_expressions, has_columns, operators, subexpressions
 from cratepy.plan_analysis.can_raise import node_can_raise
 from cratepy.plan_analysis.volatility import is_volatile

@@ -19,11 +19,7 @@ from cratepy.model.plan.relations import Aggregation, PartitionColumn, Project, 
 from cratepy.plan_analysis.generated_partitions import GeneratedPartition, describe_generated
 from cratepy.plan_analysis.partition_pruning import list_partition_entries
 from cratepy.plan_analysis.time_buckets import TimeBucket, as_time_bucket
-from cratepy.types.data_types import (
-    DATETIME_KINDS,
-    IDENTICAL_KINDS,
-    INTEGER_KINDS,
-)
+from cratepy.types.data_types import DATETIME_KINDS, IDENTICAL_KINDS, INTEGER_KINDS
 
 
 class PartitionOrder(NamedTuple):

@@ -41,9 +41,7 @@ from cratepy.plan_analysis.restrictions import (
 )
 from cratepy.plan_analysis.volatility import is_foldable, is_volatile
 from cratepy.resources.caches import Cache, CacheName
-from cratepy.types.data_types import (
-    IDENTICAL_KINDS,
-)
+from cratepy.types.data_types import IDENTICAL_KINDS
 
 #: Some partitions of one table, in the order of their creation.
 _Entries = Sequence[PartitionEntry]

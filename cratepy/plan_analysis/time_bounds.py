@@ -9,12 +9,7 @@ from msgspec.structs import replace
 from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Expression, Literal
 from cratepy.model.plan.walk import has_columns, map_child_expressions
 from cratepy.types import intervals
-from cratepy.types.data_types import (
-    BOOLEAN,
-    INTERVAL,
-    with_micros,
-    with_millis,
-)
+from cratepy.types.data_types import BOOLEAN, INTERVAL, with_micros, with_millis
 from cratepy.types.temporal import MILLIS
 
 _MIRRORED: Final = {"<": ">", "<=": ">=", ">": "<", ">=": "<="}

@@ -20,9 +20,7 @@ from cratepy.model.plan.walk import has_columns
 from cratepy.support.records import dataclass
 from cratepy.types import intervals
 from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind
-from cratepy.types.temporal import (
-    MICROS,
-)
+from cratepy.types.temporal import MICROS
 
 #: The length of the longest bucket of each unit.
 _UNIT_MICROS: Final = {

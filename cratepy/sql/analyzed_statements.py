@@ -16,16 +16,8 @@ from typing import Final
 import msgspec
 
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.cluster.commands import (
-    CreateTable,
-)
-from cratepy.model.plan.plans import (
-    ChangeHistoryPlan,
-    CopyFromPlan,
-    CopyToPlan,
-    InsertPlan,
-    Plan,
-)
+from cratepy.model.cluster.commands import CreateTable
+from cratepy.model.plan.plans import ChangeHistoryPlan, CopyFromPlan, CopyToPlan, InsertPlan, Plan
 from cratepy.model.plan.relations import ColumnOrigin, Item, OutputColumn, Relation
 from cratepy.model.plan.row_conversions import RowUpdate
 from cratepy.model.settings.access_paths import PathNotes

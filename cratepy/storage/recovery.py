@@ -26,10 +26,7 @@ from cratepy.storage.segment import segment as segments
 from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.sources import SegmentSource
 from cratepy.storage.translog import translog_file as translogs
-from cratepy.storage.translog.records import (
-    decode_record,
-    encode_creation_record,
-)
+from cratepy.storage.translog.records import decode_record, encode_creation_record
 from cratepy.storage.translog.replay import Replay
 
 #: The generation of the first translog, which is the first durable file in a new shard's directory.

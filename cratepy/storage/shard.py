@@ -51,14 +51,7 @@ from cratepy.storage.maintenance.scrub import scrub
 from cratepy.storage.maintenance.summarizing import can_summarize, load_summary, summarize
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.opening import open_copy
-from cratepy.storage.operations import (
-    Bounds,
-    ColumnRange,
-    SearchRequest,
-    ShardStats,
-    WriteBatch,
-    WriteResult,
-)
+from cratepy.storage.operations import Bounds, ColumnRange, SearchRequest, ShardStats, WriteBatch, WriteResult
 from cratepy.storage.read.lookup import ShardState, are_all_new_ids, get_rows, last_buffered_seq_no
 from cratepy.storage.read.scanning import ChooseBlocks, LiveBlock, live_blocks, stores_large_integer
 from cratepy.storage.replica.change_feed import ChangeFeed
@@ -638,10 +631,6 @@ class Shard:
         """
         snapshot = self._core.change_tracker.find_snapshot(seq_no)
         return None if snapshot is None else self._fix_to(snapshot)
-
-    def with_segments(self, segments: Sequence[SearchableSegment]) -> Shard:
-        """Return this copy with :meth:`blocks` fixed to some of the segments that an earlier call has shown."""
-        return self._fix_to(Snapshot(seq_no=-1, rows=0, segments=tuple(segments)))
 
     @property
     def cache(self) -> ColumnCache:

@@ -16,9 +16,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.errors import StatementTooComplex
-from cratepy.types.temporal import (
-    MICROS_PER_DAY,
-)
+from cratepy.types.temporal import MICROS_PER_DAY
 
 #: A jsonb number with a larger exponent keeps it, instead of being written out.
 JSONB_PLAIN_EXPONENT_MAX: Final = 400

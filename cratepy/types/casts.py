@@ -18,11 +18,7 @@ import msgspec
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError, Fault, RelationUnknown, ValueConversionError
 from cratepy.types import intervals, parsing, shapes
-from cratepy.types.canonical_strings import (
-    json_text,
-    jsonb_text,
-    parse_jsonb,
-)
+from cratepy.types.canonical_strings import json_text, jsonb_text, parse_jsonb
 from cratepy.types.data_types import (
     ANY_JSON,
     BIGINT,

@@ -10,15 +10,14 @@ from __future__ import annotations
 import re
 from typing import Any, Final
 
-import msgspec
 import pyarrow as pa
 
 from cratepy.errors import CrateError
 from cratepy.types import lazy_compute as pc
 from cratepy.types.canonical_strings import json_text
-from cratepy.types.casts import convert
-from cratepy.types.data_types import DATETIME_KINDS, OBJECT, TEXT, DataType, TypeKind, innermost, with_element
+from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind, innermost
 from cratepy.types.user_type_values import map_component_strings
+from cratepy.types.zoned_casts import parse_container
 
 #: A number on its own, or a short date in digits before a time. Arrow and Python read these patterns alike.
 _DIGITS: Final = re.compile(r"^\s*(?:([+-]?[0-9]+)\s*$|([0-9]{6}|[0-9]{14})([ T.+Z-].*)$)")
@@ -96,11 +95,6 @@ def _spell_inside(text: str, target: DataType) -> str:
     """Apply :func:`spell_digit_times` to the parts of the text of an array, an object, a range or a composite value."""
     if target.named is not None:
         return map_component_strings(text, target, spell_digit_times)
-    if text.lstrip().startswith("["):
-        parsed = msgspec.json.decode(text)
-    else:
-        parsed = convert(
-            text, TEXT, with_element(target, OBJECT if innermost(target).kind == TypeKind.OBJECT else TEXT)
-        )
+    parsed = parse_container(text, target)
     spelled = spell_digit_times(parsed, target)
     return text if spelled == parsed else json_text(spelled)

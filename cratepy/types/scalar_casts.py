@@ -31,13 +31,7 @@ from cratepy.types.data_types import (
 from cratepy.types.float_format import float_text
 from cratepy.types.ip_addresses import normalize_address
 from cratepy.types.parsing import Unparsable
-from cratepy.types.temporal import (
-    FLOAT_SECONDS_MAX,
-    MICROS,
-    MILLIS,
-    TICKS_PER_DAY,
-    TimeUnit,
-)
+from cratepy.types.temporal import FLOAT_SECONDS_MAX, MICROS, MILLIS, TICKS_PER_DAY, TimeUnit
 from cratepy.types.values import DATE_DAYS_MAX, DECIMAL_CONTEXT, INTEGER_RANGES, decimal_of, float32, numeric_text
 
 

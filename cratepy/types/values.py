@@ -16,9 +16,7 @@ from cratepy.errors import RowOverflow
 from cratepy.types.canonical_strings import spell_non_finite
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.sortable_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX, out_of_range
-from cratepy.types.temporal import (
-    TICKS_PER_DAY,
-)
+from cratepy.types.temporal import TICKS_PER_DAY
 
 #: For each floating point kind, the magnitude up to which it holds all integers.
 EXACT_INTEGER_LIMITS: Final = {TypeKind.REAL: 2**24, TypeKind.DOUBLE: 2**53}

@@ -20,26 +20,13 @@ import orjson
 from cratepy.errors import ConversionError
 from cratepy.types import intervals
 from cratepy.types.canonical_strings import json_text
-from cratepy.types.data_types import (
-    BYTE,
-    SMALLINT,
-    TEXT,
-    DataType,
-    TypeKind,
-)
+from cratepy.types.data_types import BYTE, SMALLINT, TEXT, DataType, TypeKind
 from cratepy.types.float_format import double_text, real_text
 from cratepy.types.ip_addresses import normalize_address
 from cratepy.types.parsing import check_int64, parse_decimal, parse_timestamp
 from cratepy.types.scalar_casts import to_integer, to_vector
 from cratepy.types.sortable_numbers import WHOLE_DIGITS_MAX
-from cratepy.types.temporal import (
-    FLOAT_SECONDS_MAX,
-    MICROS,
-    MILLIS,
-    POSTGRES_EPOCH,
-    TICKS_PER_DAY,
-    TimeUnit,
-)
+from cratepy.types.temporal import FLOAT_SECONDS_MAX, MICROS, MILLIS, POSTGRES_EPOCH, TICKS_PER_DAY, TimeUnit
 from cratepy.types.time_formatting import epoch_millis_text, iso_8601_text
 
 pack_int4: Final = struct.Struct(">i").pack

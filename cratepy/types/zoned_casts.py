@@ -166,10 +166,11 @@ def _resolve_in_text(text: str, target: DataType, zone: TimeZone) -> str:
     """Give an offset to each timestamp in the text of an array, an object, a range or a composite value."""
     if target.named is not None:
         return map_component_strings(text, target, lambda part, kind: resolve_local_times(part, TEXT, kind, zone))
+    return json_text(resolve_local_times(parse_container(text, target), UNDEFINED, target, zone))
+
+
+def parse_container(text: str, target: DataType) -> Any:
+    """Parse the text of an array or an object, and leave the times in it as they were written."""
     if text.lstrip().startswith("["):
-        parsed = msgspec.json.decode(text)
-    else:
-        parsed = convert(
-            text, TEXT, with_element(target, OBJECT if innermost(target).kind == TypeKind.OBJECT else TEXT)
-        )
-    return json_text(resolve_local_times(parsed, UNDEFINED, target, zone))
+        return msgspec.json.decode(text)
+    return convert(text, TEXT, with_element(target, OBJECT if innermost(target).kind == TypeKind.OBJECT else TEXT))

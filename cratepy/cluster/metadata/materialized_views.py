@@ -29,13 +29,7 @@ from cratepy.model.catalog.mirrors import FormerIdentity
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.commands import (
-    BeginRefresh,
-    DropMaterializedViews,
-    EndRefresh,
-    RenameTable,
-    SwapTables,
-)
+from cratepy.model.cluster.commands import BeginRefresh, DropMaterializedViews, EndRefresh, RenameTable, SwapTables
 from cratepy.model.cluster.partitions import partitions_of, tables_with_shards
 from cratepy.model.cluster.state import ClusterState, relation_oid
 from cratepy.model.cluster.view_dependencies import (

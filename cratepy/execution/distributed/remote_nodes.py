@@ -10,23 +10,9 @@ import msgspec
 import trio
 
 from cratepy import limits
-from cratepy.errors import (
-    CrateError,
-    NodeUnavailable,
-    PeerUnavailable,
-    RequestTimeout,
-    StaleRouting,
-    error_from_wire,
-)
+from cratepy.errors import CrateError, NodeUnavailable, PeerUnavailable, RequestTimeout, StaleRouting, error_from_wire
 from cratepy.execution.distributed import messages
-from cratepy.execution.distributed.messages import (
-    CancelRun,
-    RunFailed,
-    RunOutcome,
-    RunStatus,
-    Started,
-    StartRun,
-)
+from cratepy.execution.distributed.messages import CancelRun, RunFailed, RunOutcome, RunStatus, Started, StartRun
 from cratepy.execution.distributed.query_context import QueryContext, QueryRegistry
 from cratepy.execution.distributed.unroutable import Unroutable, missing_shards_error, node_stopping_error
 from cratepy.model.plan.relations import Values

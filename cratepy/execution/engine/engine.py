@@ -56,14 +56,7 @@ from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.scalar.engine_casts import arrow_cast
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.relations import (
-    ExchangeInput,
-    Item,
-    OutputColumn,
-    Project,
-    Relation,
-    output_columns,
-)
+from cratepy.model.plan.relations import ExchangeInput, Item, OutputColumn, Project, Relation, output_columns
 from cratepy.model.plan.walk import referenced_columns, substitute
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path, take_path
 from cratepy.model.settings.session_settings import OPERATION_LIMIT

@@ -38,11 +38,7 @@ from cratepy.types.data_types import (
     innermost,
     with_micros,
 )
-from cratepy.types.temporal import (
-    TICKS_PER_DAY,
-    YEAR_1,
-    YEAR_10000,
-)
+from cratepy.types.temporal import TICKS_PER_DAY, YEAR_1, YEAR_10000
 
 #: The array types of foreign tables whose decoders are kept.
 FOREIGN_ARRAY_DECODERS_CACHED_MAX: Final = 256

@@ -59,11 +59,7 @@ from cratepy.model.settings.access_paths import AccessPath, Declined, note_path,
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import (
-    BIGINT,
-    DataType,
-    TypeKind,
-)
+from cratepy.types.data_types import BIGINT, DataType, TypeKind
 from cratepy.types.memory_checks import check_result
 from cratepy.types.value_sizes import value_bytes
 from cratepy.types.values import INTEGER_RANGES

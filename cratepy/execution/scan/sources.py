@@ -27,12 +27,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.wide_results import is_wide_result
 from cratepy.execution.local_view import LocalView
-from cratepy.execution.scan.block_rows import (
-    BlockRows,
-    column_widened_error,
-    read_all,
-    row_count,
-)
+from cratepy.execution.scan.block_rows import BlockRows, column_widened_error, read_all, row_count
 from cratepy.execution.scan.block_scan import BlockScan, choose_shards_to_search, narrow_blocks
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.indexes.interface import ScanRequest

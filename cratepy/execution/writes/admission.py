@@ -22,11 +22,7 @@ from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.write_delays import get_write_delay_ms
 from cratepy.model.plan.authorization import authorize_plan
-from cratepy.model.plan.plans import (
-    CompiledStatement,
-    CopyFromPlan,
-    DeletePlan,
-)
+from cratepy.model.plan.plans import CompiledStatement, CopyFromPlan, DeletePlan
 from cratepy.shards.primary.primary_routing import wait_for_routing
 from cratepy.shards.primary.write_barrier import EARLIER_WRITES, EarlierWrites, WritesEnded
 from cratepy.support.records import dataclass

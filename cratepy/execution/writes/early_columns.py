@@ -15,11 +15,7 @@ from msgspec.structs import replace
 from cratepy.cluster.service import ClusterService
 from cratepy.execution.writes.planned_keys import PLANNED_KEYS, is_taken
 from cratepy.execution.writes.refused_rows import has_refusing_partition
-from cratepy.execution.writes.schema_evolution import (
-    definition_of,
-    preview_change,
-    submit_inferred_columns,
-)
+from cratepy.execution.writes.schema_evolution import definition_of, preview_change, submit_inferred_columns
 from cratepy.model.catalog.inferred_changes import Author
 from cratepy.model.catalog.inferred_types import mark_as_inferred
 from cratepy.model.catalog.names import RelationName

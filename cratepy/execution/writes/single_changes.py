@@ -19,11 +19,7 @@ from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.writes.routing.pending import PendingWrite, pending_local_write, resolve_as_not_written
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
-from cratepy.execution.writes.rows.program import (
-    RowChange,
-    compile_row_change,
-    update_changes,
-)
+from cratepy.execution.writes.rows.program import RowChange, compile_row_change, update_changes
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.model.cluster.partitions import resolve_shard_key, shard_key_of_id
 from cratepy.model.plan.derived import derive

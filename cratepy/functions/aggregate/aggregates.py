@@ -15,13 +15,7 @@ from typing import Final
 
 from cratepy.functions.signatures import Declaration, TemplateChooser, signatures
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, DECIMAL256_DIGITS_MAX, JSON_KINDS, decimal_name
-from cratepy.types.data_types import (
-    CONSTRUCTED_KINDS,
-    TIMESTAMP_KINDS,
-    DataType,
-    TypeKind,
-    decimal_digits,
-)
+from cratepy.types.data_types import CONSTRUCTED_KINDS, TIMESTAMP_KINDS, DataType, TypeKind, decimal_digits
 from cratepy.types.registry import NAMES_ORDERED_AS_TEXT, ORDERED_AS_TEXT
 
 _INTEGERS: Final = ("byte", "smallint", "integer", "bigint")

@@ -27,9 +27,7 @@ from cratepy.model.settings.session_settings import (
 from cratepy.runtime.clock import SystemClock
 from cratepy.types.data_types import DataType
 from cratepy.types.pg_names import type_name
-from cratepy.types.temporal import (
-    TICKS_PER_MILLISECOND,
-)
+from cratepy.types.temporal import TICKS_PER_MILLISECOND
 
 #: PostgreSQL's numbers of encodings.
 _ENCODINGS: Final = {0: "SQL_ASCII", 6: "UTF8"}

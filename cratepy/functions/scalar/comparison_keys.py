@@ -28,25 +28,12 @@ from cratepy.functions.kernel_utils import as_large_string, to_mask
 from cratepy.functions.scalar.engine_casts import arrow_cast
 from cratepy.functions.scalar.time.datetime_kernels import interval_fields
 from cratepy.functions.signatures import Declaration, signatures
-from cratepy.model.plan.expressions import (
-    Call,
-    Cast,
-    Expression,
-    Literal,
-)
+from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
 from cratepy.types import intervals
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import with_elements
 from cratepy.types.canonical_strings import json_document, jsonb_text
-from cratepy.types.data_types import (
-    CONSTRUCTED_KINDS,
-    FLOAT_KINDS,
-    LONG_INTEGER,
-    TEXT,
-    DataType,
-    TypeKind,
-    innermost,
-)
+from cratepy.types.data_types import CONSTRUCTED_KINDS, FLOAT_KINDS, LONG_INTEGER, TEXT, DataType, TypeKind, innermost
 from cratepy.types.temporal import DAYS_PER_MONTH, MICROS_PER_DAY
 from cratepy.types.user_type_values import format_composite, parse_composite
 from cratepy.types.values import INTEGER_RANGES

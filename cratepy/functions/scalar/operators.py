@@ -23,11 +23,7 @@ from cratepy.functions.scalar.ip_addresses import in_network, in_network_kernel,
 from cratepy.functions.scalar.time.datetime_kernels import interval_lengths
 from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, signatures
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import (
-    CONSTRUCTED_KINDS,
-    DataType,
-    TypeKind,
-)
+from cratepy.types.data_types import CONSTRUCTED_KINDS, DataType, TypeKind
 from cratepy.types.ordering import order_key
 from cratepy.types.registry import NAMES_ORDERED_AS_TEXT, ORDERED_AS_TEXT
 

@@ -34,11 +34,7 @@ from cratepy.model.cluster import commands
 from cratepy.model.cluster.dependencies import find_dependents, find_tables_with_default
 from cratepy.model.cluster.publications import OWNER_PERMISSIONS, Publication, Subscription
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.cluster.view_dependencies import (
-    find_broken_views,
-    find_filled_view,
-    find_protected_views,
-)
+from cratepy.model.cluster.view_dependencies import find_broken_views, find_filled_view, find_protected_views
 from cratepy.model.plan import plans
 from cratepy.model.settings.cluster_settings import AUDIT_SETTINGS
 

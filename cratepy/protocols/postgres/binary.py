@@ -14,12 +14,7 @@ from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.display_scales import pad_number
 from cratepy.types.registry import codec_of, is_json_array, postgres_type_oid, type_oid
 from cratepy.types.user_type_values import Bounds, parse_composite, parse_range
-from cratepy.types.wire_formats import (
-    NULL_LENGTH,
-    encode_array,
-    encode_numeric,
-    pack_int4,
-)
+from cratepy.types.wire_formats import NULL_LENGTH, encode_array, encode_numeric, pack_int4
 
 BinaryEncoder = Callable[[Any], bytes]
 

@@ -14,9 +14,7 @@ from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.float_format import postgres_float_text
 from cratepy.types.postgres_output import has_own_output, output_text
 from cratepy.types.registry import postgres_type_oid, type_oid
-from cratepy.types.temporal import (
-    MICROS,
-)
+from cratepy.types.temporal import MICROS
 from cratepy.types.time_formatting import postgres_interval_text, timestamp_text, timestamptz_text
 from cratepy.types.time_zones import UTC, TimeZone
 

@@ -15,12 +15,7 @@ from cratepy.types.casts import has_time_form
 from cratepy.types.data_types import INT2VECTOR, DataType, TypeKind
 from cratepy.types.display_scales import pad_number
 from cratepy.types.registry import codec_of, is_json_array
-from cratepy.types.wire_formats import (
-    format_array,
-    format_oidvector,
-    json_bytes,
-    quote_if_needed,
-)
+from cratepy.types.wire_formats import format_array, format_oidvector, json_bytes, quote_if_needed
 
 TextEncoder = Callable[[Any], bytes]
 

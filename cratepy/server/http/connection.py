@@ -44,9 +44,7 @@ from cratepy.protocols.http.statements import SqlRequest, has_query_flag, parse_
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.console.serving import console_reply, is_for_console
 from cratepy.server.http.agent_sessions import AgentSessions, open_session
-from cratepy.server.http.arguments import (
-    BulkArguments,
-)
+from cratepy.server.http.arguments import BulkArguments
 from cratepy.server.http.blobs import BLOB_PATH, handle_blob_request
 from cratepy.server.http.closed_clients import CONTINUE, run_while_client_listens
 from cratepy.server.http.fast_path import HttpFastPath

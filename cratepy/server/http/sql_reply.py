@@ -28,13 +28,7 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.statements import SqlRequest, restore_key_digits
 from cratepy.server.http import result_formats
-from cratepy.server.http.arguments import (
-    BulkArguments,
-    argument_types,
-    bind_arguments,
-    find_cut_keys,
-    get_target_types,
-)
+from cratepy.server.http.arguments import BulkArguments, argument_types, bind_arguments, find_cut_keys, get_target_types
 from cratepy.server.http.closed_clients import run_while_client_listens
 from cratepy.server.http.result_formats import ArrowEncoder, CsvEncoder, JsonEncoder, JsonLinesEncoder, ResultEncoder
 from cratepy.server.net.slices import admit_rows, count_result_bytes, is_quick, rows_per_slice

@@ -43,12 +43,7 @@ from cratepy.shards.snapshots.sending import SEND_ACTION, SendShard, ShardSent
 from cratepy.shards.snapshots.unchanged_shards import find_unchanged_shards
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.repository.claims import Claim
-from cratepy.storage.repository.layout import (
-    SnapshotHead,
-    SnapshotLibrary,
-    SnapshotPart,
-    head_key,
-)
+from cratepy.storage.repository.layout import SnapshotHead, SnapshotLibrary, SnapshotPart, head_key
 from cratepy.storage.repository.object_store import ObjectMissing
 from cratepy.support.records import dataclass
 

@@ -43,13 +43,7 @@ from cratepy.model.plan.walk import has_columns, is_pass_through
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.rules.limits import max_input_rows
-from cratepy.types.data_types import (
-    INTERVAL,
-    NUMERIC_KINDS,
-    TIMESTAMP_KINDS,
-    Field,
-    TypeKind,
-)
+from cratepy.types.data_types import INTERVAL, NUMERIC_KINDS, TIMESTAMP_KINDS, Field, TypeKind
 from cratepy.types.temporal import MICROS
 
 #: A condition with more constants is evaluated locally instead of being pushed down.

@@ -23,11 +23,7 @@ from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_p
 from cratepy.plan_analysis.time_bounds import round_time_bounds
 from cratepy.sql.plan.cost.estimates import UNKNOWN, Estimates
 from cratepy.sql.plan.order_readers import make_orders_explicit
-from cratepy.sql.plan.rules.aggregates import (
-    group_distinct_unions,
-    share_sums,
-    split_distinct_aggregates,
-)
+from cratepy.sql.plan.rules.aggregates import group_distinct_unions, share_sums, split_distinct_aggregates
 from cratepy.sql.plan.rules.barriers import drop_needless_barriers, has_barrier
 from cratepy.sql.plan.rules.columns import merge_projects, prune_columns, remove_redundant_projects
 from cratepy.sql.plan.rules.constants import Fold, count_rows, fold_constants, simplify_booleans

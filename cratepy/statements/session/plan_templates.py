@@ -61,13 +61,7 @@ from cratepy.statements.session.literal_values import (
     without_finer_digits,
 )
 from cratepy.statements.session.search_templates import fill_search
-from cratepy.types.data_types import (
-    DOUBLE,
-    INTERVAL,
-    TEXT,
-    DataType,
-    TypeKind,
-)
+from cratepy.types.data_types import DOUBLE, INTERVAL, TEXT, DataType, TypeKind
 
 #: After this many attempts to make a plan template have failed, queries of that shape are just compiled.
 PLAN_TEMPLATE_FAILURES_MAX: Final = 4

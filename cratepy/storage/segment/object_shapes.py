@@ -24,15 +24,7 @@ from cratepy.storage.chunks.derivation import Derivation, DerivedChunk, SourceBl
 from cratepy.storage.chunks.dictionary_arrays import expanded_bytes, is_dictionary
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.rows.cells import CellReader
-from cratepy.storage.segment.json_members import (
-    NULL,
-    Members,
-    Path,
-    find_members,
-    format_json,
-    scatter,
-    string_buffers,
-)
+from cratepy.storage.segment.json_members import NULL, Members, Path, find_members, format_json, scatter, string_buffers
 from cratepy.storage.segment.shredding import repeat_entries, shred
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type

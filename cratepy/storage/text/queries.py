@@ -146,11 +146,7 @@ class QueryBuilder:
                 return int(self.searcher.search(self.make(query), limit=1).count)
             case MatchQuery():
                 options = match_options(query.kind, query.options)
-                if (
-                    options.fuzziness is not None
-                    or options.kind in ("phrase_prefix", FORMULA)
-                    or options.matches_all_without_terms
-                ):
+                if _has_unknown_terms(options):
                     built = self.make(query)
                     if isinstance(built, Always):
                         return int(self.searcher.num_docs) if built is EVERYTHING and self.searcher is not None else 0
@@ -180,9 +176,7 @@ class QueryBuilder:
         """
         options = match_options(query.kind, query.options)
         if (
-            options.fuzziness is not None
-            or options.kind in ("phrase_prefix", FORMULA)
-            or options.matches_all_without_terms
+            _has_unknown_terms(options)
             or len(query.text) > _SHORT_TEXT_CHARS
             or any(self._analyzer(source.source, options).may_be_costly for source in query.sources)
         ):
@@ -424,6 +418,12 @@ def _list_other_cuts(parts: Sequence[str], options: MatchOptions) -> list[list[s
     places = range(max(options.prefix_length, 1), len(word))
     cuts = (f"{word[:at]} {word[at + lost :]}".split() for at in places for lost in (0, 1))
     return [cut for cut in cuts if len(cut) > len(parts)]
+
+
+def _has_unknown_terms(options: MatchOptions) -> bool:
+    """Return True if the tokens of a MATCH's text do not tell which rows it finds."""
+    is_expanded = options.fuzziness is not None or options.kind in ("phrase_prefix", FORMULA)
+    return is_expanded or options.matches_all_without_terms
 
 
 def _is_term(text: str) -> bool:

@@ -43,12 +43,7 @@ from cratepy.storage.translog.records import (
     uncompressed_size,
 )
 from cratepy.storage.translog.replay import Replay
-from cratepy.storage.translog.series_records import (
-    EncodedSeries,
-    HeadNumbering,
-    SeriesEncoder,
-    encode_for_replica,
-)
+from cratepy.storage.translog.series_records import EncodedSeries, HeadNumbering, SeriesEncoder, encode_for_replica
 from cratepy.storage.translog.series_references import encode_references
 from cratepy.storage.translog.translog_file import create_translog, translog_name
 

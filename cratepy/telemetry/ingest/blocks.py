@@ -15,9 +15,7 @@ import numpy as np
 from cratepy import limits
 from cratepy.errors import BadRequest, BodyTooLarge, CrateError
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts
-from cratepy.model.catalog.schema import (
-    TableDefinition,
-)
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.decoding.batches import FlatRows, OnDuplicate, TableBatch
 from cratepy.protocols.decoding.decoded_rows import DecodedSeries, Rows, expand_rows
 from cratepy.support.records import dataclass

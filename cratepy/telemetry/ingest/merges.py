@@ -20,19 +20,13 @@ import trio
 
 from cratepy import errors
 from cratepy.model.catalog.inferred_types import may_reference
-from cratepy.model.catalog.schema import (
-    TableDefinition,
-)
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.protocols.decoding.batches import Outcome
 from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.blocks import Block
 from cratepy.telemetry.ingest.inserts import Insert, Merge
-from cratepy.telemetry.ingest.statements import (
-    count_refused,
-    execute_insert,
-    rename_taken_columns,
-)
+from cratepy.telemetry.ingest.statements import count_refused, execute_insert, rename_taken_columns
 from cratepy.telemetry.ingest.statuses import is_fault_of_rows
 from cratepy.telemetry.ingest.tables import TargetTable, may_overwrite
 from cratepy.types.data_types import TEXT

@@ -13,9 +13,7 @@ from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.results import BatchResult
 from cratepy.execution.writes.planned_keys import list_planned_keys, rename_taken
-from cratepy.model.catalog.schema import (
-    TableDefinition,
-)
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.decoding.batches import FlatRows, OnDuplicate, Outcome
 from cratepy.protocols.decoding.decoded_rows import Rows, expand_rows
 from cratepy.statements.session.session import Session

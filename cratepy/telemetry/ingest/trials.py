@@ -14,11 +14,7 @@ from cratepy.statements.session.session import Session
 from cratepy.telemetry.ingest.blocks import prepare_blocks
 from cratepy.telemetry.ingest.forecast import Forecast
 from cratepy.telemetry.ingest.inserts import InsertPlans
-from cratepy.telemetry.ingest.statements import (
-    describe_insert,
-    group_errors,
-    rename_taken_columns,
-)
+from cratepy.telemetry.ingest.statements import describe_insert, group_errors, rename_taken_columns
 from cratepy.telemetry.ingest.statuses import is_fault_of_rows
 from cratepy.telemetry.ingest.tables import (
     create_batch_table,

@@ -22,9 +22,7 @@ from cratepy import errors, limits
 from cratepy.errors import CrateError
 from cratepy.execution.writes.routing.write_group import WriteGroup
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.schema import (
-    TableDefinition,
-)
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.decoding.batches import OnDuplicate, Outcome, TableBatch
 from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.statements.session.session import Session
@@ -33,12 +31,7 @@ from cratepy.telemetry.decoders.small_batches import to_tuples
 from cratepy.telemetry.ingest.blocks import Block, is_quick_to_prepare, list_positions, prepare_blocks
 from cratepy.telemetry.ingest.inserts import InsertPlans
 from cratepy.telemetry.ingest.merges import may_merge_at_once, merge_rows
-from cratepy.telemetry.ingest.statements import (
-    count_refused,
-    describe_insert,
-    execute_insert,
-    rename_taken_columns,
-)
+from cratepy.telemetry.ingest.statements import count_refused, describe_insert, execute_insert, rename_taken_columns
 from cratepy.telemetry.ingest.tables import (
     TargetTable,
     create_batch_table,

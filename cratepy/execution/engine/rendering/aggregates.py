@@ -71,9 +71,7 @@ from cratepy.types.data_types import FLOAT_KINDS, INTERVAL, NUMERIC, DataType, T
 from cratepy.types.memory_checks import check_result
 from cratepy.types.numeric_bounds import bounded_result
 from cratepy.types.ordering import equality_key, order_key
-from cratepy.types.temporal import (
-    MICROS,
-)
+from cratepy.types.temporal import MICROS
 from cratepy.types.values import EXACT_CONTEXT, decimal_of, numeric_text
 
 #: The memory of one value as a Python object, including its list slot but not the bytes of a string.

@@ -54,9 +54,7 @@ from cratepy.execution.external.files.sources import SourceFile
 from cratepy.storage.operations import ColumnRange
 from cratepy.support.records import dataclass
 from cratepy.types.memory_checks import reserve_for_parsing
-from cratepy.types.temporal import (
-    MICROS,
-)
+from cratepy.types.temporal import MICROS
 
 _GZIP: Final = b"\x1f\x8b"
 _ZSTD: Final = b"\x28\xb5\x2f\xfd"

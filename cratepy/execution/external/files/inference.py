@@ -36,11 +36,7 @@ from cratepy.execution.external.files.log_records import RECORD_COLUMNS
 from cratepy.execution.external.files.options import CopyOptions, parse_copy_options
 from cratepy.execution.external.files.path_columns import infer_folder_types
 from cratepy.execution.external.files.record_detection import choose_record_options
-from cratepy.execution.external.files.scans import (
-    existing_files,
-    prefix_errors_with_uri,
-    raise_first_error,
-)
+from cratepy.execution.external.files.scans import existing_files, prefix_errors_with_uri, raise_first_error
 from cratepy.execution.external.files.sources import SourceFile
 from cratepy.execution.external.files.values.json_types import (
     finalize_type,
@@ -57,14 +53,7 @@ from cratepy.model.catalog.schema import SYSTEM_COLUMNS, Keys, SettingValue
 from cratepy.model.catalog.source_keys import replace_dots
 from cratepy.model.plan.external import FileCall, FileColumn, FileTable
 from cratepy.outbound.access_policy import ExternalAccessPolicy
-from cratepy.types.data_types import (
-    DOUBLE,
-    TEXT,
-    UNDEFINED,
-    DataType,
-    TypeKind,
-    innermost,
-)
+from cratepy.types.data_types import DOUBLE, TEXT, UNDEFINED, DataType, TypeKind, innermost
 
 _LINES_HINT: Final = " (say format => 'lines' if the file is not CSV)"
 

@@ -42,10 +42,7 @@ from cratepy.execution.rows.arrays.vectors import (
 )
 from cratepy.execution.rows.executor import NeedsEngine
 from cratepy.functions.aggregate.aggregates import NATIVE_ORDER
-from cratepy.functions.aggregate.array_collectors import (
-    COLLECTORS_OF_ALL_ARGUMENTS,
-    find_array_collector,
-)
+from cratepy.functions.aggregate.array_collectors import COLLECTORS_OF_ALL_ARGUMENTS, find_array_collector
 from cratepy.functions.aggregate.moments import DISPERSIONS, MOMENT_MERGERS, SHIFT_INVARIANT, keep_bigint, split_numbers
 from cratepy.functions.size_prediction import aggregate_growth_bytes
 from cratepy.model.plan.expressions import Aggregate, Expression

@@ -15,13 +15,7 @@ import pyarrow as pa
 
 from cratepy.errors import CrateError
 from cratepy.execution.batches import distinct_values
-from cratepy.execution.rows.arrays.ordering import (
-    RUN_ROWS_MIN,
-    find_run_starts,
-    measure_runs,
-    rank_values,
-    to_ordinals,
-)
+from cratepy.execution.rows.arrays.ordering import RUN_ROWS_MIN, find_run_starts, measure_runs, rank_values, to_ordinals
 from cratepy.execution.rows.arrays.vectors import Vector
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.scalar.time.datetime_kernels import TICKS_MAX

@@ -23,13 +23,7 @@ from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, sig
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types import intervals
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, decimal_name
-from cratepy.types.data_types import (
-    FLOAT_KINDS,
-    INTEGER_DIGITS,
-    DataType,
-    TypeKind,
-    decimal_digits,
-)
+from cratepy.types.data_types import FLOAT_KINDS, INTEGER_DIGITS, DataType, TypeKind, decimal_digits
 from cratepy.types.sortable_numbers import WHOLE_DIGITS_MAX, out_of_range
 from cratepy.types.temporal import MICROS, TICKS_PER_DAY, TimeUnit
 from cratepy.types.values import EXACT_CONTEXT, checked_date, checked_integer, decimal_of, float32, numeric_text

@@ -19,16 +19,8 @@ from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.sql_text import quote_escaped
 from cratepy.types.array_format import array_text
 from cratepy.types.casts import cast_to_text
-from cratepy.types.data_types import (
-    INTEGER_KINDS,
-    DataType,
-    TypeKind,
-)
-from cratepy.types.temporal import (
-    TICKS_PER_DAY,
-    TICKS_PER_SECOND,
-    civil_from_days,
-)
+from cratepy.types.data_types import INTEGER_KINDS, DataType, TypeKind
+from cratepy.types.temporal import TICKS_PER_DAY, TICKS_PER_SECOND, civil_from_days
 
 _SPECIFIER: Final = re.compile(r"%(?:(\d{1,99})\$)?([-#+ 0,(<]*+)(\d{1,99})?(?:\.(\d{1,99}))?([tT]?[a-zA-Z%])")
 _DATES: Final = {"Y": "{0:04d}", "m": "{1:02d}", "d": "{2:02d}", "H": "{3:02d}", "M": "{4:02d}", "S": "{5:02d}"}

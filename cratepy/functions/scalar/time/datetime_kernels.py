@@ -24,12 +24,7 @@ from cratepy.functions.signatures import ArrowMaker, RowMaker
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow
 from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind
-from cratepy.types.temporal import (
-    DAYS_PER_MONTH,
-    MICROS,
-    TimeUnit,
-    unit_of_arrow,
-)
+from cratepy.types.temporal import DAYS_PER_MONTH, MICROS, TimeUnit, unit_of_arrow
 from cratepy.types.values import checked_integer
 
 #: Above this, sums of ticks could overflow.

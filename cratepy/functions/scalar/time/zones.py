@@ -14,13 +14,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import SQLParseError
-from cratepy.functions.kernel_utils import (
-    PartialResult,
-    as_large_string,
-    constant_value_of,
-    null_mask,
-    to_numbers,
-)
+from cratepy.functions.kernel_utils import PartialResult, as_large_string, constant_value_of, null_mask, to_numbers
 from cratepy.functions.scalar.cast_kernels import find_cast_kernel
 from cratepy.functions.scalar.time.datetime_kernels import TICKS_MAX, interval_fields, time_kernel
 from cratepy.functions.scalar.time.fields import divide, remainder

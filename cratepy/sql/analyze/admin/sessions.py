@@ -28,9 +28,7 @@ from cratepy.model.plan.plans import (
     SetPlan,
     TransactionPlan,
 )
-from cratepy.model.settings.cluster_settings import (
-    GROUPED_TARGETS,
-)
+from cratepy.model.settings.cluster_settings import GROUPED_TARGETS
 from cratepy.model.settings.cluster_values import parse_cluster_value
 from cratepy.model.settings.declarations import JOBS_LOG_FILTER, JOBS_LOG_PERSISTENT_FILTER
 from cratepy.model.settings.values import text_value

@@ -4,11 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cratepy.errors import (
-    ColumnUnknown,
-    SQLParseError,
-    UnsupportedFeature,
-)
+from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.settings.session_settings import RESTORE

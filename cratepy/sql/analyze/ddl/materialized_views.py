@@ -7,12 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.errors import (
-    OperationOnInaccessibleRelation,
-    RelationAlreadyExists,
-    SQLParseError,
-    UnsupportedFeature,
-)
+from cratepy.errors import OperationOnInaccessibleRelation, RelationAlreadyExists, SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.materialized_views import MaterializedView, SourceReference, ViewSource
 from cratepy.model.catalog.names import AUDIT_LOG, SYSTEM_SCHEMAS, RelationName, check_relation_name
 from cratepy.model.catalog.retention import removes_rows

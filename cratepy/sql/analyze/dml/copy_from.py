@@ -2,11 +2,7 @@
 
 from __future__ import annotations
 
-from cratepy.errors import (
-    ColumnUnknown,
-    SQLParseError,
-    UnsupportedFeature,
-)
+from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.model.catalog.schema import SettingValue, TableDefinition
 from cratepy.model.cluster.partitions import parse_key_string, partition_columns
@@ -24,9 +20,7 @@ from cratepy.sql.analyze.expression.option_values import evaluate_constant, requ
 from cratepy.sql.analyze.expression.partition_clause import partition_values
 from cratepy.sql.analyze.expression.session_zone import zone_argument
 from cratepy.sql.analyze.query.scope import Scope
-from cratepy.sql.analyzed_statements import (
-    AnalyzedCopyFrom,
-)
+from cratepy.sql.analyzed_statements import AnalyzedCopyFrom
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import BIGINT, OBJECT, TEXT, TypeKind
 from cratepy.types.zoned_casts import holds_moments

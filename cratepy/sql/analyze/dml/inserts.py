@@ -7,13 +7,7 @@ import itertools
 
 import msgspec
 
-from cratepy.errors import (
-    ColumnUnknown,
-    Fault,
-    NotNullViolation,
-    SQLParseError,
-    UnsupportedFeature,
-)
+from cratepy.errors import ColumnUnknown, Fault, NotNullViolation, SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.cut_keys import cut_inferred_warning, cut_key_warning, cuts_digits, has_finer_digits
 from cratepy.model.catalog.inferred_types import declared_type, takes_raw_values, widen
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition, primary_key_name
@@ -46,10 +40,7 @@ from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.timestamp_precision import keep_micros
 from cratepy.sql.analyze.query.queries import QueryRelation, analyze_query, build_values, cast_output
 from cratepy.sql.analyze.query.scope import Scope
-from cratepy.sql.analyzed_statements import (
-    AnalyzedInsert,
-    AnalyzedQuery,
-)
+from cratepy.sql.analyzed_statements import AnalyzedInsert, AnalyzedQuery
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.statement_tree import LongValues
 from cratepy.types.cast_rules import stored_common_type

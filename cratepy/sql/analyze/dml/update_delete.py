@@ -6,10 +6,7 @@ from typing import Any
 
 import msgspec
 
-from cratepy.errors import (
-    SQLParseError,
-    VersioningValidation,
-)
+from cratepy.errors import SQLParseError, VersioningValidation
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Call, Column, Expression, strip_casts
@@ -24,13 +21,7 @@ from cratepy.sql.analyze.query.applies import filter_with_applies, with_applies
 from cratepy.sql.analyze.query.from_clause import RelationBuilder, cross_join_tables
 from cratepy.sql.analyze.query.scope import TableSource
 from cratepy.sql.analyze.query.selects import analyze_where, equals_one, row_number
-from cratepy.sql.analyzed_statements import (
-    SEQ_NO_USAGE,
-    VERSION_USAGE,
-    AnalyzedDelete,
-    AnalyzedQuery,
-    AnalyzedUpdate,
-)
+from cratepy.sql.analyzed_statements import SEQ_NO_USAGE, VERSION_USAGE, AnalyzedDelete, AnalyzedQuery, AnalyzedUpdate
 from cratepy.sql.parse import statement_tree
 
 #: The first output columns of the query that finds the rows to change.

@@ -26,16 +26,7 @@ from cratepy.functions.analysis.snippets import HIGHLIGHT
 from cratepy.functions.scalar.comparison_keys import SORTED_BY
 from cratepy.functions.scalar.json.json_records import TO_RECORD
 from cratepy.functions.scalar.text.code_points import NORMAL_FORMS
-from cratepy.model.plan.expressions import (
-    Aggregate,
-    Call,
-    Column,
-    Expression,
-    Literal,
-    SortKey,
-    Window,
-    strip_casts,
-)
+from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window, strip_casts
 from cratepy.model.plan.relations import Item
 from cratepy.model.settings.session_settings import DUMP
 from cratepy.plan_analysis.volatility import is_volatile
@@ -65,11 +56,7 @@ from cratepy.sql.analyze.expression.searching import analyze_search
 from cratepy.sql.analyze.expression.series_calls import adapt_series_arguments
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.statistics import STATISTICS_OF_PAIRS, expand_statistic
-from cratepy.sql.analyze.expression.summary_calls import (
-    SUMMARY_CALLS,
-    analyze_summary_call,
-    order_named_arguments,
-)
+from cratepy.sql.analyze.expression.summary_calls import SUMMARY_CALLS, analyze_summary_call, order_named_arguments
 from cratepy.sql.analyze.expression.time_calls import adapt_table_call, order_interval_fields, times_as_intervals
 from cratepy.sql.analyze.expression.time_fields import analyze_date_part, analyze_extract
 from cratepy.sql.analyze.expression.user_calls import analyze_user_call

@@ -7,11 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from cratepy.errors import (
-    Fault,
-    RelationUnknown,
-    SQLParseError,
-)
+from cratepy.errors import Fault, RelationUnknown, SQLParseError
 from cratepy.functions import registry
 from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.functions.scalar.operators import array_depth

@@ -17,16 +17,8 @@ from cratepy.functions.scalar.operators import array_depth
 from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.scales import keep_scales
-from cratepy.sql.analyze.expression.session_zone import (
-    build_cast,
-    prepare_cast_operand,
-    zone_of_cast,
-)
-from cratepy.sql.analyze.expression.timestamp_precision import (
-    keep_micros,
-    operand_type,
-    resolve_precision,
-)
+from cratepy.sql.analyze.expression.session_zone import build_cast, prepare_cast_operand, zone_of_cast
+from cratepy.sql.analyze.expression.timestamp_precision import keep_micros, operand_type, resolve_precision
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tree import TypeName
 from cratepy.types.cast_rules import common_type, keeps_ticks

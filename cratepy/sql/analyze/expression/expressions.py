@@ -14,19 +14,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cratepy.errors import (
-    FunctionUnknown,
-    SQLParseError,
-    UnsupportedFeature,
-)
+from cratepy.errors import FunctionUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
-from cratepy.model.plan.expressions import (
-    Call,
-    Expression,
-    Literal,
-    Parameter,
-    strip_casts,
-)
+from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter, strip_casts
 from cratepy.model.plan.relations import Item, Relation
 from cratepy.plan_analysis.time_bounds import round_time_bound
 from cratepy.resources.work_budget import spend_steps

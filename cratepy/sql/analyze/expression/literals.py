@@ -11,19 +11,10 @@ import math
 import re
 from typing import TYPE_CHECKING, Final
 
-from cratepy.errors import (
-    ColumnUnknown,
-    ConversionError,
-    CrateError,
-    SQLParseError,
-    UnsupportedFeature,
-)
+from cratepy.errors import ColumnUnknown, ConversionError, CrateError, SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.subcolumns import split_path
-from cratepy.model.plan.expressions import (
-    Expression,
-    Literal,
-)
+from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.sql.analyze.expression.postgres_casts import decimal_literal
 from cratepy.sql.analyze.expression.session_zone import zone_of_cast
 from cratepy.sql.analyze.expression.whole_rows import analyze_whole_row
@@ -42,9 +33,7 @@ from cratepy.types.data_types import (
     TypeKind,
     numeric_of,
 )
-from cratepy.types.temporal import (
-    MICROS,
-)
+from cratepy.types.temporal import MICROS
 from cratepy.types.time_zones import TimeZone
 from cratepy.types.zoned_casts import convert_in_zone
 

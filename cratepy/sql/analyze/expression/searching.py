@@ -28,10 +28,7 @@ from cratepy.sql.analyze.expression.search_tests import PLAIN_ANALYZERS, RowTest
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.search_readings import Reading, list_terms, read_despite, read_search
 from cratepy.sql.parse.search_syntax import AllOf, AnyOf, Condition, Not, Term, parse_search
-from cratepy.types.data_types import (
-    BOOLEAN,
-    TypeKind,
-)
+from cratepy.types.data_types import BOOLEAN, TypeKind
 
 _TRUE: Final = Literal(True, BOOLEAN)
 

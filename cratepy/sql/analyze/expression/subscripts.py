@@ -5,23 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from cratepy.errors import (
-    ColumnUnknown,
-    FunctionUnknown,
-    TypeMismatch,
-    UnsupportedFeature,
-)
+from cratepy.errors import ColumnUnknown, FunctionUnknown, TypeMismatch, UnsupportedFeature
 from cratepy.model.catalog.inferred_types import types_by_keys
 from cratepy.model.catalog.kept_conflicts import keeps_undeclared_keys, undeclared_key_type
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.model.plan.expressions import (
-    Call,
-    Column,
-    Expression,
-    Literal,
-    OuterColumn,
-)
+from cratepy.model.plan.expressions import Call, Column, Expression, Literal, OuterColumn
 from cratepy.model.plan.relations import TableFunction, Values, children
 from cratepy.model.plan.walk import column_ids, operators, output_ids
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json

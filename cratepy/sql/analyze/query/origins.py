@@ -9,15 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from cratepy.model.plan.expressions import Column
-from cratepy.model.plan.relations import (
-    NO_ORIGIN,
-    Aggregation,
-    ColumnOrigin,
-    OutputColumn,
-    Project,
-    Relation,
-    children,
-)
+from cratepy.model.plan.relations import NO_ORIGIN, Aggregation, ColumnOrigin, OutputColumn, Project, Relation, children
 from cratepy.sql.analyze.context import Context
 
 

@@ -55,15 +55,7 @@ from cratepy.sql.parse import tree
 from cratepy.sql.plan.decorrelation import localize_outer_columns
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.support.records import dataclass
-from cratepy.types.data_types import (
-    ANY_JSON,
-    BIGINT,
-    CHARACTER_KINDS,
-    INTEGER,
-    JSONB,
-    DataType,
-    TypeKind,
-)
+from cratepy.types.data_types import ANY_JSON, BIGINT, CHARACTER_KINDS, INTEGER, JSONB, DataType, TypeKind
 
 
 @dataclass(frozen=True, slots=True)

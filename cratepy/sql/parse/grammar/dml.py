@@ -10,12 +10,7 @@ import msgspec
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.names import quoted_name
 from cratepy.sql.parse import statement_tree, tree
-from cratepy.sql.parse.grammar.expressions import (
-    parse_expression,
-    parse_parenthesized_list,
-    parse_value,
-    starts_query,
-)
+from cratepy.sql.parse.grammar.expressions import parse_expression, parse_parenthesized_list, parse_value, starts_query
 from cratepy.sql.parse.grammar.queries import (
     parse_from,
     parse_qualified_name,

@@ -11,16 +11,7 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.model.plan.plans import HashPartition, JoinFilter, SkewedKeys
-from cratepy.model.plan.relations import (
-    DROPS_LEFT,
-    DROPS_RIGHT,
-    ExchangeInput,
-    Filter,
-    Join,
-    Limit,
-    Relation,
-    Scan,
-)
+from cratepy.model.plan.relations import DROPS_LEFT, DROPS_RIGHT, ExchangeInput, Filter, Join, Limit, Relation, Scan
 from cratepy.model.plan.walk import column_ids, operators
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path
 from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder

@@ -19,12 +19,7 @@ import msgspec
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.relations import ASOF, Join
 from cratepy.plan_analysis.restrictions import find_plain_column
-from cratepy.sql.plan.distribute.fragments import (
-    Fragment,
-    FragmentBuilder,
-    Partitioning,
-    merge_shard_sources,
-)
+from cratepy.sql.plan.distribute.fragments import Fragment, FragmentBuilder, Partitioning, merge_shard_sources
 from cratepy.sql.plan.join_keys import KeyPair, find_equi_join_keys
 
 REPLICABLE_RIGHT: Final = frozenset({"inner", "cross", "left", "semi", "anti", ASOF})

@@ -20,14 +20,7 @@ import msgspec
 
 from cratepy.functions.aggregate.distinct_count import rewrite_as_count_distinct
 from cratepy.model.plan.expressions import Aggregate, Call, Cast, Column, Expression, Literal
-from cratepy.model.plan.relations import (
-    Aggregation,
-    Item,
-    Project,
-    Relation,
-    SetOperation,
-    output_columns,
-)
+from cratepy.model.plan.relations import Aggregation, Item, Project, Relation, SetOperation, output_columns
 from cratepy.model.plan.walk import map_relations, pass_through, unused_ids
 from cratepy.types.data_types import BIGINT, TypeKind
 

@@ -15,17 +15,7 @@ from typing import Final
 import msgspec
 
 from cratepy import limits
-from cratepy.model.plan.expressions import (
-    TRUE,
-    Call,
-    Cast,
-    Column,
-    Expression,
-    InList,
-    Literal,
-    Window,
-    conjuncts,
-)
+from cratepy.model.plan.expressions import TRUE, Call, Cast, Column, Expression, InList, Literal, Window, conjuncts
 from cratepy.model.plan.relations import (
     ASOF,
     Aggregation,

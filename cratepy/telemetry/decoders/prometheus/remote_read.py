@@ -20,13 +20,7 @@ from cratepy.protocols.decoding.batches import shorten
 from cratepy.resources.memory import Promise
 from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.fixed_tables import MalformedRecord
-from cratepy.telemetry.decoders.prometheus.messages import (
-    NAME_LABEL,
-    STALE_BITS,
-    TIME_MS_MAX,
-    TIME_MS_MIN,
-    ReadRequest,
-)
+from cratepy.telemetry.decoders.prometheus.messages import NAME_LABEL, STALE_BITS, TIME_MS_MAX, TIME_MS_MIN, ReadRequest
 from cratepy.telemetry.decoders.protobuf.encoding import encode_bytes_field
 from cratepy.telemetry.decoders.protobuf.message_reader import MessageReader, check_kind
 from cratepy.types.memory_checks import reserve

@@ -25,13 +25,7 @@ from cratepy.protocols.log_reader import usual_fields as usual
 from cratepy.protocols.log_reader.context import ReadContext
 from cratepy.protocols.log_reader.fields import Fields, has_long_number, spell_long_integers
 from cratepy.protocols.log_reader.records import ReadRecords
-from cratepy.telemetry.decoders.fixed_tables import (
-    JSON_FACTOR,
-    ColumnRows,
-    InvalidRecord,
-    RecordCollector,
-    encode_json,
-)
+from cratepy.telemetry.decoders.fixed_tables import JSON_FACTOR, ColumnRows, InvalidRecord, RecordCollector, encode_json
 from cratepy.telemetry.decoders.otlp.tables import LOGS
 from cratepy.telemetry.decoders.shippers.object_examples import ObjectExamples
 from cratepy.telemetry.decoders.shippers.parameters import Target

@@ -35,9 +35,7 @@ from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TEXT, TypeKind
-from cratepy.types.temporal import (
-    MICROS,
-)
+from cratepy.types.temporal import MICROS
 
 _TRUE: Final = ["true", "t", "TRUE", "True"]
 _FALSE: Final = ["false", "f", "FALSE", "False"]

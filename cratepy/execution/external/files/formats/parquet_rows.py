@@ -65,12 +65,7 @@ from cratepy.types.data_types import (
     with_micros,
 )
 from cratepy.types.input_casts import convert_column, convert_raw
-from cratepy.types.temporal import (
-    MICROS,
-    MILLIS,
-    TICKS_PER_DAY,
-    unit_of_arrow,
-)
+from cratepy.types.temporal import MICROS, MILLIS, TICKS_PER_DAY, unit_of_arrow
 from cratepy.types.utf8 import is_utf8
 
 _TYPES: Final[dict[pa.DataType, DataType]] = {

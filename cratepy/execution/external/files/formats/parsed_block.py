@@ -16,9 +16,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import ColumnUnknown, CrateError, InvalidColumnName
-from cratepy.execution.external.files.encodings import (
-    Encoding,
-)
+from cratepy.execution.external.files.encodings import Encoding
 from cratepy.execution.external.files.formats.csv_header import Header
 from cratepy.execution.external.files.formats.line_records import LineFormat
 from cratepy.model.catalog.names import check_column_name

@@ -20,10 +20,7 @@ from cratepy.execution.external.files.values.numbers import make_number_normaliz
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import BIGINT, BOOLEAN, DATE, DOUBLE, TEXT, TIMESTAMP, TIMESTAMPTZ, DataType, with_micros
-from cratepy.types.temporal import (
-    MICROS,
-    MILLIS,
-)
+from cratepy.types.temporal import MICROS, MILLIS
 
 _MISSING: Final = frozenset({"", "na", "n/a", "#n/a", "null", "none", "nil", "\\n", "-", "?"})
 _DAY: Final = r"\d{4}-\d\d-\d\d"
