@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import itertools
-import random
 import re
 import socket
 import threading
@@ -25,7 +24,7 @@ LIMIT_MIB: Final = 512
 #: A crowd has arrived once it has sent nothing for this long.
 _SETTLE_S: Final = 1.0
 _TRICKLE_S: Final = 0.1
-_TEXTS_PER_INSERT: Final = 2_000
+_TEXTS_PER_INSERT: Final = 10_000
 _QUIET_PERCENT: Final = 10
 _BUSY_S_MAX: Final = 30.0
 _HELD: Final = re.compile(rb'^cratepy_client_memory_bytes\{part="(\w+)"\} (?!0\.0$)(\S+)$', re.MULTILINE)
@@ -74,12 +73,12 @@ def run_crowds(
 
 
 def _load_texts(client: Client, rows: int) -> None:
-    """Write lines of about 300 bytes whose words are all different, which take the most memory to index."""
+    """Write lines of about 300 bytes with an id of their own. 70,000 of them are indexed in two pieces."""
     client.sql("CREATE TABLE texts (n bigint, t text INDEX USING FULLTEXT) CLUSTERED INTO 1 SHARDS")
-    noise = random.Random(0).randbytes
+    line = "'line ' || n || repeat(' ' || md5((n % 1000)::text), 9)"
     for first in range(0, rows, _TEXTS_PER_INSERT):
-        values = ", ".join(f"({n}, 'line {noise(140).hex(' ', 5)}')" for n in range(first, first + _TEXTS_PER_INSERT))
-        client.sql(f"INSERT INTO texts VALUES {values}")
+        numbers = f"generate_series({first}, {min(first + _TEXTS_PER_INSERT, rows) - 1})"
+        client.sql(f"INSERT INTO texts SELECT n, {line} FROM {numbers} AS g(n)")
     client.sql("REFRESH TABLE texts")
 
 

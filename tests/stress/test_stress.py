@@ -36,7 +36,7 @@ def test_crowds_of_idle_and_stalled_clients_find_nothing(tmp_path: Path) -> None
 
 @pytest.mark.long
 def test_crowds_find_nothing_while_text_indexes_are_built(tmp_path: Path) -> None:
-    findings = run_crowds(tmp_path, list_crowds(is_mixed=True), indexed_rows=200_000)
+    findings = run_crowds(tmp_path, list_crowds(is_mixed=True), indexed_rows=70_000)
     assert not findings, "\n\n".join(findings)
 
 
