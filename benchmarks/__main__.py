@@ -41,6 +41,7 @@ from benchmarks import (
 )
 from benchmarks.access_paths import report as access_paths
 from benchmarks.common import Claim, print_claims
+from benchmarks.fan_out import report as fan_out
 from benchmarks.live import report as live
 from benchmarks.logs import report as logs
 from benchmarks.machine_data import report as machine_data
@@ -55,6 +56,7 @@ BENCHMARKS = {
     "series": series.run,
     "requests": requests.run,
     "nodes": scale.run_small_requests,
+    "fan_out": fan_out.run,
     "promql": promql.run,
     "size": size.run,
     "live": live.run,

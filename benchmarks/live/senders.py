@@ -112,7 +112,7 @@ class RemoteWriter:
         return pieces
 
 
-def _make_remote_write(pieces: np.ndarray) -> Request:
+def make_remote_write(pieces: np.ndarray) -> Request:
     body = prometheus.compress(b"".join(pieces.ravel().tolist()))
     return Request(target="/api/v1/write", headers=prometheus.HEADERS, body=body, count=len(pieces))
 
@@ -131,7 +131,7 @@ class Scraper:
     """A Prometheus that scrapes hosts and pods, and forwards the samples. Its requests end at places that move."""
 
     def __init__(self, *, hosts: int, pods: int) -> None:
-        series = [entry for host in range(hosts) for entry in _list_host_series(host)]
+        series = [entry for host in range(hosts) for entry in list_host_series(host)]
         self._first_pod_position, self._pods = len(series), pods
         series += (entry for pod in range(pods) for entry in _list_pod_series(pod, pods))
         self._writer, self._values = RemoteWriter(series), Values(series, seed=0)
@@ -149,7 +149,7 @@ class Scraper:
         self._scrapes += 1
         pieces = np.vstack([self._writer.encode(time_ms + self._offsets_ms, self._values.advance()), markers])
         cuts = range(int(self._chance.integers(REQUEST_SAMPLES // 10, REQUEST_SAMPLES)), len(pieces), REQUEST_SAMPLES)
-        return [_make_remote_write(rows) for rows in np.split(pieces, cuts)]
+        return [make_remote_write(rows) for rows in np.split(pieces, cuts)]
 
     def _replace_pod(self, pod: int, time_ms: int) -> np.ndarray:
         """Start the successor of a pod, and return the encoded markers that make the pod's own series stale."""
@@ -164,7 +164,7 @@ def name_host(host: int) -> str:
     return f"web-{host:03}.dc{host % 3}.example:9100"
 
 
-def _list_host_series(host: int) -> list[Series]:
+def list_host_series(host: int) -> list[Series]:
     """Return series like those of node_exporter, which include all that the dashboard and the rules read."""
     devices = [{"device": name} for name in ("eth0", "eth1", "lo")]
     disks = [{"device": name} for name in ("sda", "sdb")]
@@ -243,7 +243,7 @@ class Agents:
         values, time_ms = self._values.advance(), time_ms + 500
         if not self._is_native:
             pieces = self._writer.encode(np.full(len(values), time_ms), values)
-            return [_make_remote_write(rows) for rows in np.split(pieces, 1 if is_joined else self._count)]
+            return [make_remote_write(rows) for rows in np.split(pieces, 1 if is_joined else self._count)]
         rows = values.reshape(self._count, -1).tolist()
         bodies = [self.encode(agent, time_ms, row) for agent, row in enumerate(rows)]
         if is_joined:

@@ -61,15 +61,15 @@ def measure_usage(nodes: Sequence[Node], work: Callable[[], object], *, samples_
             stack.enter_context(_count_samples(pids[0], *options)) if samples_lock else []
             for options in (["--gil"], [])
         )
-        traffic_before, cpu_before = _read_traffic(nodes), list(map(_read_cpu_seconds, pids))
+        traffic_before, cpu_before = _read_traffic(nodes), list(map(read_cpu_seconds, pids))
         work()
-        cpu_s = [_read_cpu_seconds(pid) - before for pid, before in zip(pids, cpu_before, strict=True)]
+        cpu_s = [read_cpu_seconds(pid) - before for pid, before in zip(pids, cpu_before, strict=True)]
         traffic = _read_traffic(nodes) - traffic_before
     share = min(1.0, sum(locked) / sum(active)) if sum(active) >= _SAMPLES_MIN else None
     return Usage(cpu_s, [traffic[pid, "sent"] for pid in pids], [traffic[pid, "segments"] for pid in pids], share)
 
 
-def _read_cpu_seconds(pid: int) -> float:
+def read_cpu_seconds(pid: int) -> float:
     """Return the processor time of a process. Its clock (``clock_getcpuclockid``) is finer than the ticks in /proc."""
     return time.clock_gettime(~pid << 3 | 2)
 
