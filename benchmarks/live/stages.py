@@ -20,6 +20,7 @@ _VARIANTS: Final = {
     "reading and evaluating all steps": ("(PANEL) < -Inf", queries.SHOWN_SCRAPES),
     "printing": ("PANEL", queries.SHOWN_SCRAPES),
 }
+_ROUNDS_MIN: Final = 3
 _ROUNDS_MAX: Final = 12
 
 
@@ -28,7 +29,7 @@ def measure_stages(measure_ms: Callable[[Sequence[Request]], float], *, hosts: i
     next_hosts = itertools.cycle(range(hosts))
     costs_ms: dict[str, list[float]] = {stage: [] for stage in _VARIANTS}
     # The variants take turns, and each dashboard has another host. The median leaves out the round that compiles them.
-    for _ in range(min(hosts, _ROUNDS_MAX)):
+    for _ in range(min(max(hosts, _ROUNDS_MIN), _ROUNDS_MAX)):
         for stage, (form, scrapes) in _VARIANTS.items():
             panels = [form.replace("PANEL", panel) for panel in queries.PANELS]
             requests = queries.encode_dashboard(next(next_hosts), end_s=end_s, panels=panels, scrapes=scrapes)

@@ -44,4 +44,4 @@ def split_fields(given: SeriesInput, stored: NumberedRuns, context: Context) -> 
     context.reserve(label_sets.count_bytes(tags) * len(used_ids) // tags.count)
     names = np.array([field.name for field in given.fields], object)[used_ids % field_count]
     labels = label_sets.with_column(label_sets.take(tags, used_ids // field_count), NAME, pa.array(names, pa.string()))
-    return NumberedRuns(field_parts, used_ids.searchsorted(all_ids), labels)
+    return NumberedRuns(field_parts, np.asarray(used_ids.searchsorted(all_ids)), labels)

@@ -61,11 +61,6 @@ class SeriesCodes:
         self.series_count = end
 
 
-def has_codes(head: SeriesHead, source: str, label: str | None, cache: ColumnCache) -> bool:
-    """Return True if :func:`find_codes` would at most have to add the newest series."""
-    return cache.peek((head.identity, "codes", source, label)) is not None
-
-
 def find_codes(
     head: SeriesHead, source: str, label: str | None, series_count: int, cache: ColumnCache
 ) -> SeriesCodes | None:
@@ -79,7 +74,7 @@ def find_codes(
         with column.lock:
             numbers = np.arange(column.series_count, min(column.series_count + _CODED_SERIES_MAX, series_count))
             if len(numbers):
-                values = read_values(head, source, label, numbers)
+                values = _read_values(head, source, label, numbers)
                 if values is None:
                     return None
                 column.append(values)
@@ -87,8 +82,7 @@ def find_codes(
     return column
 
 
-def read_values(head: SeriesHead, source: str, label: str | None, numbers: np.ndarray) -> pa.Array | None:
-    """Return the strings of a column or its label for some series, or None if the series lack the column."""
+def _read_values(head: SeriesHead, source: str, label: str | None, numbers: np.ndarray) -> pa.Array | None:
     if label is not None:
         return head.labels.read_label(source, label, numbers)
     column = head.series.columns.get(source)

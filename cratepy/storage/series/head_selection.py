@@ -14,7 +14,7 @@ import pyarrow as pa
 
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.chunks.column_cache import ColumnCache
-from cratepy.storage.head.series_codes import SeriesCodes, find_codes, has_codes, read_values
+from cratepy.storage.head.series_codes import SeriesCodes, find_codes
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.series_directory import NO_NUMBERS
@@ -22,8 +22,6 @@ from cratepy.storage.series.selectors import Options, ValueTest, is_read_as_text
 
 #: The tested columns and labels of a head whose codes the refreshes extend. Queries extend those of any further ones.
 HEAD_CODED_LABELS_MAX: Final = 12
-#: A label without codes is read only for the series that are left, if they are fewer than one in this many.
-_UNCODED_SHARE: Final = 8
 #: The rough time in nanoseconds for a test, and the memory of a cache entry.
 _TEST_NS: Final = 10_000
 _ENTRY_BYTES: Final = 1_024
@@ -60,16 +58,6 @@ def find_series(
     for test in sorted(tests, key=lambda test: test.values is None):
         if len(head.tested) < HEAD_CODED_LABELS_MAX:
             head.tested.add((test.source, test.label))
-        if (
-            numbers is not None
-            and _UNCODED_SHARE * len(numbers) < series_count
-            and not has_codes(head, test.source, test.label, cache.indexes)
-        ):
-            # mode!="idle" is new, and one host is left. The next refresh gives codes to all series.
-            numbers = _test_without_codes(head, numbers, test)
-            if numbers is None or not len(numbers):
-                return numbers
-            continue
         column = find_codes(head, test.source, test.label, series_count, cache.indexes)
         if column is None:
             return None
@@ -86,12 +74,6 @@ def find_series(
         if not len(numbers):
             break
     return np.arange(series_count) if numbers is None else numbers
-
-
-def _test_without_codes(head: SeriesHead, numbers: np.ndarray, test: ValueTest) -> np.ndarray | None:
-    values = read_values(head, test.source, test.label, numbers)
-    passes = None if values is None else test.evaluate(values)
-    return None if passes is None else numbers[passes]
 
 
 def _list_passing(

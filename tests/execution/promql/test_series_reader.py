@@ -22,7 +22,7 @@ from cratepy.execution.promql import fragments, selectors, series_labels
 from cratepy.resources.caches import COUNTERS, CacheName
 from cratepy.statements.session.session import Session
 from cratepy.storage.head.series_head import SeriesHead
-from cratepy.storage.series import head_runs, head_selection, reader
+from cratepy.storage.series import head_runs, reader
 from tests import effort
 from tests.named_limits import limits
 from tests.simulation.nodes.scripts import LocalNode, run_local_script
@@ -155,7 +155,6 @@ class _Table:
 @pytest.mark.parametrize("seed", effort.seeds(short=2, long=60))
 def test_repeated_selectors_follow_every_change(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PROMQL_CHUNK_VALUES", (500_000, 40)[seed % 2])
-    monkeypatch.setattr(head_selection, "_UNCODED_SHARE", (1, 8)[seed % 2])
     read_rows: Counter[str] = Counter()
     select_series = reader.SeriesReader.select_series
 
