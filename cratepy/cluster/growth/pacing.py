@@ -17,6 +17,8 @@ GROWTH_DELAY_MIN_MS: Final = 250
 GROWTH_DELAY_MAX_MS: Final = 2_000
 #: Writers are slowed down only if the rest can be copied in this time, because their buffers do not last for hours.
 GROWTH_DELAYED_COPY_S: Final = 300.0
+#: A copy pauses while its shards build segments. It is judged only after such a pause, unless that lasts this long.
+GROWTH_PAUSE_S: Final = 60.0
 #: A resize is given up if the rows that it has yet to copy have not become fewer for this long.
 GROWTH_STALL_S: Final = 600.0
 
@@ -48,10 +50,14 @@ class ResizePace:
         last_s, last_copied, last_written = self._last or (-math.inf, copied, written)
         if now_s - last_s < limits.MIRROR_CHECKPOINT_S:
             return delay_ms  # The next report is not due yet.
+        if backlog and copied == last_copied and now_s - last_s < GROWTH_PAUSE_S:
+            return delay_ms
         self._last = (now_s, copied, written)
         newly_copied = copied - last_copied
         newly_written = written - last_written
-        can_end_soon = 0 < backlog <= GROWTH_DELAYED_COPY_S * newly_copied / (now_s - last_s)
+        # One slow stretch must not undo what the delays have gained.
+        allowed_s = GROWTH_DELAYED_COPY_S * (3 if delay_ms else 1)
+        can_end_soon = 0 < backlog <= allowed_s * newly_copied / (now_s - last_s)
         if not can_end_soon or newly_copied > 4 * newly_written:
             return shorter_ms
         if newly_copied >= 2 * newly_written:

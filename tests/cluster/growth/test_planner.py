@@ -148,6 +148,18 @@ def test_a_resize_that_falls_behind_slows_writes_if_it_could_end_soon_and_is_giv
     assert "faster than" in master["p"].growth.choice.obstacle
 
 
+def test_the_delay_of_writes_outlasts_a_pause_of_the_copy_but_not_a_standstill() -> None:
+    master = Master(3)
+    master.run(7, 50_000)
+    for step in range(6):
+        master.report_copied(step * 400_000)
+        master.run(1, 50_000)
+    master.run(4, 50_000)
+    assert get_write_delay_ms(master.state, "t") == 2000
+    master.run(24, 50_000)
+    assert get_write_delay_ms(master.state, "t") == 0
+
+
 @pytest.mark.parametrize("seed", range(5))
 def test_busy_shards_of_different_tables_are_spread_and_then_stay(seed: int) -> None:
     master, chance = Master(4), random.Random(seed)
