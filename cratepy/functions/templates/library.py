@@ -81,7 +81,9 @@ def _index(value: Any, *keys: Any) -> Any:
 def _slice(value: Any, *ends: Any) -> Any:
     if not isinstance(value, str | list) or len(ends) > 2 or any(type(end) is not int for end in ends):
         raise Failure("a string or a list and at most two integers are expected")
-    start, stop = ends + (0, length := _measure(value))[len(ends) :]
+    length = _measure(value)
+    start = ends[0] if ends else 0
+    stop = ends[1] if len(ends) == 2 else length
     if not 0 <= start <= stop <= length:
         raise Failure("index out of range")
     return value.encode()[start:stop].decode(errors="replace") if isinstance(value, str) else value[start:stop]
@@ -114,10 +116,11 @@ def _run_pattern(kernel: Callable[..., pa.Array], text: str, pattern: str, *opti
 
 
 def _replace_all(pattern: str, replacement: str, text: str) -> str:
+    """Implement ``reReplaceAll``. Go's ``$1`` and ``${name}`` become RE2's numbered references."""
     names = name_groups(pattern)[1]
     numbers = {key: number for number, name in enumerate(names) for key in (name, str(number))}
     pieces = []
-    for position, piece in enumerate(REFERENCE.split(replacement)):
+    for position, piece in enumerate(REFERENCE.split(replacement)):  # Literal text and references alternate.
         if position % 2 == 0 or piece == "$":
             pieces.append(piece.replace("\\", "\\\\"))
         elif (number := numbers.get(piece.strip("{}"))) is not None:

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from cratepy.functions.templates.values import Failure, check_length, name_type
 
+#: The flags, width, precision, number of the argument and verb, as in ``%-8.2[1]f``.
 _DIRECTIVE: Final = re.compile(r"%([-+# 0]*+)([0-9]{0,7})(?:\.([0-9]{0,7}))?(?:\[([1-9][0-9]{0,3})\])?(.?)", re.DOTALL)
 _UNSUPPORTED_VERBS: Final = frozenset("*[cpOU0123456789")
 _ESCAPES: Final = dict(zip('\a\b\f\n\r\t\v\\"', 'abfnrtv\\"', strict=True))
@@ -95,39 +96,48 @@ def _format(value: Any, directive: _Directive) -> str:
         text = value[: directive.precision]
         return _pad(_quote(text, is_ascii="+" in directive.flags) if verb == "q" else text, directive)
     if kind is str and verb in "xX":
-        text = value.encode()[: directive.precision].hex(" ").replace(" ", " " * (" " in directive.flags))
+        encoded = value.encode()[: directive.precision]
+        text = encoded.hex(" ") if " " in directive.flags else encoded.hex()
         return _pad(text.upper() if verb == "X" else text, directive)
     if kind is bool and verb in "vt":
         return _pad(str(value).lower(), directive)
     if kind is int and verb in "vdboxX":
         digits = format(abs(value), verb.replace("v", "d")) if value or directive.precision != 0 else ""
-        return _pad_number(digits.zfill(directive.precision or 0), value < 0, directive, directive.precision is None)
+        digits = digits.zfill(directive.precision or 0)
+        return _pad_number(digits, directive, is_negative=value < 0, takes_zeros=directive.precision is None)
     if kind is float and verb in "veEfFgG":
         return _format_float(value, directive)
     if value is None and verb == "v":
         return _pad("<nil>", directive)
     if value is None or kind in (str, bool) or (kind is int and verb != "q") or (kind is float and verb not in "bxX"):
-        return f"%!{verb}({_describe(value, directive)})"
+        return f"%!{verb}({_describe(value, directive)})"  # Go rejects these too: %d of "a" is %!d(string=a).
     raise Failure(f"printing a {name_type(kind)} with %{verb} is not supported")
 
 
 def _format_float(value: float, directive: _Directive) -> str:
     if math.isnan(value):
-        return _pad_number("NaN", False, directive, False)
+        return _pad_number("NaN", directive, is_negative=False, takes_zeros=False)
     if math.isinf(value):
         signed = directive if " " in directive.flags else directive._replace(flags=directive.flags + "+")
-        return _pad_number("Inf", value < 0, signed, False)
+        return _pad_number("Inf", signed, is_negative=value < 0, takes_zeros=False)
     verb = directive.verb.replace("v", "g")
     if directive.precision is not None or verb not in "gG":
         digits = format(abs(value), f".{6 if directive.precision is None else directive.precision}{verb}")
-    elif -4 <= (exponent := (shortest := Decimal(repr(abs(value))).normalize()).adjusted()) < 6:
-        digits = format(shortest, "f")
     else:
-        digits = f"{shortest.scaleb(-exponent):f}{'E' if verb == 'G' else 'e'}{exponent:+03d}"
-    return _pad_number(digits, math.copysign(1, value) < 0, directive, True)
+        digits = _format_shortest(abs(value), verb)
+    return _pad_number(digits, directive, is_negative=math.copysign(1, value) < 0, takes_zeros=True)
 
 
-def _pad_number(digits: str, is_negative: bool, directive: _Directive, takes_zeros: bool) -> str:
+def _format_shortest(value: float, verb: str) -> str:
+    """Print the fewest digits that identify a float: 0.0001 and 100000, but 1e-05 and 1e+06."""
+    shortest = Decimal(repr(value)).normalize()
+    exponent = shortest.adjusted()
+    if -4 <= exponent < 6:
+        return format(shortest, "f")
+    return f"{shortest.scaleb(-exponent):f}{'E' if verb == 'G' else 'e'}{exponent:+03d}"
+
+
+def _pad_number(digits: str, directive: _Directive, *, is_negative: bool, takes_zeros: bool) -> str:
     flags = directive.flags
     sign = "-" if is_negative else "+" if "+" in flags else " " if " " in flags else ""
     if takes_zeros and "0" in flags and "-" not in flags:

@@ -1,4 +1,8 @@
-"""Parses a template into a tree, and refuses unknown functions and variables."""
+"""Parses a template into a tree, and refuses unknown functions and variables.
+
+An *action* stands between double braces. ``{{ $value | printf "%.1f" }}`` is a *pipeline* of two *commands*, of which
+the second has two *operands*. The *dot* is the current value: the alert, or what ``with`` or ``range`` has chosen.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +76,7 @@ class Parser:
     """Parses one template by recursive descent. Raises Failure."""
 
     def __init__(self, text: str) -> None:
-        self._tokens = list(split_tokens(text))[::-1]
+        self._tokens = list(split_tokens(text))[::-1]  # A stack: the next token is the last element.
         self._variables = ["$", *ALERT_VARIABLES]
         self._included: set[str] = set()
         self._loops = 0
@@ -125,7 +129,7 @@ class Parser:
             raise Failure(f"{keyword} needs a name in quotes")
         self._included.add(name := str(read_literal(token)))
         pipeline = None if self._accept("}}") else self._parse_pipeline("}}", depth)
-        if keyword != "template":
+        if keyword != "template":  # "define" and "block" have a body, which sees no outer variables or loops.
             outer = self._variables, self._loops
             self._variables, self._loops = ["$"], 0
             self.definitions[name] = self._parse_nodes(depth)[0]
@@ -139,7 +143,7 @@ class Parser:
         body, ending = self._parse_nodes(depth, ("end", "else"))
         self._loops -= is_loop
         otherwise: list[Node] = []
-        if ending == "else" and not is_loop and self._accept(keyword):
+        if ending == "else" and not is_loop and self._accept(keyword):  # {{else if …}} shares the outer {{end}}.
             otherwise = [self._parse_branch(keyword, depth + 1)]
         elif ending == "else":
             self._expect("}}")
@@ -149,7 +153,7 @@ class Parser:
 
     def _parse_pipeline(self, closing: str, depth: int, *, is_loop: bool = False) -> Pipeline:
         check_depth(depth)
-        variables: list[str] = []
+        variables: list[str] = []  # "$x := …" has one, and only "range $key, $item := …" may have two.
         operator = ","
         while operator == "," and self._tokens[-1].kind == "variable" and self._tokens[-2].text in (":=", "=", ","):
             variables.append(self._tokens.pop().text)

@@ -121,6 +121,7 @@ class _Expansion:
         if branch.keyword == "range":
             self._spend(_weigh(value))
             for key, item in _list_entries(value):
+                # In "range $key, $item := …", as in "range $item := …", the last variable gets the item.
                 for name, assigned in zip(reversed(branch.pipeline.variables), (item, key), strict=False):
                     _find_variable(scope, name)[name] = assigned
                 if self.run(branch.body, scope.new_child({".": item}), depth) == Jump("break"):
@@ -133,7 +134,7 @@ class _Expansion:
 
     def _run_pipeline(self, pipeline: Pipeline, scope: _Scope, depth: int) -> Any:
         syntax.check_depth(depth)
-        piped: list[Any] = []
+        piped: list[Any] = []  # The previous result becomes the last argument: "x | f a" means "f a x".
         for first, *rest in pipeline.commands:
             if not rest and not piped:
                 piped = [self._evaluate(first, scope, depth)]
@@ -166,7 +167,7 @@ class _Expansion:
         arguments = []
         for argument in lazy_arguments:
             arguments.append(argument)
-            if name == ("or" if argument else "and"):
+            if (name == "or" and argument) or (name == "and" and not argument):
                 break
         function = FUNCTIONS.get(name) or self._bind_function(name)
         self._spend(function.steps + sum(map(_weigh, arguments)))
@@ -180,7 +181,7 @@ class _Expansion:
                 return Function(self._run_query, (str,))
             case "externalURL":
                 return Function(lambda: self._external_url, ())
-            case "pathPrefix":
+            case "pathPrefix":  # The /alerts of https://example.org/alerts.
                 return Function(lambda: "".join(self._external_url.split("//", 1)[-1].partition("/")[1:]), ())
         # The arguments of "and" and "or" end with the one that decides.
         return Function(lambda *values: values[-1], takes_more=True)

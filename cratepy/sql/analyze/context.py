@@ -1,4 +1,8 @@
-"""Holds the mutable state of one statement's analysis: column ids, parameter types and the tables read."""
+"""Holds the mutable state of one statement's analysis: column ids, parameter types and the tables read.
+
+A statement can take a second *pass*, with a new context. In ``SELECT $1 FROM t WHERE id = $1``, only the comparison
+gives ``$1`` a type. If another use was analyzed without it, the analyzer starts again with the types that it has found.
+"""
 
 from __future__ import annotations
 
@@ -92,7 +96,7 @@ class Context:
     ) -> None:
         self.catalog = catalog
         self.session = session
-        self.target = session.target
+        self.target = session.target  # What all nodes can run, which is less during a rolling upgrade.
         self.paths = PlanningScope(session.settings)
         #: The time zone in which expressions are analyzed, or None for UTC.
         self.zone = session.zone
@@ -192,7 +196,7 @@ class Context:
         self.inlined_materialized = 0
         self._expansions = 0
         self._ids = 0
-        self._untyped = 0
+        self._untyped = 0  # The uses of parameters that lack their final type.
 
     @contextmanager
     def in_utc(self) -> Iterator[None]:
@@ -243,7 +247,8 @@ class Context:
     def follows_revised_rule(self, *, kept_from: Stored, revision: int = 1) -> bool:
         """Return True if a rule that a revision has changed applies. Call this only where the rule makes a difference.
 
-        ``kept_from`` is the least kind of stored SQL that keeps the earlier rule unless it is marked.
+        With ``kept_from=Stored.TABLE_EXPRESSION``, for example, queries and views always follow the new rule. Generated
+        columns and materialized views do so only if they were stored with this revision or a later one.
         """
         if self.semantics.stored < kept_from:
             return True

@@ -34,29 +34,31 @@ from cratepy.sql.parse.search_syntax import (
     unescape,
 )
 
+#: A phrase in the curly quotes of a word processor.
 _CURLY_PHRASE: Final = re.compile(r"(?<![^\s(:=~!+-])[\u201c\u201e]([^\u201c-\u201e\"]++)[\u201c\u201d](?![^\s),}])")
-_CONNECTIVE: Final = re.compile(r'(&&|\|\||(?i:and|or))(?=[\s("])\s*+(?!\)|\Z|(?:AND|OR)\b)')
+_CONNECTIVE: Final = re.compile(r'(&&|\|\||(?i:and|or))(?=[\s("])\s*+(?!\)|\Z|(?:AND|OR)\b)')  # a && b, a or b
 _LOWER_NOT: Final = re.compile(r'[Nn]ot(?=[\s("])\s*+(?!\)|\Z)')
 #: The negations that are probably a piece of a line, as in ``exit code -1`` and ``404 NOT FOUND``.
 _PASTED_NEGATION: Final = re.compile(r"(?:-(?:[0-9.]++|[A-Za-z]{1,2})|NOT [A-Z]++)(?!\S)")
-_REQUIRED: Final = re.compile(r'\+(?=[^\W\d]|["(@])')
+_REQUIRED: Final = re.compile(r'\+(?=[^\W\d]|["(@])')  # +timeout
 _EXISTS: Final = re.compile(r"_(exists|missing)_\s*+:\s*+")
 _EVERYTHING: Final = re.compile(r"\*:\*(?![^\s)])")
 #: A name that is a field only if a sub-column has it, such as ``2xx`` or ``$type``.
 _ODD_NAME: Final = re.compile(r'(?![0-9.]++:)[^\s:=<>!()"]++')
-_FIELD_OPERATOR: Final = re.compile(r':!?=|(?::!?~|\s*+[=!]~\s*+)(?=["`])')
-_SPACED_COLON: Final = re.compile(r"(?:\s*+:\s++|\s++:(?![:=]))([<>]=?)?")
+_FIELD_OPERATOR: Final = re.compile(r':!?=|(?::!?~|\s*+[=!]~\s*+)(?=["`])')  # a:=b, a:~"b", a=~"b"
+_SPACED_COLON: Final = re.compile(r"(?:\s*+:\s++|\s++:(?![:=]))([<>]=?)?")  # level: error, status : >=500
 #: What follows the name in ``Message<String>`` or ``msg>late</msg>``.
 _TYPE_ARGUMENT: Final = re.compile(r"<[^\s>=,]++[>,]|>[^\s<]*+</")
 _BOUND: Final = rf"{QUOTED.pattern}|[^\s\]}}]++"
+#: ``[200 TO 300}``, where a brace excludes its bound.
 _RANGE: Final = re.compile(rf"[\[{{]\s*+(?P<low>{_BOUND})\s++(?i:TO)\s++(?P<high>{_BOUND})\s*+[\]}}]")
 _STRING: Final = re.compile(rf"{QUOTED.pattern}|`([^`]*+)`|'([^']*+)'", re.DOTALL)
-_SELECTOR: Final = re.compile(rf"(?:_stream:)?\{{(?=\s*+{NAME.pattern}\s*+(?:[=!]~|!?=)\s*+[\"`'])")
-_MATCHER: Final = re.compile(rf"({NAME.pattern})\s*+([=!]~|!=|==?)\s*+(?=[\"`'])")
-_LINE_FILTER: Final = re.compile(r"([|!][=~])\s*+(?=[\"`'])")
-_NEXT_STRING: Final = re.compile(r"\s++or\s++(?=[\"`'])")
+_SELECTOR: Final = re.compile(rf"(?:_stream:)?\{{(?=\s*+{NAME.pattern}\s*+(?:[=!]~|!?=)\s*+[\"`'])")  # {app="api"}
+_MATCHER: Final = re.compile(rf"({NAME.pattern})\s*+([=!]~|!=|==?)\s*+(?=[\"`'])")  # app=~"api.*"
+_LINE_FILTER: Final = re.compile(r"([|!][=~])\s*+(?=[\"`'])")  # |= "timeout"
+_NEXT_STRING: Final = re.compile(r"\s++or\s++(?=[\"`'])")  # |= "timeout" or "refused"
 _PARSER_STAGE: Final = re.compile(r"(?:json|logfmt|unpack|decolorize)(?=\s*+(?:[|!]|\Z))")
-_FLAGS: Final = re.compile(r"\(\?[a-z]++\)")
+_FLAGS: Final = re.compile(r"\(\?[a-z]++\)")  # (?i)
 _LUCENE_ESCAPE: Final = re.compile(r'\\([-+=&|><!(){}\[\]^"~?:\\/])')
 _SPECIAL: Final = re.compile(r"[\\.^$*+?()\[\]{}|]")
 
@@ -103,7 +105,7 @@ def anchor_regex(regex: str) -> str:
 
 
 class DialectParser(BasicParser):
-    """The parser of all forms. In a sentence, such as ``no such file or directory``, an ``or`` among words is one."""
+    """Parses all forms. With ``is_sentence``, the ``or`` of ``no such file or directory`` is an ordinary word."""
 
     def __init__(self, text: str, fields: FieldNames, *, is_stored: bool, is_sentence: bool) -> None:
         super().__init__(text, fields, is_stored=is_stored)
@@ -135,6 +137,7 @@ class DialectParser(BasicParser):
     # --- operators ---
 
     def _peek(self) -> str:
+        """Return the next keyword or character. After an operand, ``&&`` and ``and`` give AND, and likewise for OR."""
         found = super()._peek()
         connective = _CONNECTIVE.match(self._text, self._at)
         if connective is None or len(found) > 1 or not self._follows(self._operand_end):
@@ -176,17 +179,19 @@ class DialectParser(BasicParser):
         if follows_word and (pasted := _PASTED_NEGATION.match(text, start)):
             self.notices.append(f"{pasted[0]} excludes records. To search for this text, put it in double quotes")
         lower_not = _LOWER_NOT.match(text, start)
-        after = lower_not.end() if lower_not else start + text.startswith("!", start)
+        operand_start = lower_not.end() if lower_not else start + text.startswith("!", start)
+        has_negation = operand_start > start
         condition: Condition
-        if after > start and (self._starts_field_test(after) or self._negates_value(after, field)):
-            self._at = after
+        if has_negation and (self._starts_field_test(operand_start) or self._negates_value(operand_start, field)):
+            self._at = operand_start
             condition = Not(super()._parse_negation(field))
-            if lower_not and field is None and (follows_word or not self._starts_field_test(after)):
+            if lower_not and field is None and (follows_word or not self._starts_field_test(operand_start)):
                 # In "is not status: 5", the "not" may just as well belong to a pasted line.
                 condition = AnyOf((condition, self._make_term(None, text[start : self._at], start)))
         else:
             self._at += bool(_REQUIRED.match(text, start))
             condition = super()._parse_negation(field)
+        # Bare words in a row may be a sentence or, in level:(warn error), a forgotten OR.
         if isinstance(condition, Term) and not condition.is_quoted and condition.position == start + 1:
             if field is None:
                 self.has_adjacent_words |= follows_word
@@ -198,13 +203,13 @@ class DialectParser(BasicParser):
 
     def _negates_value(self, after: int, field: str | None) -> bool:
         """Return True if the ``not`` or ``!`` here negates the word, phrase or group that begins at ``after``."""
-        if self._text.startswith(('"', "("), after):
+        if self._text.startswith(('"', "("), after):  # !(a b), not "a b"
             return self._text[self._at] == "!" or not self._follows(self._word_end)
-        if self._text[self._at] == "!":
+        if self._text[self._at] == "!":  # !important
             return False
         if field is not None:
-            return not self._follows(self._operand_end)
-        return self._follows(self._connective_end) and not self._is_sentence
+            return not self._follows(self._operand_end)  # level:(not info)
+        return self._follows(self._connective_end) and not self._is_sentence  # error and not timeout
 
     # --- fields ---
 
@@ -226,7 +231,6 @@ class DialectParser(BasicParser):
     def _parse_named_test(self) -> Condition | None:
         """Parse a name, an operator and a value. Return None, and consume nothing, if they are only words."""
         text = self._text
-        start = self._at
         written = self._match_name()
         if written is None:
             return None
@@ -236,19 +240,25 @@ class DialectParser(BasicParser):
         found = next(filter(None, (pattern.match(text, end) for pattern in patterns)), None)
         if found is None or (self._is_stored and name not in self._names):
             return super()._parse_field_test()
-        follows_word = self._follows(self._word_end)
         if text[found.end() :].lstrip()[:1] in ("", ")"):
             # The value is missing. That is a mistake in "error:", but not in "failed with error:".
-            return None if follows_word else super()._parse_field_test()
+            return None if self._follows(self._word_end) else super()._parse_field_test()
         if name not in self._names:
             return self._parse_unknown_field(name, found)
         if _TYPE_ARGUMENT.match(text, end) and name not in self._names.declared:
             return None
+        return self._parse_known_field(name, found, is_quoted=written.re is QUOTED)
+
+    def _parse_known_field(self, name: str, found: re.Match[str], *, is_quoted: bool) -> Condition:
+        """Parse the test of a field whose operator was ``found``. One like ``level: error`` also finds that text."""
+        start = self._at
+        follows_word = self._follows(self._word_end)
         self.has_further_operator |= found[0] in (":~", ":!~", ":!=")
         may_be_text = found.re is _SPACED_COLON or self._names.may_be_text(name, follows_word=follows_word)
         # The basic syntax takes only one value after `"user agent":` or `status=`.
-        takes_one = found[0] in ("=", "==") or (written.re is QUOTED and found[0] == ":")
-        may_be_text |= takes_one and bool(text.startswith("(", found.end()) or _RANGE.match(text, found.end()))
+        takes_one = found[0] in ("=", "==") or (is_quoted and found[0] == ":")
+        if takes_one and (self._text.startswith("(", found.end()) or _RANGE.match(self._text, found.end())):
+            may_be_text = True
         if found.re is not _FIELD_OPERATOR and not may_be_text and (test := super()._parse_field_test()) is not None:
             return test
         test = self._parse_operation(name, found)
@@ -263,14 +273,14 @@ class DialectParser(BasicParser):
         symbol = found[0].strip()
         is_spaced = symbol != found[0]
         value = self._text[found.end() :].lstrip()
-        is_prose = is_spaced and self._follows(self._word_end) and not value.startswith('"')
+        is_prose = is_spaced and self._follows(self._word_end) and not value.startswith('"')  # failed to open: no space
         if symbol.removeprefix(":") in ORDERINGS and value[0] not in '"-0123456789':
             return super()._parse_field_test()  # List<T>
-        if symbol in ("!=", "<>"):
+        if symbol in ("!=", "<>"):  # tenant!=acme
             is_key = names.is_full and not is_prose
-        elif is_spaced or symbol in ("=", "=="):
+        elif is_spaced or symbol in ("=", "=="):  # tenant: acme, tenant=acme
             is_key = names.is_full
-        else:
+        else:  # tenant:acme, but not a typing error such as levl:info
             is_key = names.is_full or (names.has_other_keys and not find_misspelled(name, names.columns))
         is_quiet = is_prose or found[0] in ("=", "==")
         if not is_key:
@@ -313,7 +323,7 @@ class DialectParser(BasicParser):
         if found.re is not _FIELD_OPERATOR:
             return self._parse_operand(name, symbol.removeprefix(":") or ":")
         test: Condition
-        if symbol.endswith("~"):
+        if symbol.endswith("~"):  # a:~"b" matches anywhere in the value, and a=~"b" only all of it.
             regex = self._parse_string()
             test = self._make_term(name, regex if symbol[0] == ":" else anchor_regex(regex), found.end(), REGEX)
         else:
@@ -322,6 +332,7 @@ class DialectParser(BasicParser):
         return Not(test) if "!" in symbol else test
 
     def _parse_operand(self, name: str, operator: str) -> Condition:
+        """Parse a value or a range. ``status:[200 TO 300}`` means ``status>=200 AND status<300``."""
         if operator != ":" or (found := _RANGE.match(self._text, self._at)) is None:
             return super()._parse_operand(name, operator)
         self._at = found.end()
@@ -396,6 +407,7 @@ class DialectParser(BasicParser):
         return Not(test) if found[2][0] == "!" else test
 
     def _parse_line_filter(self, symbol: str) -> Condition:
+        """Parse the strings of ``|= "a" or "b"``. They are substrings, in which a ``*`` is no wildcard."""
         tests = []
         while True:
             start = self._at
@@ -446,6 +458,7 @@ class DialectParser(BasicParser):
         return found[0][1:-1] if found[1] is None else unescape(found[1])
 
     def _parse_value(self, field: str | None, operator: str) -> Condition:
+        """Parse a value. A backslash may be Lucene's escape or a part of the text, so both readings are searched."""
         term = self._parse_term(field, operator)
         if term.is_quoted or (plain := _LUCENE_ESCAPE.sub(r"\1", term.value)) == term.value:
             return term

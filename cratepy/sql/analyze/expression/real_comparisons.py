@@ -1,5 +1,8 @@
 """Reads a constant that is compared with a ``real`` as a real, if it then prints the same. CrateDB does so.
 
+A real stores 19.99 as 19.9899997711…, so ``price = 19.99`` would find nothing if both were compared as doubles. To
+*narrow* the constant is to replace it by 19.9899997711… too.
+
 The constant stays a double and only takes the value of that real. One plan therefore serves every value of a parameter,
 and a list may mix numbers that a real holds with others.
 """
@@ -35,15 +38,15 @@ def narrow_beside_reals(context: Context, operand: Expression, *others: Expressi
     """Return an operand and those that it is compared with, each of which may be an array, with narrowed constants."""
     if context.is_postgres:
         return [operand, *others]
-    if innermost(operand.type) == REAL:
+    if innermost(operand.type) == REAL:  # price IN (19.99, 5)
         return [operand, *_narrow_list(context, others)]
     not_reals = [other for other in others if innermost(other.type) != REAL]
-    if not not_reals:
+    if not not_reals:  # 19.99 = price
         return [_narrow_constant(context, operand), *others]
     if len(not_reals) < len(others) and all(map(_is_constant_number, (operand, *not_reals))):
         # In "19.99 IN (price, 19.99)", both constants are narrowed, so that they stay equal.
         return list(_narrow_list(context, (operand, *others)))
-    if innermost(operand.type).fields:
+    if innermost(operand.type).fields:  # item = {price = 19.99}
         first = _narrow_object(context, operand, others[0].type) if len(others) == 1 else operand
         return [first, *(_narrow_object(context, other, operand.type) for other in others)]
     return [operand, *others]
@@ -99,8 +102,9 @@ def _narrow_constant(context: Context, operand: Expression) -> Expression:
         has_more_digits = operand.written is not None or operand.value != double.value
         if has_more_digits or narrowed.value == double.value:
             return operand
-    elif context.target.revision >= 2:
+    elif context.target.revision >= 2:  # price = $1 is narrowed when it runs, if all nodes have the function.
         narrowed = Call(NARROW_TO_REAL, (double,), double.type)
     else:
         return operand
+    # Stored SQL from before this rule, such as an older view, keeps its results.
     return narrowed if context.follows_revised_rule(kept_from=Stored.VIEW, revision=2) else operand

@@ -1,8 +1,9 @@
 """Places the evaluation of a PromQL query: a partial stage on the nodes that hold the samples, and a final one on the
 handler node.
 
-The plan says for each input how far the samples of one series are together. The stages decide from that, and from the
-times of the query, which steps each node can compute alone (:mod:`cratepy.execution.promql.stages`).
+Each input gets a *spread*, which says when the samples of a series are on one node. In a table that is routed by series
+and partitioned by day, they are within each day. A node can then compute ``rate(requests[5m])`` alone, except at the
+steps whose five minutes span midnight. The stages work that out (:mod:`cratepy.execution.promql.stages`).
 """
 
 from __future__ import annotations
@@ -47,7 +48,8 @@ def distribute_series(evaluation: SeriesEvaluation, inputs: Sequence[Fragment], 
     # A node without shards of a table reads no rows of it. Any other input would be repeated on each node.
     if len(nodes) > 1 and not all(source.is_row_local or is_empty_relation(source.relation) for source in inputs):
         inputs, nodes = [builder.move_to_handler(fragment) for fragment in inputs], (builder.handler_id,)
-    whole, shards = with_children(evaluation, [source.relation for source in inputs]), merge_shard_sources(inputs)
+    whole = with_children(evaluation, [source.relation for source in inputs])
+    shards = merge_shard_sources(inputs)
     # The warnings of another node reach the client only as rows of a partial stage.
     if nodes == (builder.handler_id,):
         return Fragment(relation=whole, nodes=nodes, shards=shards)
@@ -74,7 +76,7 @@ def distribute_series(evaluation: SeriesEvaluation, inputs: Sequence[Fragment], 
 def _find_partitions(
     given: SeriesInput, fragment: Fragment, builder: FragmentBuilder
 ) -> tuple[PartitionColumn, ...] | None:
-    """Return the buckets of time within which a series is on one node: none if it always is, and None if unknown."""
+    """Return the buckets of time within which a series is on one node: ``()`` if it always is, and None if unknown."""
     if not given.has_unique_keys:
         return None
     keys = {key.id for key in given.keys if isinstance(key, Column)}
@@ -87,6 +89,7 @@ def _find_partitions(
     routing = {column.id for column in find_series_routing(scan, table)}
     if not table.primary_key or not routing or not routing <= keys:
         return None
+    # A series has one shard in each partition. That helps only if the time of a sample alone decides its partition.
     time_source = next((column.source for column in scan.columns if column.id == given.time.id), None)
     for column in scan.partition_columns:
         generated = column.generated

@@ -3,6 +3,9 @@
 The meaning of each field comes from the ``.proto`` files of opentelemetry-proto. Protobuf cannot tell an empty string
 or a zero from a field that was not set, so these become NULL wherever OTLP gives them that meaning. Times are cut from
 nanoseconds to microseconds.
+
+A request nests resources (such as a service), their scopes (such as a library) and their records. The resource and the
+scope are a record's *origin*. A *part* is a nested message that ``MessageReader`` may not have parsed yet.
 """
 
 from __future__ import annotations
@@ -131,7 +134,7 @@ def _check_signal(body: bytes, signal: str, *, is_json: bool) -> None:
         is_empty = b"".join(body.split(None, 2)) in (b"", b"{}")
         is_own = is_empty or any(f'"{spelling}"'.encode() in body for spelling in (name, field.json_name))
     else:
-        is_own = not body or body[0] >> 3 == field.number
+        is_own = not body or body[0] >> 3 == field.number  # A tag's low three bits are its wire type.
     if not is_own:
         raise BadRequest(f"The body is not an {message_class.__name__}: it has no {field.json_name}. Check the URL.")
 
@@ -211,6 +214,7 @@ def _add_log_columns(
     """Add all records of a binary request at once, or return None if they have to be read one by one."""
 
     def list_origins(request: bytes) -> list[Row] | None:
+        """Return the origins of a request whose records have been cut out, or None if it is damaged."""
         checked = RecordCollector("", LOGS, records.allowance)
         reader = MessageReader(ExportLogsServiceRequest, request, allowance=records.allowance)
         scopes = list(_walk_scopes(reader, "logs", checked, cache))
@@ -220,7 +224,8 @@ def _add_log_columns(
 
     if (columns := decode_log_columns(body, list_origins, records.allowance, now_us=context.now_us)) is None:
         return None
-    if (rows := add_severities(columns.rows, columns.times_ns | columns.observed_ns, context)) is None:
+    given_times_ns = columns.times_ns | columns.observed_ns  # Zero where the sender has given neither time.
+    if (rows := add_severities(columns.rows, given_times_ns, context)) is None:
         records.allowance.used_bytes -= columns.rows.nbytes
         return None
     flat = columns.flat
@@ -247,7 +252,7 @@ def _add_logs(
             records.add(LOGS, row, JSON_FACTOR * json_bytes, shared=origin)
             times_ns += record.time_unix_nano, record.observed_time_unix_nano
             if not (row["severity_number"] or row["severity_text"]):
-                unread.add(row, times_ns[-2] or times_ns[-1])
+                unread.add(row, record.time_unix_nano or record.observed_time_unix_nano)
     unread.complete()
     return np.array(times_ns, np.uint64).reshape(-1, 2).T
 
@@ -377,10 +382,12 @@ def _add_points(
 ) -> None:
     """Add the data points of one metric. ``origin`` has the columns for their origin, and its id."""
     kind = _METRIC_KINDS[descriptor_of(data_part).name]
-    (data, parts), convert = reader.open(data_part, "data_points"), _POINT_CONVERTERS[kind]
+    origin_columns, origin_id = origin
+    data, parts = reader.open(data_part, "data_points")
+    convert = _POINT_CONVERTERS[kind]
     temporality = getattr(data, "aggregation_temporality", None)
     shared = {
-        **origin[0],
+        **origin_columns,
         "metric": metric.name,
         "kind": kind,
         "unit": metric.unit or None,
@@ -390,8 +397,9 @@ def _add_points(
         "is_monotonic": getattr(data, "is_monotonic", None),
     }
     records.allowance.take(JSON_FACTOR * len(shared["metadata"] or b""))
-    metric_id = series_id(origin[1] + encode_json([shared[name] for name in _METRIC_IDENTITY]))
-    is_delta, has_lists = shared["temporality"] == "delta", convert is not _convert_number
+    metric_id = series_id(origin_id + encode_json([shared[name] for name in _METRIC_IDENTITY]))
+    is_delta = shared["temporality"] == "delta"
+    has_lists = convert is not _convert_number
     # A message that had to be split comes without its points.
     encoded = list_point_attributes(data)
     rows: list[Row] = []
@@ -420,6 +428,7 @@ def _add_points(
             records.allowance.take(ELEMENT_BYTES * elements)
         start_ns = point.start_time_unix_nano
         # Deltas add up, so each one counts that differs in any way. This id is stored, so it never changes.
+        # Other points are told apart by the nanoseconds that the column "time" drops.
         row["point_id"] = series_id(_encode_exactly((time_ns, start_ns, row))) if is_delta else time_ns % 1000
         row["time"] = time_ns // 1000
         if start_ns:
