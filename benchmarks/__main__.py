@@ -45,6 +45,7 @@ from benchmarks.fan_out import report as fan_out
 from benchmarks.live import report as live
 from benchmarks.logs import report as logs
 from benchmarks.machine_data import report as machine_data
+from benchmarks.month import report as month
 from benchmarks.promql import report as promql
 from benchmarks.requests import report as requests
 from benchmarks.scale import report as scale
@@ -60,6 +61,7 @@ BENCHMARKS = {
     "promql": promql.run,
     "size": size.run,
     "live": live.run,
+    "month": month.run,
     "agents": agents.run,
     "point_read": point_read.run,
     "single_insert": single_insert.run,
