@@ -354,7 +354,10 @@ class PlanExecutor:
             FILLED_TABLE.reset(token)
         await self._writes.refresh(RefreshPlan(tables=(uuid,)))
         if uuid in self._cluster.state.unfilled_tables:
-            with contextlib.suppress(NoMaster, PublicationTimeout):  # The next write to the table does it instead.
+            # Once this command is sent the table stays, so it is too late to cancel the statement. If the command
+            # fails, the next write to the table sends it instead.
+            await trio.lowlevel.checkpoint_if_cancelled()
+            with trio.CancelScope(shield=True), contextlib.suppress(NoMaster, PublicationTimeout):
                 await self._cluster.submit(KeepTable(uuid))
         return result
 
