@@ -12,6 +12,9 @@ from unittest import mock
 import pytest
 import trio
 
+from cratepy.cluster.metadata.resizes import describe_resize_wait
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.state import ClusterState
 from tests import effort
 from tests.named_limits import limits
 from tests.simulation.database.cluster import REPOSITORY_PATH, Cluster
@@ -184,5 +187,26 @@ def test_a_partition_can_be_moved_to_a_repository_while_it_grows() -> None:
             await cluster.sql("ALTER TABLE t PARTITION (day = 1) MOVE TO REPOSITORY r")
         assert await cluster.sql("SELECT count(*) FROM t") == [[count]]
         assert await list_shards(cluster, "t") == [3, 1]
+
+    run(script)
+
+
+@pytest.mark.parametrize("partitioning", ["PARTITIONED BY (day)", pytest.param("", marks=pytest.mark.long)])
+def test_a_rewrite_does_not_wait_for_an_automatic_resize(partitioning: str) -> None:
+    def describe_wait(state: ClusterState, leader: TableDefinition) -> str:
+        return describe_resize_wait(state, leader) if leader.rewrite else "it takes hours"
+
+    async def script(cluster: Cluster) -> None:
+        await cluster.sql(f"CREATE TABLE original (id INT, day INT) {partitioning} WITH (auto_shards = true)")
+        await cluster.sql("CREATE TABLE t (LIKE original)")
+        await cluster.sql(GROW_QUICKLY)
+        count = 0
+        with mock.patch("cratepy.shards.mirroring.resizing.describe_resize_wait", describe_wait), trio.fail_after(30):
+            while not await cluster.sql("SELECT 1 FROM sys.resizes"):
+                await cluster.sql("INSERT INTO t SELECT 1, 1 FROM generate_series(1, 10)")
+                count += 10
+                await trio.sleep(0.2)
+            await cluster.sql("ALTER TABLE t ALTER id TYPE text")
+        assert await cluster.sql("SELECT id, count(*) FROM t GROUP BY 1") == [["1", count]]
 
     run(script)

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from cratepy.cluster.growth.loads import Load, ShardId
 from cratepy.cluster.growth.pacing import ResizePace
 from cratepy.cluster.growth.sizing import GROWTH_FACTOR_MIN, Sizing
-from cratepy.cluster.metadata.resizes import choose_routing_shards
+from cratepy.cluster.metadata.resizes import choose_routing_shards, has_automatic_resize
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.shard_growth import IdLayout, ShardChoice, ShardGrowth, WriteDelay
 from cratepy.model.catalog.table_blocks import is_write_protected
@@ -97,6 +97,8 @@ class GrowthPlanner:
                     coming_shards[entry.uuid] = (command.resize or entry).shards
                     yield command
                 continue
+            if not has_automatic_resize(now.state, entry):
+                continue
             pace = self._paces.setdefault(resize.mirror_uuid, ResizePace(now.now_s))
             mirror = now.state.tables[resize.mirror_uuid]
             delay_ms = pace.adjust_delay(mirror, get_write_delay_ms(now.state, table.uuid), now.now_s)
@@ -104,9 +106,9 @@ class GrowthPlanner:
                 yield AdvanceResize(mirror_uuid=resize.mirror_uuid, step=resize.step, failure=_STALLED)
             elif delay_ms > (growth.write_delay.delay_ms if growth.write_delay else 0):
                 growth = replace(growth, write_delay=WriteDelay(resize.mirror_uuid, delay_ms))
-        if not is_growing(table):
+        if not any(map(is_growing, (table, *entries))):
             return
-        if table.partitioned_by:
+        if table.partitioned_by and is_growing(table):
             growth = replace(growth, choice=self._choose_for_new_partitions(now, sizing, table, list(loads.values())))
             if growth.choice is not None and not table.primary_key:
                 written = [(entry, coming_shards[entry.uuid]) for entry in entries if loads[entry.uuid].rows_per_s]

@@ -242,7 +242,7 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case DropSchema():
             return _drop_schema(state, command)
         case AlterTableSettings():
-            return table_commands.alter_settings(state, command)
+            return table_commands.alter_settings(resizes.cancel_unwanted_growth(state, command), command)
         case RenameTable():
             return materialized_views.follow_rename(table_commands.rename_table(state, command), command)
         case SwapTables():

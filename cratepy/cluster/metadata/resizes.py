@@ -30,10 +30,12 @@ from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.retention import retention_policy
 from cratepy.model.catalog.rewrites import apply_rewrite, find_disturbed_column
 from cratepy.model.catalog.schema import Partition, TableDefinition
+from cratepy.model.catalog.shard_growth import AUTO_SHARDS
 from cratepy.model.catalog.table_blocks import check_not_cold, is_write_protected
 from cratepy.model.cluster.commands import (
     AdjustShards,
     AdvanceResize,
+    AlterTableSettings,
     BeginResize,
     BeginRewrite,
     MirrorReport,
@@ -95,28 +97,55 @@ def adjust_shards(state: ClusterState, command: AdjustShards, avoided: Collectio
     return state if command.resize is None else begin_resize(state, command.resize, avoided)
 
 
+def has_automatic_resize(state: ClusterState, entry: TableDefinition) -> bool:
+    """Return True if the running resize of a table or partition is the master's choice, and not a statement's."""
+    if entry.running_resize is None or find_leader(state, entry).rewrite is not None:
+        return False
+    # A statement that sets the number of shards erases the choice.
+    return entry.growth is not None and entry.growth.choice is not None
+
+
 def cancel_growth(state: ClusterState, uuid: str) -> ClusterState:
-    """Cancel the resize of a table or partition with ``auto_shards``, so that it is not in the way of a statement."""
+    """Cancel the automatic resize of a table or partition, so that it is not in the way of a statement."""
     table = state.current(uuid)
-    if table is None or not table.definition.has_auto_shards:
+    if table is None or not has_automatic_resize(state, table.definition):
         return state
     source = table.definition
-    if source.running_resize is None or find_leader(state, source).rewrite is not None:
-        return state
-    state = drop_tables(state, (source.running_resize.mirror_uuid,))
+    assert source.resize is not None
+    state = drop_tables(state, (source.resize.mirror_uuid,))
     return with_definitions(state, (replace(source, resize=None, growth=None),))
+
+
+def cancel_unwanted_growth(state: ClusterState, command: AlterTableSettings) -> ClusterState:
+    """Cancel the automatic resizes for which a command turns ``auto_shards`` off. Nothing would watch over them."""
+    table = state.table(command.name)
+    if table is None or command.settings.get(AUTO_SHARDS, True):
+        return state
+    if command.partition or not table.definition.partitioned_by:
+        if "number_of_shards" in command.settings:
+            return state  # The statement's own resize takes the running one over, or replaces it.
+        return cancel_growth(state, command.partition or table.definition.uuid)
+    return state if command.is_for_new else _cancel_all_growth(state, table.definition)
+
+
+def _cancel_all_growth(state: ClusterState, table: TableDefinition) -> ClusterState:
+    for entry in _with_partitions(state, table):
+        state = cancel_growth(state, entry.uuid)
+    return state
 
 
 def begin_rewrite(state: ClusterState, command: BeginRewrite, avoided: Collection[str]) -> ClusterState:
     """Start rewriting a table to another definition by adding a mirror for it and for each of its partitions.
 
     Raise VersionConflict if the table has changed since the command was prepared, or if it or one of its partitions is
-    being resized or rewritten.
+    being resized or rewritten by a statement. Automatic resizes, which may take hours, are cancelled.
     """
     target = command.rewrite.target
     table = state.tables.get(target.uuid)
     if table is None or table.definition.version != target.version or is_being_replaced(state, target.uuid):
         raise VersionConflict(f"Relation '{target.name}' was changed by another statement at the same time")
+    state = _cancel_all_growth(state, table.definition)
+    table = state.tables[target.uuid]
     entries = _with_partitions(state, table.definition)
     for entry in entries:
         _check_replaceable(entry, f'The table "{target.name}" cannot be rewritten')
@@ -151,9 +180,10 @@ def mirror_new_partitions(state: ClusterState, table_uuid: str, avoided: Collect
 
 
 def is_being_replaced(state: ClusterState, table_uuid: str) -> bool:
-    """Return True if the table exists, and it or one of its partitions is being resized or rewritten."""
+    """Return True if the table exists, and a statement is resizing or rewriting it or one of its partitions."""
     table = state.tables.get(table_uuid)
-    return table is not None and any(entry.running_resize for entry in _with_partitions(state, table.definition))
+    entries = [] if table is None else _with_partitions(state, table.definition)
+    return any(entry.running_resize and not has_automatic_resize(state, entry) for entry in entries)
 
 
 def _check_replaceable(source: TableDefinition, subject: str) -> None:

@@ -401,7 +401,9 @@ def alter_settings(state: ClusterState, command: AlterTableSettings) -> ClusterS
         before = [partition.definition]
     else:
         before = [table.definition, *(() if command.is_for_new else list_partitions(state, table))]
-    after = [_with_settings(definition, command.settings) for definition in before]
+    # A table's number of shards is for its new partitions, so the existing ones go on growing.
+    inherited = {name: value for name, value in command.settings.items() if name != "number_of_shards"}
+    after = [_with_settings(before[0], command.settings), *(_with_settings(entry, inherited) for entry in before[1:])]
     different = [new for old, new in zip(before, after, strict=True) if new != old]
     # The target of a running resize has to be allocated by the same rules as the table that it will replace.
     rules = {name: value for name, value in command.settings.items() if name.startswith(("routing.", "allocation."))}
@@ -416,6 +418,8 @@ def _with_settings(definition: TableDefinition, given: dict[str, SettingValue]) 
     ``sort_key``.
     """
     settings = dict(given)
+    if "number_of_shards" in settings and definition.has_auto_shards:
+        settings.setdefault(AUTO_SHARDS, None)  # A number that a user has chosen stays.
     if "number_of_shards" in settings or not settings.get(AUTO_SHARDS, True):
         definition = replace(definition, growth=None)
     if "number_of_replicas" in settings:

@@ -92,6 +92,27 @@ def test_the_load_decides_the_shards_of_this_partition_and_the_next(nodes, load,
     assert master.run(20, *load) == 0
 
 
+@pytest.mark.parametrize(
+    ("settings", "scope", "outcome"),
+    [
+        ({"auto_shards": False}, {}, "cancelled"),
+        ({"auto_shards": None}, {"partition": "p"}, "cancelled"),
+        ({"auto_shards": False}, {"is_for_new": True}, "watched"),
+        ({"number_of_shards": 2}, {}, "watched"),
+        ({"number_of_shards": 3}, {"partition": "p"}, "the user's"),
+        ({"number_of_shards": 3, "auto_shards": True}, {"partition": "p"}, "the user's"),
+    ],
+)
+def test_no_setting_leaves_an_automatic_resize_without_a_bound(settings, scope, outcome) -> None:
+    master = Master(3)
+    master.run(7, 5_000)
+    master.submit(commands.AlterTableSettings(name=master["t"].name, settings=settings, **scope))
+    master.run(70, 5_000)
+    assert (master["p"].resize is None) == (outcome == "cancelled")
+    assert (master["p"].running_resize is not None) == (outcome == "the user's")
+    assert master["t"].shards == settings.get("number_of_shards", 3)
+
+
 def test_a_burst_changes_nothing() -> None:
     master = Master(3)
     assert master.run(10, 10) + master.run(1, 1_000_000) + master.run(10, 10) == 0

@@ -22,7 +22,6 @@ from cratepy.model.catalog.schema import (
     column_paths,
     primary_key_name,
 )
-from cratepy.model.catalog.shard_growth import AUTO_SHARDS
 from cratepy.model.catalog.sort_keys import SORT_KEY
 from cratepy.model.catalog.table_blocks import check_blocks, check_replication
 from cratepy.model.cluster.commands import (
@@ -137,19 +136,17 @@ def _change_settings(
             raise SQLParseError(f'"{name}" applies to a whole table')
     if KEEP_CONFLICTS in node.names and may_hold_conflicts(table):
         settings[KEEP_CONFLICTS] = False
-    altered = context.catalog.state.tables[partition].definition if partition else table
-    if "number_of_shards" in settings and altered.has_auto_shards:
-        settings.setdefault(AUTO_SHARDS, None)  # A number that a user has chosen stays.
     command = AlterTableSettings(name=table.name, settings=settings, partition=partition, is_for_new=node.is_only)
     if "number_of_shards" not in settings:
         return command
     shards = table_definitions.validate_shard_count(settings["number_of_shards"])
     if table.partitioned_by and not partition:
         return command
+    altered = context.catalog.state.tables[partition].definition if partition else table
     return ResizePlan(
         table_uuid=partition or table.uuid,
         shards=shards,
-        settings=command if len(settings) > 1 else None,
+        settings=command if len(settings) > 1 or altered.has_auto_shards else None,
         timeout_ms=timeout_ms,
     )
 

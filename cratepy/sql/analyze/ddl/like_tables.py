@@ -12,6 +12,7 @@ import msgspec
 from cratepy.errors import OperationOnInaccessibleRelation
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.shard_growth import AUTO_SHARDS
 from cratepy.sql.analyze.context import Context
 
 replace = msgspec.structs.replace
@@ -51,7 +52,11 @@ def like_definition(
         made = replace(made, primary_key=(), primary_key_name=None, checks=())
     if "storage" not in including:
         plain = TableDefinition(name=name, uuid="", oid=0, columns=())
-        made = replace(made, settings={}, replicas=plain.replicas, column_policy=plain.column_policy, sort_key=None)
+        # The present number of shards alone would keep the copy of an agent's table at one shard for ever.
+        sharding = {setting: value for setting, value in made.settings.items() if setting == AUTO_SHARDS}
+        made = replace(
+            made, settings=sharding, replicas=plain.replicas, column_policy=plain.column_policy, sort_key=None
+        )
     return made
 
 
