@@ -60,6 +60,19 @@ def _record_touched() -> Iterator[set[str]]:
         yield touched
 
 
+@contextmanager
+def _open_old_partitions_slowly(world: World) -> Iterator[None]:
+    open_shard: Callable[..., object] = ShardStore.open_shard
+
+    def open_slowly(store: ShardStore, definition: Any, *arguments: Any, **options: Any) -> object:
+        if definition.partition is not None and int(definition.partition.values[0]) < _TODAY_MS:
+            world.threads.sleep(0.6 * limits.SHARDS_OPENING_WAIT_S)
+        return open_shard(store, definition, *arguments, **options)
+
+    with mock.patch.object(ShardStore, "open_shard", open_slowly):
+        yield
+
+
 def _is_today_started(state: ClusterState) -> bool:
     partitions = {table.definition.partition.values: table for table in state.tables.values() if table.routing}
     return partitions[(str(_TODAY_MS),)].routing[0].primary is not None
@@ -112,15 +125,8 @@ def test_today_is_served_while_old_partitions_open_and_queries_and_snapshots_of_
     async def script(world: World) -> None:
         await _load(world, 8)
         await world.living[0].sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
-        open_shard: Callable[..., object] = ShardStore.open_shard
-
-        def open_slowly(store: ShardStore, definition: Any, *arguments: Any, **options: Any) -> object:
-            if int(definition.partition.values[0]) < _TODAY_MS:
-                world.threads.sleep(0.6 * limits.SHARDS_OPENING_WAIT_S)
-            return open_shard(store, definition, *arguments, **options)
-
         world.crash("n0", is_power_cut=True)
-        with mock.patch.object(ShardStore, "open_shard", open_slowly):
+        with _open_old_partitions_slowly(world):
             world.start("n0")
             (node,) = world.living
             await wait_until(lambda: node.is_ready)
@@ -132,6 +138,36 @@ def test_today_is_served_while_old_partitions_open_and_queries_and_snapshots_of_
             assert await fetch(node, f"SELECT sum(n) FROM t WHERE day < {_TODAY_MS}") == [(8,)]
         await wait_until(lambda: not any(snapshot.is_running for snapshot in node.cluster.state.snapshots.values()))
         assert await fetch(node, "SELECT state FROM sys.snapshots") == [("SUCCESS",)]
+
+    run_scenario(script, nodes=1)
+
+
+def test_statements_wait_for_the_oldest_partition_however_many_open_before_it() -> None:
+    async def script(world: World) -> None:
+        await _load(world, 6)
+        await world.living[0].sql("CREATE MATERIALIZED VIEW v CLUSTERED INTO 1 SHARDS AS SELECT sum(n) FROM t")
+        for name in ("a", "b"):
+            await world.living[0].sql(f"CREATE TABLE {name} (LIKE t)")
+        await world.living[0].sql(f"INSERT INTO a VALUES (0, 1), ({_TODAY_MS}, 1)")
+
+        async def read_oldest() -> None:
+            assert await fetch(node, f"SELECT n FROM t WHERE day = {_TODAY_MS - 6 * DAY_MS}") == [(1,)]
+
+        async def run_and_check(statement: str) -> None:
+            await node.sql(statement)
+            assert sum(shard.definition.name.name == "t" for shard in node.statements.store.shards()) == 8, statement
+
+        world.crash("n0", is_power_cut=True)
+        with mock.patch.object(limits, "SHARDS_OPENING_WAIT_S", 5), _open_old_partitions_slowly(world):
+            world.start("n0")
+            (node,) = world.living
+            await wait_until(lambda: node.is_ready)
+            await _insert(node, 0)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(read_oldest)
+                for statement in ("OPTIMIZE TABLE t", "REFRESH MATERIALIZED VIEW v", "ALTER CLUSTER SWAP TABLE a TO b"):
+                    nursery.start_soon(run_and_check, statement)
+        assert await fetch(node, "SELECT * FROM v") == [(9,)]
 
     run_scenario(script, nodes=1)
 

@@ -167,6 +167,7 @@ from cratepy.model.plan.plans import (
 from cratepy.model.settings.cluster_settings import INGEST_MAX_LOCAL_SIZE, INGEST_MAX_SIZE
 from cratepy.model.settings.no_effect import find_no_effect_warnings
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.shards.primary.primary_routing import wait_until_reopened
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -190,8 +191,11 @@ async def run_command(command: Command, cluster: ClusterService) -> Result:
     """
     before = cluster.state
     _check_supported_by_all_nodes(command, cluster)
-    if isinstance(command, SwapTables) and command.active_shards:
-        await _wait_active(command, cluster)
+    if isinstance(command, SwapTables):
+        swapped = (before.table(command.source), before.table(command.target))
+        await wait_until_reopened(cluster, [table.definition.uuid for table in swapped if table is not None])
+        if command.active_shards:
+            await _wait_active(command, cluster)
     try:
         after = await cluster.submit(command)
     except VersionConflict as conflict:

@@ -59,7 +59,7 @@ from cratepy.model.plan.plans import (
 from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.clock import Clock
 from cratepy.shards.primary.durability import Durability
-from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing
+from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing, wait_until_reopened
 from cratepy.shards.primary.remote_writes import RemoteWrites
 from cratepy.shards.primary.write_requests import (
     LARGE_INTEGERS,
@@ -267,6 +267,7 @@ class WriteService:
         """
         options = plan.options
         max_num_segments = options.get("max_num_segments")
+        await wait_until_reopened(self._cluster, plan.tables)
         # Otherwise a replica's global checkpoint may lag, and it would leave out its latest rows.
         await self.refresh(RefreshPlan(tables=plan.tables))
 

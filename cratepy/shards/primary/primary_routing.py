@@ -5,10 +5,12 @@ none.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from cratepy.errors import RelationUnknown, RequestTimeout, ShardUnavailable
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState, ShardCopy
 
 if TYPE_CHECKING:
@@ -43,6 +45,15 @@ def any_opening(state: ClusterState, shards: Iterable[tuple[str, int]]) -> bool:
     return False
 
 
+def _have_shards_opened(before: ClusterState, after: ClusterState) -> bool:
+    """Return True if fewer primaries wait to be opened than before."""
+
+    def count_opening(state: ClusterState) -> int:
+        return sum(routing.opening is not None for table in state.tables.values() for routing in table.routing)
+
+    return count_opening(after) < count_opening(before)
+
+
 def newer_than(state: ClusterState) -> Callable[[ClusterState], bool]:
     """Return a predicate for cluster states that are newer than ``state``. A retry waits for such a state."""
     version = state.version
@@ -75,15 +86,30 @@ async def wait_until_opened(
     if not any_opening(cluster.state, shards):
         return await wait_for_routing(cluster, lambda state: state.version > version, timeout_s=timeout_s)
     wait_s = SHARDS_OPENING_WAIT_S
-    opening_before = len(shards) + 1
-    # A starting node opens thousands of old partitions one after another, so the time begins anew while that goes on.
-    while (opening := sum(any_opening(cluster.state, (shard,)) for shard in shards)) < opening_before:
-        opening_before = opening
+    # A starting node opens thousands of old partitions one after another, and these shards may come last. The time
+    # therefore begins anew as long as fewer remain.
+    while True:
+        before = cluster.state
         if await wait_for_routing(cluster, lambda state: not any_opening(state, shards), timeout_s=wait_s):
             return True
         if cluster.is_cut_off:
             return False
+        if not _have_shards_opened(before, cluster.state):
+            break
     uuid, number = next((shard for shard in shards if any_opening(cluster.state, (shard,))), shards[0])
     table = cluster.state.tables.get(uuid)
     name = uuid if table is None else table.definition.name
     raise ShardUnavailable(f"shard [{name}][{number}] is not available: it is still being opened after {wait_s:g} s")
+
+
+async def wait_until_reopened(cluster: ClusterService, uuids: Iterable[str]) -> None:
+    """Wait while a starting node opens primaries of these tables or partitions, which may take minutes for old ones.
+
+    New shards are not waited for. The caller has to deal with a shard that does not open.
+    """
+    state = cluster.state
+    entries = [entry for uuid in uuids if uuid in state.tables for entry in tables_with_shards(state, uuid)]
+    shards = [(entry, routing.shard) for entry in entries for routing in state.tables[entry].routing if routing.in_sync]
+    if any_opening(state, shards):
+        with suppress(ShardUnavailable):
+            await wait_until_opened(cluster, state.version, shards, timeout_s=0)

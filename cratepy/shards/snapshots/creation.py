@@ -24,7 +24,6 @@ from cratepy.errors import (
     PeerUnavailable,
     RepositoryFailed,
     RequestTimeout,
-    ShardUnavailable,
     SnapshotAlreadyExists,
     StaleRouting,
 )
@@ -33,7 +32,7 @@ from cratepy.model.cluster.snapshots import RunningSnapshot, SnapshotState
 from cratepy.model.cluster.state import ClusterState
 from cratepy.runtime.background import Pause, Task, describe_error
 from cratepy.runtime.clock import Clock
-from cratepy.shards.primary.primary_routing import any_opening, wait_until_opened
+from cratepy.shards.primary.primary_routing import wait_until_reopened
 from cratepy.shards.snapshots.cleanups import RepositoryCleaner
 from cratepy.shards.snapshots.contents import SnapshotHistory, gather_contents
 from cratepy.shards.snapshots.identities import RepositoryIdentities
@@ -295,7 +294,7 @@ class SnapshotCreator:
 
         async with trio.open_nursery() as keepers:
             keepers.start_soon(keep_claim)
-            await self._wait_for_opening_shards([(request.table_uuid, request.shard) for request in waiting])
+            await wait_until_reopened(self._cluster, {request.table_uuid for request in waiting})
             unchanged = await find_unchanged_shards(self._cluster, self._repositories, library, snapshot.entries)
             sent.manifests += unchanged.values()
             changed = (request for request in waiting if (request.table_uuid, request.shard) not in unchanged)
@@ -304,14 +303,6 @@ class SnapshotCreator:
                     senders.start_soon(send, changed)
             keepers.cancel_scope.cancel()
         return sent
-
-    async def _wait_for_opening_shards(self, shards: list[tuple[str, int]]) -> None:
-        """Wait while a starting node is opening these shards, which may take minutes for the oldest partitions."""
-        state = self._cluster.state
-        existing = [(uuid, number) for uuid, number in shards if state.tables[uuid].routing[number].in_sync]
-        if any_opening(state, existing):
-            with contextlib.suppress(ShardUnavailable):  # The upload of a shard that does not open reports it.
-                await wait_until_opened(self._cluster, state.version, existing, timeout_s=0)
 
     async def _upload_shard(self, request: SendShard) -> Manifest | str:
         """Ask the primary to upload one shard and wait for it, with retries.

@@ -18,6 +18,7 @@ from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.plans import CompiledStatement, RefreshPlan
 from cratepy.model.plan.scanned_tables import find_scanned_tables
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, TIME_ZONE
+from cratepy.shards.primary.primary_routing import wait_until_reopened
 from cratepy.statements.session.session import Session, SessionServices
 from cratepy.types.arrow import from_arrow
 from cratepy.types.time_zones import UTC
@@ -87,6 +88,7 @@ class MaintenanceSession:
         """Make all writes to these tables or partitions visible. Raises ShardUnavailable if a shard is not reached."""
         if not uuids:
             return
+        await wait_until_reopened(self._services.cluster, uuids)
         compiled = CompiledStatement(
             text=f"REFRESH TABLE{self._comment}",
             plan=RefreshPlan(tables=tuple(uuids)),
