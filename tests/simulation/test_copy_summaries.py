@@ -104,6 +104,22 @@ def test_a_list_reads_one_of_the_days_that_have_the_same_answer(route: str) -> N
     run(script)
 
 
+def test_a_day_from_before_a_column_with_a_default_does_not_stand_for_one_without_values() -> None:
+    async def script(cluster: Cluster) -> None:
+        await cluster.sql("SET GLOBAL ingest.number_of_shards = 1")
+        series = [("a", {"pod": "p"}, range(24))]
+        await _write(cluster, "lines", 1, series)
+        await _wait_until_summarized(cluster)
+        await cluster.sql("ALTER TABLE m ADD COLUMN added double DEFAULT 1")
+        await cluster.sql("ALTER TABLE m ALTER added DROP DEFAULT")
+        for day in (0, 2):
+            await _write(cluster, "lines", day, series)
+        names = [[{"__name__": "m_a"}], [{"__name__": "m_added"}]]
+        assert await _ask(cluster, _list(", values_of => '__name__'")) == (names, 2)
+
+    run(script)
+
+
 @pytest.mark.parametrize("seed", effort.seeds(short=1, long=30))
 def test_random_lists_are_the_same_without_summaries(seed: int) -> None:
     chance = random.Random(seed)

@@ -217,7 +217,9 @@ def _find_states(
 def _hash_states(live: LiveSegment, index: int, layout: Layout) -> np.ndarray:
     """Return a hash of the states of each row of a block, or a single one if the statistics show that all agree."""
     block = live.segment.blocks[index]
-    of_all_rows = 0
+    # An earlier summary knows nothing of a column that was added with a default, although its rows now have that value.
+    # It must not equal the summary of rows in which the column is NULL.
+    of_all_rows = sum(hash_id(f"default {source}") for source in layout.missing)
     of_each_row: np.ndarray = np.zeros(1, np.uint64)
     for _, source in layout.columns:
         chunk = block.chunk_metadata(source)
