@@ -58,6 +58,7 @@ from cratepy.model.cluster.partitions import partitions_of
 from cratepy.model.cluster.publications import PublishedTables, Subscription, is_publishable
 from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
 from cratepy.model.plan.authorization import refuse_denied_name
+from cratepy.protocols.node.capabilities import Capability
 
 replace = msgspec.structs.replace
 #: Prefixes of the settings that are not copied, because they concern the publisher's nodes or its handling of its own
@@ -155,6 +156,9 @@ def _sync_subscription(
         raise SubscriptionRefused(f"{subscription.address} is another cluster than the one that was subscribed to")
     if published.version < subscription.version:
         return state, []
+    if not state.all_nodes_have(Capability.AUTO_SHARDS):
+        # The choices of an upgraded publisher would keep this cluster's older nodes from joining after a restart.
+        published = replace(published, tables=tuple(replace(remote, growth=None) for remote in published.tables))
     before = state
     problems: list[CrateError] = [PublicationUnknown(f"Publication '{name}' unknown") for name in published.unknown]
     mirrors = _find_mirrors(state, subscription.name)

@@ -10,6 +10,7 @@ from cratepy.cluster.metadata.replacements import has_replacements
 from cratepy.model.catalog.mirrors import FormerIdentity, LogPoint, MirrorCheckpoint
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import Partition, TableDefinition
+from cratepy.model.catalog.shard_growth import ShardChoice, ShardGrowth
 from cratepy.model.cluster.commands import (
     AlterTableSettings,
     CreateSubscription,
@@ -22,6 +23,7 @@ from cratepy.model.cluster.commands import (
 from cratepy.model.cluster.partitions import full_definition, tables_with_shards
 from cratepy.model.cluster.publications import PublishedTables, Subscription, parse_publisher_address
 from cratepy.model.cluster.state import ClusterState
+from cratepy.protocols.node.capabilities import Capability
 from tests.cluster.states import THREE, definition, started
 
 T = RelationName("doc", "t")
@@ -185,3 +187,12 @@ def test_a_subscriber_keeps_its_own_sort_key_when_the_publisher_changes_the_tabl
     state = apply(state, AlterTableSettings(name=T, settings={"sort_key": "c"}))
     state = sync(report(state, *list_staged(state)), keyed)
     assert (table_of(state).primary_key, table_of(state).sort_key) == (("a",), ("c",))
+
+
+@pytest.mark.parametrize("level", [Capability.AUTO_SHARDS - 1, Capability.AUTO_SHARDS])
+def test_the_growth_of_a_published_table_is_recorded_only_if_all_nodes_can_read_it(level: int) -> None:
+    state = subscribe(*with_partitions(PARTED))
+    state = replace(state, nodes={name: replace(node, protocol_level=level) for name, node in state.nodes.items()})
+    growth = ShardGrowth(choice=ShardChoice(shards=2, reason="its load", chosen_ms=1))
+    state = sync(state, *(replace(entry, growth=growth) for entry in with_partitions(PARTED, "xyz")))
+    assert any(table.definition.growth for table in state.tables.values()) == (level == Capability.AUTO_SHARDS)
