@@ -6,6 +6,9 @@ The resulting effects are performed in order. A :class:`Persist` runs on a dedic
 node, because its outcome is unknown until a restart. A write to a full disk is retried.
 
 States are published as diffs against the previous state. A node that has a different state requests the full one.
+
+The driver also records requests and their replies for the *lease*: the time during which this node may serve reads by
+key without asking another node (``cluster.lease``). Start at ``Driver._advance``.
 """
 
 from __future__ import annotations
@@ -447,6 +450,7 @@ class Driver:
             case _:
                 pass
         if isinstance(message, LeaderCheckAnswer | Commit):
+            # The follower is told the age of the master's lease, so that its own does not last longer.
             age_s = now - (self.lease.until - limits.LEASE_S)
             message = msgspec.structs.replace(message, age_s=min(max(age_s, 0.0), limits.LEASE_S))
         return message

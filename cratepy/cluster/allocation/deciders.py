@@ -7,6 +7,10 @@ copies. They yield the reasons against a node, or none if it may hold the copy. 
 
 ``reasons_to_relocate`` applies to copies that are already assigned: a reason not to create a copy on a node does not
 always justify moving one away.
+
+For example, with awareness of two zones, each zone may hold two of a shard's three copies. ``reasons_against`` refuses
+a node that would give its zone the third. A *machine* may run several nodes, but gets at most one copy of a shard. A
+*surplus* node runs only to hand over its shards.
 """
 
 from __future__ import annotations
@@ -222,9 +226,9 @@ class TableDeciders:
         yield from self._other_reasons_against(node_id, copies, moving)
 
     def _is_last_resort(self, level: str, copies: Sequence[ShardCopy]) -> bool:
-        """Return True for a new shard of a rollup that no node with more space may take.
+        """Return True if a new shard of a rollup may go to a full disk, because no node with more space may take it.
 
-        Retention cannot free the disks before the rollup has it.
+        Retention cannot free the disks until the rollup has a shard in which to keep the expiring rows.
         """
         cluster, worse = self._cluster, (level, "flood_stage")
         return self._is_rollup_partition and all(
@@ -270,15 +274,15 @@ class TableDeciders:
         No value of an awareness attribute may hold more than its even share of the copies, rounded up.
         """
         for name, values in self._cluster.awareness.items():
-            mine = node.attributes.get(name)
-            if mine is None:
+            zone = node.attributes.get(name)
+            if zone is None:
                 yield f"the node has no attribute [{name}], over which copies are spread"
                 continue
             taken, most = self._spread_over(name, copies, moving)
-            there = 1 + taken.count(mine)
+            there = 1 + taken.count(zone)
             if there > most:
                 yield (
-                    f"[{name}={mine}] would have [{there}] copies of the shard; spread over [{len(values)}] values it "
+                    f"[{name}={zone}] would have [{there}] copies of the shard; spread over [{len(values)}] values it "
                     f"gets [{most}]"
                 )
 

@@ -129,7 +129,7 @@ def _cancel_allocation(routing: ShardRouting, copy: ShardCopy, node: NodeInfo, *
             f"[cancel_allocation] can't cancel {routing.shard} on node {_format_node(node)}, shard is "
             f"{'primary and ' if copy.is_primary else ''}{copy.state}"
         )
-    move = next(
+    cancelled = next(
         (
             other_copy
             for other_copy in routing.copies
@@ -137,16 +137,16 @@ def _cancel_allocation(routing: ShardRouting, copy: ShardCopy, node: NodeInfo, *
         ),
         copy,
     )
-    if move is copy and copy.is_primary and copy.state == "started":
-        complete = (
+    if cancelled is copy and copy.is_primary and copy.state == "started":
+        in_sync_replicas = (
             replica
             for replica in routing.copies[1:]
             if replica.state == "started" and replica.allocation_id in routing.in_sync
         )
-        successor = next(complete, None)
+        successor = next(in_sync_replicas, None)
         if successor is not None:
             return hand_over_primary(routing, successor)
-    return fail_copy(routing, move.allocation_id, term=routing.primary_term, reason="cancelled")
+    return fail_copy(routing, cancelled.allocation_id, term=routing.primary_term, reason="cancelled")
 
 
 def _allocate_manually(

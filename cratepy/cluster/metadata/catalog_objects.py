@@ -1,4 +1,9 @@
-"""Applies commands that create and drop :mod:`cratepy.model.catalog.catalog_objects` to the cluster state."""
+"""Applies commands that create and drop :mod:`cratepy.model.catalog.catalog_objects` to the cluster state.
+
+These are types, functions, foreign servers and tables, user mappings, rule groups and receivers. Each column holds its
+own copy of its type. When an enum gains a label, ``put_objects`` therefore also updates the tables and types that use
+it.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +65,7 @@ def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists
     ``if_exists`` says what happens to an object that already exists: "fail" raises, "replace" overwrites it, and
     anything else keeps it. A foreign table never replaces a relation of the same name.
     """
-    made = dict(state.objects)
+    updated = dict(state.objects)
     for new in objects:
         if isinstance(new, UserMapping | ForeignTable):
             state.server(new.server)
@@ -68,23 +73,23 @@ def put_objects(state: ClusterState, objects: Sequence[CatalogObject], if_exists
             if if_exists == "fail":
                 raise RelationAlreadyExists(f"Relation '{new.name}' already exists.")
             continue
-        if new.key in made and if_exists == "fail":
+        if new.key in updated and if_exists == "fail":
             raise (ServerAlreadyExists if isinstance(new, ForeignServer) else DuplicateObject)(
                 f"The {new.key} already exists"
             )
-        if new.key not in made or if_exists == "replace":
-            made[new.key] = new
-    if len(made) > CATALOG_OBJECTS_MAX:
+        if new.key not in updated or if_exists == "replace":
+            updated[new.key] = new
+    if len(updated) > CATALOG_OBJECTS_MAX:
         raise SQLParseError(f"A cluster has at most {CATALOG_OBJECTS_MAX} types, functions and other objects")
     labels = _collect_enum_labels(state, objects)
-    for key, known in made.items():
+    for key, known in updated.items():
         if isinstance(known, UserType):
-            made[key] = replace(known, type=_replace_enum_labels(known.type, labels))
+            updated[key] = replace(known, type=_replace_enum_labels(known.type, labels))
     for table in state.tables.values() if labels else ():
         columns = tuple(replace(c, type=_replace_enum_labels(c.type, labels)) for c in table.definition.columns)
         if columns != table.definition.columns:
             state = with_definitions(state, (replace(table.definition, columns=columns),))
-    return state if made == state.objects else replace(state, objects=made)
+    return state if updated == state.objects else replace(state, objects=updated)
 
 
 def _collect_enum_labels(state: ClusterState, new: Sequence[CatalogObject]) -> dict[int, tuple[str, ...]]:

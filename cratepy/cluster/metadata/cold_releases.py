@@ -1,8 +1,12 @@
-"""Keeps the deletions of cold files in the cluster state until they are done, also if their repository is dropped.
+"""Keeps the deletions of cold files in the cluster state until they are done, even if their repository is dropped.
 
-A :class:`ColdRelease` and a :class:`ColdOwner` are filed under the name of their repository. When that name stops
-leading to the files, through DROP or ALTER REPOSITORY, both are filed under the key of a :class:`FormerRepository`
-instead. The work continues as soon as any writable repository has the same identity and location, whatever its name is.
+A *cold* partition has its files in a repository, and uses them under a name called its *holder*. Dropping the partition
+records a *release*: a reminder for the master to give up those files. A ``ColdOwner`` identifies this cluster among the
+users of the repository.
+
+Both are filed under the repository's name. If ``DROP REPOSITORY r`` comes before the files are deleted,
+``detach_deletions`` files them under the key of a ``FormerRepository`` instead. ALTER REPOSITORY can do the same. The
+work continues as soon as any writable repository has the same identity and location, whatever its name is.
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ from cratepy.protocols.node.capabilities import Capability
 
 
 def record_releases(before: ClusterState, after: ClusterState) -> ClusterState:
-    """Note the cold files that a command has left without their partition, in whichever way it did that."""
+    """Record a release for each partition that has stopped using its cold files between the two states."""
     if after.tables is before.tables or not before.repositories:
         return after
     changes, released = compare_tables(before.tables, after.tables), {}

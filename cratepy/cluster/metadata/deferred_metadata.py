@@ -20,7 +20,10 @@ from cratepy.model.cluster.state import ClusterState
 def defer_metadata(
     before: ClusterState, state: ClusterState, command: BeginRestore
 ) -> tuple[ClusterState, DeferredMetadata | None]:
-    """Return the state without what the restore holds back, and that. ``state`` has the restored users already."""
+    """Return the state without the deferred metadata, and the metadata for ``install_metadata`` to add later.
+
+    ``before`` is the state before the restore. ``state`` has the restored users already.
+    """
     returned_owners = {role.dropped_name: role.name for role in state.roles.values() if command.is_of_this_cluster}
     groups = tuple(
         replace(saved, owner=returned_owners.get(saved.owner, saved.owner))
@@ -41,8 +44,8 @@ def defer_metadata(
         settings_before={name: state.settings_persistent.get(name) for name in command.settings},
         logins=tuple(replace(role, privileges=(), granted=()) for role in newcomers),
     )
-    waiting = {role.name: replace(role, password=None, jwt=None, tokens={}) for role in newcomers}
-    return replace(state, roles={**state.roles, **waiting}), deferred
+    locked_out = {role.name: replace(role, password=None, jwt=None, tokens={}) for role in newcomers}
+    return replace(state, roles={**state.roles, **locked_out}), deferred
 
 
 def _has_credentials(role: Role | None) -> bool:
@@ -62,6 +65,7 @@ def install_metadata(state: ClusterState, restore: RunningRestore) -> tuple[Clus
             groups[key] = groups[key].pause_for_restore()
         reason = "Tables were dropped during the restore, so its rules are paused. Run ALTER RULE GROUP … RESUME"
         restore = replace(restore, reason=reason)
+    # A setting that was changed during the restore keeps its new value.
     settings = {
         name: value
         for name, value in deferred.settings.items()

@@ -3,6 +3,10 @@
 The partition's files are used as they are. Their columns are stored under oids, their rows were placed by the key and
 the routing of the table in the snapshot, and their full-text indexes were built by its analyzers. The existing table
 has to give all of that the same meaning. It may have grown: by columns, by keys of objects, and by wider types.
+
+For example, a partition still fits after ``ADD COLUMN note text``, but not if the new column is generated. A column's
+*missing value* is what it shows for rows that are older than the column. None means NULL, and ``b""`` means that a
+rewrite has stored a value in each of those rows. Start at ``check_partition_fits``.
 """
 
 from __future__ import annotations

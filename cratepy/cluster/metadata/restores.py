@@ -4,6 +4,8 @@ fails.
 The first primaries of the new tables fetch their rows from the repository themselves
 (``TableDefinition.restored_from``). An existing table is left as it is, except that restored partitions may be added to
 it.
+
+Start at ``begin_restore``. ``restore_outcome`` tells when it is time for ``end_restore``.
 """
 
 from __future__ import annotations
@@ -132,11 +134,14 @@ def _add_restored_tables(
 def _skip_counted_rows(
     state: ClusterState, restored: Collection[str], refilled: Collection[RelationName]
 ) -> ClusterState:
-    """Make the rollups skip the rows that they may have counted, in the restored tables and the ``refilled`` ones.
+    """Keep the rollups from counting a restored row twice.
 
-    A rollup that is restored with its table skips what it did in the snapshot. If only one of them is restored, the
-    table's old rows are late ones unless the rollup is the newer. Raises DependentObjects for a rollup of an earlier
-    version, which has no boundary, if it has the rows of a partition.
+    A rollup keeps its aggregates of rows that have expired from its table, and a restore can bring those rows back.
+    ``restored`` has the uuids of the new tables, and ``refilled`` names existing tables that may get such rows.
+
+    A rollup that is restored with its table skips what it did in the snapshot. If only one of the two is restored, the
+    table's old rows count as late arrivals, unless the rollup is newer than the table. Raises DependentObjects for a
+    rollup of an earlier version, which has no boundary, if it has the rows of a partition.
     """
     skipping: dict[RelationName, list[TableDefinition]] = {}
     for view, record in list_materialized_views(state):
@@ -202,16 +207,16 @@ def end_restore(state: ClusterState, restore_id: str, reason: str) -> ClusterSta
     restore = state.restores.get(restore_id)
     if restore is None or not restore.is_running:
         return state
-    there = [uuid for uuid in (*restore.relations, *restore.entries) if uuid in state.tables]
+    existing = [uuid for uuid in (*restore.relations, *restore.entries) if uuid in state.tables]
     if reason:
         restored_entries = set(restore.entries)
-        dropped = [uuid for uuid in there if restored_entries.issuperset(partitions_of(state, uuid).by_oid.values())]
+        dropped = [uuid for uuid in existing if restored_entries.issuperset(partitions_of(state, uuid).by_oid.values())]
         state = table_commands.drop_tables(state, dict.fromkeys(dropped))
         ended = replace(restore, state="FAILURE", reason=reason, deferred=None)
     else:
         if restore_outcome(state, restore) != "":
             return state  # No longer complete: a node was lost, and its copy is being restored again.
-        tables = {uuid: state.tables[uuid] for uuid in there}
+        tables = {uuid: state.tables[uuid] for uuid in existing}
         done = {
             uuid: replace(
                 table, definition=replace(table.definition, restored_from=None, version=table.definition.version + 1)
@@ -229,11 +234,11 @@ def restore_outcome(state: ClusterState, restore: RunningRestore) -> str | None:
     """Return None while the restore is in progress, an empty string if all its shards are restored, or else why it
     failed.
     """
-    there = [state.tables[uuid] for uuid in restore.entries if uuid in state.tables]
-    if not there:
+    tables = [state.tables[uuid] for uuid in restore.entries if uuid in state.tables]
+    if not tables:
         return "its tables were dropped"
     is_complete = True
-    for table in there:
+    for table in tables:
         retries = read_max_retries(table.definition)
         for routing in table.routing:
             if routing.in_sync:

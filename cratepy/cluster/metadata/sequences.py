@@ -1,4 +1,9 @@
-"""Applies commands about sequences and their counters to the cluster state."""
+"""Applies commands about sequences and their counters to the cluster state.
+
+A node reserves a range of values by advancing the counter with a compare-and-set. If two nodes have both seen it at
+100, the first succeeds and the second gets VersionConflict. ``setval`` and RESTART raise the counter's *epoch*, which
+makes the nodes discard their ranges.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +24,7 @@ def change_sequences(state: ClusterState, command: SequenceCommand) -> ClusterSt
     """Create or drop sequences, or reserve or set a counter's values, and return the new state."""
     match command:
         case CreateSequence(name=name):
+            # A recovery script may create a sequence that a restore has already brought back.
             restored = find_recreatable_sequence(state, name)
             if restored is not None and restored.options.increment * command.options.increment > 0:
                 return _recreate_sequence(state, restored, command)

@@ -2,6 +2,9 @@
 
 An execution of a policy begins in the same change as its snapshot, and ends in the same change too. A new master
 therefore neither loses an execution nor repeats one.
+
+A policy takes snapshots on a schedule, such as ``'1 hour'``. A *slot* is a time at which an execution is due. *Upkeep*
+is verifying the policy's snapshots and dropping old ones.
 """
 
 from __future__ import annotations
@@ -111,7 +114,7 @@ def _create(state: ClusterState, command: CreateSnapshotPolicy) -> ClusterState:
 
 
 def _alter(state: ClusterState, command: AlterSnapshotPolicy) -> ClusterState:
-    """Change a policy's options or request an execution. A new schedule counts from the latest one."""
+    """Change a policy's options or request an execution. A new schedule counts from the latest execution."""
     policy = _get_policy(state, command.name)
     old = policy.options
     options = replace(old, **{name: getattr(command.options, name) for name in command.changed})
@@ -156,8 +159,8 @@ def _record_upkeep(state: ClusterState, command: RecordUpkeep) -> ClusterState:
         return state
     # Only the first finding requests a snapshot, so that a repository that damages every file is not written nonstop.
     old, new = policy.upkeep, command.upkeep
-    is_replaced = bool(new.verification_error) and not old.verification_error and new.verified_ms != old.verified_ms
-    is_requested = policy.is_run_requested or (is_replaced and policy.options.enabled)
+    is_new_damage = bool(new.verification_error) and not old.verification_error and new.verified_ms != old.verified_ms
+    is_requested = policy.is_run_requested or (is_new_damage and policy.options.enabled)
     return _with_policy(state, replace(policy, upkeep=command.upkeep, is_run_requested=is_requested))
 
 

@@ -5,6 +5,9 @@ mirror, column changes are copied, and a dropped partition is dropped here too. 
 published stays here as an ordinary table, so that a mistake in one cluster does not delete it in both. Once a mirror
 exists, its name, shards and settings are managed by this cluster. A mirror that has to start anew is replaced by a
 staging table (:mod:`cratepy.cluster.metadata.replacements`).
+
+Start at ``_sync_subscription``. Throughout, ``remote`` is the publisher's definition and ``known`` the local one.
+``may_stage`` is true once all nodes support staging tables, and new shards avoid the nodes in ``avoided``.
 """
 
 from __future__ import annotations
@@ -225,7 +228,7 @@ def _sync_mirror(
 ) -> ClusterState:
     """Create or update the local copy ``known`` of a published table and of its partitions, ``remotes``.
 
-    Without ``may_stage``, a resized table is copied over its rows, and a rewritten one raises SubscriptionRefused.
+    Without ``may_stage``, a resized table is copied again in place, and a rewritten one raises SubscriptionRefused.
     """
     source = _build_mirror_source(subscription, remote)
     if known is not None and may_stage:
