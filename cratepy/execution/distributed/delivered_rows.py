@@ -3,6 +3,9 @@
 What the client gets in the end must be a correct result of that second execution: the same rows, and in an order that
 the query allows (docs/architecture/life-of-a-query.md#losing-a-node). Rows are compared by 128-bit hashes of their SQL
 values.
+
+For example, a client has the rows 1 and 2 of ``ORDER BY x`` when a node fails. If the second execution gives 1, 2, 3,
+only 3 is sent. If it gives 0, 1, 2, it is too late to send 0, and ``remove_from`` raises ResultChanged.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ class ResultChanged(Exception):
 
 
 def find_order(plan: QueryPlan) -> tuple[int, ...] | None:
-    """Return the positions of the result columns that determine the order of the rows, or none if any order will do.
+    """Return the positions of the result columns that determine the order of the rows, or () if any order will do.
 
     Return None if the rows may be ordered by something that is not in the result.
     """
@@ -84,6 +87,7 @@ class DeliveredRows:
         """Return the next batch of the new result without the rows that the client has. Raise ResultChanged."""
         hashes = self._hash_rows(batch, range(len(self._columns)))
         if self._order is None:
+            # Without the sort keys, ties cannot be recognized, so the rows must come in exactly the same order.
             expected = self._hashes[len(self._hashes) - self.remaining :][: len(hashes)]
             if not np.array_equal(expected, hashes[: len(expected)]):
                 raise ResultChanged

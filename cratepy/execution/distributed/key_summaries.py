@@ -116,6 +116,7 @@ def route_listed_keys(summaries: Sequence[pa.RecordBatch], partitions: int) -> R
     """Return a route that drops nearly all rows whose keys are in none of the summaries."""
     if (listed := _merge_summaries(summaries)) is None:
         return route_all(partitions)
+    # This is a Bloom filter with one hash function: the low bits of a hash choose its slot.
     table: np.ndarray = np.zeros(min(_SLOTS_MAX, 1 << (_SLOTS_PER_KEY * len(listed)).bit_length()), bool)
     mask = np.uint32(len(table) - 1)
     table[listed & mask] = True

@@ -7,6 +7,9 @@ itself over fewer shards, so the other shards are neither woken nor searched, an
 No round has a cold partition until the local ones before it have proved too few, so a query that they can answer does
 not depend on the repository. For the same reason a LIMIT without an order reads the local partitions first,
 and the newest time buckets of a GROUP BY are found in rounds too.
+
+With 20 local daily partitions, ``ORDER BY ts DESC LIMIT 10`` reads the newest day. While it lacks rows, it reads the
+next 3, the next 12, and then the rest. Start at ``plan_rounds``.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ from cratepy.plan_analysis.volatility import is_volatile
 
 #: The bytes of the rows that a query keeps between its rounds. A larger result is streamed from all partitions.
 PARTITION_ROUNDS_BYTES_MAX: Final = 64 * limits.MIB
-#: Each round ends at this many times the partitions of the rounds before it. Up to this many are read at once.
+#: Each round multiplies the partitions read so far by this. Up to this many partitions are not worth rounds.
 _GROWTH: Final = 4
 
 

@@ -1,8 +1,12 @@
 """Decides, each time a query runs, which buckets of a rollup are read as stored and which are computed again.
 
-The handler node asks the shard copies that the plan reads what has changed since the rollup's marks. Each copy pins the
-snapshot that it answers for, and the query's scans then read exactly those snapshots. A row that an update moves to
-another bucket meanwhile is therefore counted once.
+If a row of 10:15 has arrived since an hourly rollup was refreshed, the bucket of 10:00 is computed from the table, and
+unchanged hours are read from the rollup. The plan has *placeholders* for these two conditions on the time, which
+``RollupReads.bind`` fills in. A *slot* numbers one read of a rollup in the plan.
+
+The handler node asks the shard copies that the plan reads what has changed since their *marks*, the points in their
+history that the rollup has aggregated. Each copy pins the snapshot that it answers for, and the query's scans then read
+exactly those snapshots. A row that an update moves to another bucket meanwhile is therefore counted once.
 """
 
 from __future__ import annotations
@@ -280,8 +284,9 @@ def bind_plan(
     times: dict[tuple[str, int], Spans] = {}
     for read in plan.rollups:
         asked, bucketing, wanted = _evaluate_bounds(read, context), list_bucketings(read)[-1], read.wanted
-        whole = () if asked is None else bucketing.narrow(max(asked[0], read.usable_from), asked[1])
-        stored = subtract(whole, changes.buckets[read.slot])
+        # A stored bucket is usable only if it lies wholly within the query's bounds and has not changed.
+        covered = () if asked is None else bucketing.narrow(max(asked[0], read.usable_from), asked[1])
+        stored = subtract(covered, changes.buckets[read.slot])
         rest = subtract(wanted if asked is None else intersect(wanted, unite([asked])), stored)
         if read.reader is not None and wanted != ALL_TIMES:
             stored = intersect(stored, wanted)

@@ -4,6 +4,9 @@ separately.
 The engine's own spilling sorts the groups and merges the sorted runs on one thread, which takes several times as long.
 It is used only for a partition that still has too many groups. (Partitioning as in the GRACE join: Kitsuregawa, Tanaka
 and Moto-oka, 1983.)
+
+For ``GROUP BY user_id``, all rows of a user land in the same one of 32 files, so the groups of each file are final.
+Start at ``SpilledGroups.replace_aggregation``.
 """
 
 from __future__ import annotations
@@ -162,6 +165,7 @@ class SpilledGroups:
         """
         threads = self._workers.compute_threads
         fitting_bytes = self._engine.memory_limit(self._context) // (threads * _MEMORY_PER_ROW_BYTE)
+        # "Serial" describes each call of the engine. Several such calls then run side by side.
         is_serial = all(partition.file_bytes <= fitting_bytes for partition in partitions)
         tasks = iter(_merge_small_partitions(partitions, min(fitting_bytes, _MERGED_PARTITION_BYTES)))
         adding = trio.Lock()
