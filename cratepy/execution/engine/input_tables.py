@@ -1,4 +1,8 @@
-"""Registers a fragment's inputs as the tables ``i0``, ``i1`` … of a DataFusion session."""
+"""Registers a fragment's inputs as the tables ``i0``, ``i1`` … of a DataFusion session.
+
+The fragment's SQL refers to its inputs by these names. A ``generate_series`` becomes a view, and Parquet files are
+decoded by the engine. Other rows are either read into memory now, or streamed as the engine asks for them.
+"""
 
 from __future__ import annotations
 
@@ -76,6 +80,7 @@ def _distribute_batches(given: FragmentInput, partitions: int, batch_rows: int |
         batches = [piece for batch in batches for piece in _slices(batch, batch_rows)]
     schema = arrow_schema(given.columns)
     if not given.columns:
+        # An input without columns, as for count(*), gets a dummy column that carries its number of rows.
         batches = [pa.record_batch({ROW_MARKER: pa.nulls(b.num_rows, pa.int8())}) for b in batches]
         schema = pa.schema([pa.field(ROW_MARKER, pa.int8())])
     if not batches:

@@ -196,7 +196,7 @@ def row_kernel(
 def once_per_distinct_value(kernel: Callable[..., Any]) -> Callable[..., Any]:
     """Wrap a slow kernel so that it is evaluated once per distinct value when only one argument varies.
 
-    Machine data repeats its values.
+    Machine data repeats its values: a thousand rows with three host names need only three evaluations.
     """
 
     def shortened(*arrays: Any) -> Any:
@@ -244,6 +244,7 @@ def fallback_kernel(fast: Callable[..., Any], slow: Callable[..., Any], result: 
         values = values if values.type == wanted else values.cast(wanted)
         if not isinstance(found, PartialResult) or not len(left := np.flatnonzero(found.needs_fallback)):
             return values
+        # The slow results are appended to the fast ones, and the rows that needed them point there.
         indexes = np.arange(len(values))
         indexes[left] = np.arange(len(values), len(values) + len(left))
         return take(pa.concat_arrays([values, slow(*(take(array, left) for array in arrays))]), indexes)

@@ -1,4 +1,9 @@
-"""Chooses a fragment's parallelism and batch length."""
+"""Chooses a fragment's parallelism and batch length.
+
+A *partition* here is one of DataFusion's parallel streams. With four threads, a fragment usually gets four, or eight if
+it has a join. If it runs out of memory, it is run again in another ``ExecutionMode``, with a single partition. Start at
+``choose_session_config``.
+"""
 
 from __future__ import annotations
 
@@ -37,9 +42,11 @@ _JOIN_PARTITIONS: Final = 2
 #: cache.
 _CACHED_GROUPS_MAX: Final = 131_072
 _GROUP_PARTITIONS: Final = 8
+#: Groups count as small if they have at most this many rows on average.
 _SMALL_GROUP_ROWS: Final = 4
 #: Spilling operators hold many batches at once, so batches must be short if the pool is small.
 _POOL_BYTES_PER_ROW: Final = 16 * limits.KIB
+#: Up to this many rows, one thread builds a join's hash table for all threads.
 _SHARED_BUILD_ROWS_MAX: Final = 2_000_000
 #: A string view or a decimal, or a number and one intermediate result.
 _VALUE_BYTES: Final = 16
@@ -70,25 +77,25 @@ def choose_session_config(
     )
     if not is_parallel:
         batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[ExecutionMode.NARROW], memory_bytes // _POOL_BYTES_PER_ROW))
-    scanners = threads * (_JOIN_PARTITIONS if has_join(relation) else 1) if is_divided else 1
-    sides = [node.likely_rows for node in nodes if isinstance(node, Join)]
+    scan_partitions = threads * (_JOIN_PARTITIONS if has_join(relation) else 1) if is_divided else 1
+    join_sizes = [node.likely_rows for node in nodes if isinstance(node, Join)]
     # After running out of memory, the planner's estimates are suspect. Let the engine choose from the actual row
     # counts.
-    is_chosen = bool(sides) and is_parallel and all(sides)
+    trusts_estimates = bool(join_sizes) and is_parallel and all(join_sizes)
     largest = max((source.row_count for source in inputs), default=0)
     groups = min(largest, max((node.likely_rows for node in nodes if isinstance(node, Aggregation)), default=0))
     is_spread = is_divided and memory_bytes >= limits.HEAVY_FRAGMENT_BYTES and groups > _CACHED_GROUPS_MAX
     return SessionOptions(
-        max(scanners, _GROUP_PARTITIONS) if is_spread else scanners,
+        max(scan_partitions, _GROUP_PARTITIONS) if is_spread else scan_partitions,
         batch_rows,
         mode,
         any(isinstance(node, SetOperation) for node in nodes),
-        has_small_builds=is_chosen and all(min(rows) <= _SHARED_BUILD_ROWS_MAX for rows in sides if rows),
-        has_chosen_sides=is_chosen,
-        has_long_probes=is_chosen and has_enough_memory and largest > _SHARED_BUILD_ROWS_MAX,
+        has_small_builds=trusts_estimates and all(min(rows) <= _SHARED_BUILD_ROWS_MAX for rows in join_sizes if rows),
+        has_chosen_sides=trusts_estimates,
+        has_long_probes=trusts_estimates and has_enough_memory and largest > _SHARED_BUILD_ROWS_MAX,
         memory_bytes=memory_bytes if has_own_pool else 0,
         has_small_groups=is_spread and groups * _SMALL_GROUP_ROWS >= largest,
-        scan_partitions=scanners,
+        scan_partitions=scan_partitions,
         repartitions_inputs=not is_parallel or any(map(_may_multiply_rows, nodes)) or not all(map(_is_batches, inputs)),
     )
 

@@ -1,8 +1,9 @@
 """Recognizes a fragment that streams a large result of wide rows, and chooses short batches for it.
 
-Every queue between a scan and a client holds a few batches, and the engine counts a batch in rows. A result therefore
-stays only a little ahead of its reader if its batches are sized in bytes where they begin. The sizes are estimates from
-the inputs' metadata and from the select lists, and change no result.
+Every queue between a scan and a client holds a few batches, and the engine limits a batch only by its rows. For
+``SELECT repeat('x', 100000) FROM t``, a batch of 8,192 rows would take 800 MB. ``choose_result_rows`` therefore divides
+``RESULT_BATCH_BYTES`` by the width of a row. Widths are estimated from the inputs' metadata and the select lists, and a
+wrong estimate changes no result.
 """
 
 from __future__ import annotations

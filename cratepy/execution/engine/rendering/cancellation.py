@@ -8,6 +8,10 @@ many-to-many joins seldom reach one (apache/datafusion issue 19358), so they are
 - In a nested-loop join such a check costs ten times as much as the join. The check filters each side instead, and
   batches are so short that few pairs are produced between two checks.
 - If even the smaller side is too large for that, the check goes into the condition anyway: such a join takes hours.
+
+A *check* is a Python function that is true for every row, and raises once the statement is cancelled. For example, a
+cross join whose smaller side has 10,000 rows gets batches of 1,000 rows, so that each yields ten million pairs. Start
+at ``JoinGuard.checks``.
 """
 
 from __future__ import annotations

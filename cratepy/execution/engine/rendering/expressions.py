@@ -6,6 +6,10 @@ those parameters.
 
 Anything that the engine's SQL lacks, or defines differently, becomes a call to a kernel (``k1(…)``): an Arrow function
 or a row function from :mod:`cratepy.functions`.
+
+Start at ``render``. The column with the id 3 becomes ``c3``, and the integer 5 becomes ``CAST(5 AS INT)``. A call such
+as ``greatest(c3)`` changes no value, and only hides it from the engine's optimizer. The module ``repetition`` explains
+*copies*, *height* and *barriers*.
 """
 
 from __future__ import annotations
@@ -191,6 +195,7 @@ class RenderContext:
         """
         self._disguise_counts[key] += 1
         number = self._disguise_counts[key]
+        # The calls spell the count in binary, so their depth grows only with its logarithm.
         while number:
             number -= 1
             operand = f"least({operand})" if number % 2 else opaque(operand)

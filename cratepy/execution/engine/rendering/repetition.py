@@ -4,6 +4,11 @@ Some SQL needs an operand more than once: a function's template, the guard of an
 which the engine turns into a CASE. When nested, such copies would multiply, and a volatile operand would have several
 values. The renderer asks :class:`RepetitionTracker` before it repeats an operand. If that is not allowed, it passes the
 operand once to a kernel.
+
+For example, ``coalesce(x, 0)`` mentions ``x`` twice as a CASE, so ten nested calls would mention it 1,024 times.
+
+Nesting also slows down the engine's type inference. An expression's *height* is its depth, weighted by that cost. One
+that is too high is wrapped in a *barrier*: SQL that keeps the value, but that the engine does not look into.
 """
 
 from __future__ import annotations

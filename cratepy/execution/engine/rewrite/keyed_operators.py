@@ -1,7 +1,10 @@
 """Rewrites a fragment so that its sorts, groups, set operations and windows use comparison keys.
 
-:mod:`cratepy.functions.scalar.comparison_keys` says why. Comparisons and aggregates get their keys when they are
-rendered. Rows keep their own values, so -0.0 and ``24 hours`` are returned as they are, also as keys of groups.
+The engine compares bits, but SQL takes -0.0 for equal to 0.0, and ``24 hours`` for equal to ``1 day``. A *comparison
+key* has the same bits for equal values (``functions.scalar.comparison_keys``). ``GROUP BY x`` thus becomes a grouping
+by the key of ``x``, with an aggregate that recovers one of the group's original values.
+
+Rows keep their own values. Comparisons and aggregates get their keys when they are rendered.
 """
 
 from __future__ import annotations
@@ -55,11 +58,7 @@ from cratepy.types.data_types import BOOLEAN, DOUBLE, FLOAT_KINDS, INTEGER, INTE
 
 
 def apply_comparison_keys(relation: Relation) -> Relation:
-    """Rewrite sorts, groups, set operations and windows to compare values by their comparison keys.
-
-    A comparison key is a normalized value whose bits are equal whenever the values are. The output columns stay
-    the same. The tree must not contain subqueries.
-    """
+    """Return the rewritten relation, which has the same output columns. The tree must not contain subqueries."""
 
     return _Rewriter(unused_ids(relation)).rewrite(relation)
 

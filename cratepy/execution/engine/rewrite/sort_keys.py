@@ -1,4 +1,8 @@
-"""Finds the keys by which a plan sorts and groups rows, and moves keys that the engine mishandles into columns."""
+"""Finds the keys by which a plan sorts and groups rows, and moves keys that the engine mishandles into columns.
+
+For example, ``rank() OVER (ORDER BY abs(x))`` becomes ``rank() OVER (ORDER BY k)`` above a projection that computes
+``abs(x) AS k``.
+"""
 
 from __future__ import annotations
 
@@ -96,6 +100,7 @@ def with_key_columns(relation: WindowCalculation, ids: Iterator[int]) -> WindowC
         elif arguments and not isinstance(first := arguments[0], Column) and has_columns(first):
             # The engine simplifies ``x + 1`` and ``1 + x`` to one expression, and then fails on two equal windows.
             if condition is not None:
+                # The projection sees all rows, and must not compute the argument for those that FILTER rejects.
                 first = Case((Branch(condition, first),), Literal(None, first.type), first.type)
             arguments = (beneath(first), *arguments[1:])
         if condition is not None:

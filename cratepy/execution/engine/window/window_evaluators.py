@@ -6,6 +6,9 @@ also gets the number of rows of the partition up to the end of the frame, and th
 
 The arguments mean what they mean in PostgreSQL: a NULL offset gives NULL, a negative one looks the other way, and ntile
 takes its number from the first row of the partition. As in CrateDB, nth_value is NULL for a number below 1.
+
+All functions work on the arrays ``starts`` and ``ends``, which bound each row's frame. For one partition of three rows,
+``ROWS 1 PRECEDING`` gives the starts [0, 0, 1] and the exclusive ends [1, 2, 3].
 """
 
 from __future__ import annotations
@@ -112,7 +115,7 @@ def shift_positions(
 ) -> tuple[np.ndarray, np.ndarray]:
     """Return the position that is ``steps`` rows after each row, and whether it lies between its start and end.
 
-    If ``counted`` is given, only the rows of that mask count as steps.
+    If ``counted`` is given, only the rows of that mask count as steps, as for IGNORE NULLS.
     """
     rows = np.arange(len(steps))
     positions = rows + steps
