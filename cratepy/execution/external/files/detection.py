@@ -1,4 +1,8 @@
-"""Detects the format of a file from its beginning, and the options that a file of lines leaves open."""
+"""Detects the format of a file from its beginning, and guesses the options of a log that the statement does not give.
+
+For example, ``detect_format`` returns "lines" for an access log of nginx, and ``choose_line_options`` then chooses the
+pattern ``access_log`` to split it into columns. A *notice* tells the client about a guess and how to override it.
+"""
 
 from __future__ import annotations
 

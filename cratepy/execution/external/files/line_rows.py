@@ -2,6 +2,9 @@
 
 No line is dropped. The column ``message`` has the whole record, unless the pattern has a group of that name and matches
 the record's first line. A line whose time cannot be read counts as one that does not match.
+
+For example, the pattern ``(?P<level>[A-Z]+): (?P<message>.*)`` splits ``WARN: disk full`` into ``WARN`` and
+``disk full``. By default, the line ``hello`` becomes a row with a NULL level and the message ``hello``.
 """
 
 from __future__ import annotations
@@ -36,18 +39,19 @@ def parse_lines(chunk: Chunk, options: CopyOptions) -> ParsedBlock:
     assert chunk.line_format is not None
     lines = split_lines(chunk.data)
     starts = find_record_starts(lines, chunk.line_format)
-    numbers: np.ndarray = starts + chunk.first_line
-    parsed = ParsedBlock(len(starts), (), [], lambda row: int(numbers[row]))
+    line_numbers: np.ndarray = starts + chunk.first_line
+    parsed = ParsedBlock(len(starts), (), [], lambda row: int(line_numbers[row]))
     if not is_utf8(chunk.data):
         parsed.warnings[".encoding"] = (
             f"some bytes are not {chunk.encoding.name.upper()}, and are stored in the form \\xff; "
             "the option encoding names another character set"
         )
-    heads = lines if len(starts) == len(lines) else lines.take(starts)
-    columns = {LINE_NUMBER: pa.array(numbers).cast(pa.string()), MESSAGE: heads}
+    first_lines = lines if len(starts) == len(lines) else lines.take(starts)
+    columns = {LINE_NUMBER: pa.array(line_numbers).cast(pa.string()), MESSAGE: first_lines}
     if options.pattern:
-        columns |= _match_pattern(heads, options, parsed, first_month=chunk.line_format.first_month)
+        columns |= _match_pattern(first_lines, options, parsed, first_month=chunk.line_format.first_month)
     if len(starts) < len(lines):
+        # Append each record's further lines to its message.
         is_start: np.ndarray = np.zeros(len(lines), bool)
         is_start[starts] = True
         parts = pc.replace_with_mask(lines, is_start, columns[MESSAGE])

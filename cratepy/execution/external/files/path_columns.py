@@ -1,4 +1,8 @@
-"""Derives columns from a file's path: its name, and the values of Hive-style folders such as ``year=2024``."""
+"""Derives columns from a file's path: its name, and the values of Hive-style folders such as ``year=2024``.
+
+A query over ``data/*/*.csv`` gives the rows of ``data/year=2024/a.csv`` a bigint column ``year``. With
+``WHERE year = 2023``, ``may_have_matches`` lets the scan skip that file.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Decides whether a file for a table of logs holds log records or rows of that table, and in which format."""
+"""Decides whether a file for a table of logs holds log records or rows of that table, and in which format.
+
+*Log records* are a program's output, such as ``{"ts": 1700000000, "msg": "started"}``, whose fields have to be mapped
+to the table's columns. An export of the table already names those columns, such as ``observed_time``, and is loaded
+like any other file. Start at ``holds_log_records``.
+"""
 
 from __future__ import annotations
 
@@ -32,9 +37,9 @@ _DOCUMENTS: Final = re.compile(
 
 
 def holds_log_records(file: SourceFile, options: CopyOptions, columns: Collection[str]) -> bool:
-    """Return False if a file names the columns of a table of logs, as its exports do, or has only their positions.
+    """Return True for a log, and False if the file names the table's columns or is read with ``header = false``.
 
-    An earlier version has added a column for each field of a log, such as ``message``, which therefore proves nothing.
+    Earlier versions added a column for each field of a log, so a match with a column like ``message`` proves nothing.
     """
     if not options.has_header:
         return False

@@ -1,6 +1,10 @@
 """Scans files for a query, using the parsers of COPY FROM and a table that exists only in the plan.
 
 The first unreadable row fails the query, unless the option ``ignore_errors`` is set to skip such rows.
+
+The planner has already chosen that table's columns and types. ``FileScan.chunks`` cuts the files into pieces, and
+``parse_chunk`` turns each into an Arrow batch. *Path columns* come from a file's path, such as ``year=2024/``, and not
+from its contents.
 """
 
 from __future__ import annotations
@@ -193,6 +197,7 @@ class FileScan:
                     )
             convert_strings(parsed, self._layout, self._options, is_csv=has_cells, suggests_options=True)
             for subject, warning in parsed.warnings.items():
+                # The warnings spell options as COPY does. A table function takes them as ``name => value``.
                 self._report.add_note(warning.replace(" = ", " => "), subject)
             read = self._all if self._options.ignore_errors else [column.source for column in self._scan.columns]
             types = {c.source: c.type for c in self._table.columns} | {c.source: c.type for c in self._scan.columns}
@@ -241,9 +246,9 @@ class FileScan:
             batch = spell_time_numbers(chunk.data, layout, self._options)
             return parse_parquet(batch, self._wanted, layout, chunk.first_line, unknown="ignored")
         if chunk.header is None:
-            memory = make_json_parse_state(self._all, layout, needs_absent=False)
-            memory.keeps_digits = not all(c.is_verified for c in self._table.columns if c.origin == "content")
-            return parse_json(chunk, self._all, layout, memory, unknown="refused")
+            state = make_json_parse_state(self._all, layout, needs_absent=False)
+            state.keeps_digits = not all(c.is_verified for c in self._table.columns if c.origin == "content")
+            return parse_json(chunk, self._all, layout, state, unknown="refused")
         # An unnamed column that was empty in the sample must stay empty in later rows.
         names = [name if layout.find(name) or name in chunk.header.names else "" for name in csv_names(chunk)]
         wanted = self._wanted if set(names) & set(self._wanted) else self._all

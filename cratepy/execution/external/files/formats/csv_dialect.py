@@ -2,6 +2,10 @@
 
 Explicit options of the statement take precedence. The rest is guessed from the beginning of the file, and each guess
 that drops a line or a character produces a notice that names the overriding option.
+
+For example, if a query reads the lines ``Sales``, ``city;total`` and ``Rome;5``, ``detect_dialect`` finds the delimiter
+``;`` and one *title* line above the header. A row's *width* is its number of cells. The other entry point, ``is_log``,
+recognizes files that are not CSV at all.
 """
 
 from __future__ import annotations
@@ -149,9 +153,9 @@ def is_log(text: str) -> bool:
         return False
     header = _first_full_row(rows) or rows[0]
     below, width = rows[rows.index(header) + 1 :], len(header.cells)
-    logged = sum(_is_logged(lines[row.line - 1]) for row in rows)
+    log_lines = sum(_is_logged(lines[row.line - 1]) for row in rows)
     is_regular = width > 1 and {len(row.cells) for row in below} == {width} and len(below) >= rows.index(header)
-    if _is_logged(lines[header.line - 1]) and (logged > 1 or not is_regular):
+    if _is_logged(lines[header.line - 1]) and (log_lines > 1 or not is_regular):
         return True
     if is_regular:
         return False
@@ -160,8 +164,8 @@ def is_log(text: str) -> bool:
     is_refused = any(row.error is not None or len(row.cells) > width for row in below)
     if header is not rows[0] or not _has_names(header):
         records = sum(_RECORD_PART.search(lines[row.line - 1]) is not None for row in rows)
-        return 2 * logged > len(rows) or (is_refused and not _has_names(header) and 2 * records > len(rows))
-    return width == 1 and 2 * logged > len(rows) and (is_refused or len(header.cells[0].split()) > 2)
+        return 2 * log_lines > len(rows) or (is_refused and not _has_names(header) and 2 * records > len(rows))
+    return width == 1 and 2 * log_lines > len(rows) and (is_refused or len(header.cells[0].split()) > 2)
 
 
 def _is_logged(line: str) -> bool:
@@ -274,6 +278,7 @@ def _guess_comments(text: str, without_hashes: str, delimiter: str, options: Cop
         return (_SPACED_COMMENT if has_hash_comments else None), comment_lines
     d = re.escape(delimiter)
     cell = rf"[^{d}\r\n]*+"
+    # A comment has no delimiter, or else begins with "# " or "##" and has neither quotes nor the width of a row.
     pattern = rf'#(?:{cell}|[ #](?!(?:{cell}{d}){{{width - 1}}}{cell}[\r\n])[^"\r\n]*+)(?=[\r\n])'
     if comment_lines:
         return (f"(?:{_SPACED_COMMENT}|{pattern})" if has_hash_comments else pattern), comment_lines

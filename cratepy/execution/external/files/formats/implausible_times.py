@@ -1,6 +1,7 @@
 """Warns about numbers that become implausible times, because they count another unit than a cast expects.
 
-A cast reads an integer as milliseconds since 1970, and a fraction as seconds.
+A cast reads an integer as milliseconds since 1970, and a fraction as seconds. So 1700000000, which was meant as
+seconds in November 2023, becomes 20 January 1970. The warning can then suggest ``time_unit = 's'``.
 """
 
 from __future__ import annotations
@@ -28,25 +29,25 @@ DATE_LENGTHS: Final = (8, 14)
 def describe_implausible_times(name: str, values: list[Any] | pa.Array, *, suggests_options: bool) -> str | None:
     """Return a warning if the raw values of a time column have numbers that are unlikely to be what a cast reads.
 
-    They are if one lies beyond the year 9999, or if all except zeros lie in January 1970, or if some look like recent
+    It warns if one lies far beyond the year 9999, if all except zeros lie in January 1970, or if some look like recent
     seconds and no other lies between them and the year 2001.
     """
     # The least and the greatest number of each kind, with the milliseconds that they are read as.
     # Numbers on either side of the end of January count as different kinds.
-    ends = [
-        (end * (MILLIS.per_second if unit == "seconds" else 1), end, unit)
+    extremes = [
+        (extreme * (MILLIS.per_second if unit == "seconds" else 1), extreme, unit)
         for numbers, unit in _collect_numbers(values)
         for part in (numbers < _JANUARY_END_MS, numbers >= _JANUARY_END_MS)
         if len(kept := numbers[part & (numbers != 0) & np.isfinite(numbers)])
-        for end in (kept.min().item(), kept.max().item())
+        for extreme in (kept.min().item(), kept.max().item())
     ]
-    early = [millis for millis, _, _ in ends if millis < _RECENT_SECONDS * MILLIS.per_second]
-    if ends and max(ends)[0] >= _FAR_MS:
-        (_, number, unit), fault = max(ends), "beyond the year 9999"
-    elif ends and min(ends)[0] > 0 and max(ends)[0] < _JANUARY_END_MS:
-        (_, number, unit), fault = min(ends), "all in January 1970"
-    elif early and min(early) >= _RECENT_SECONDS and max(early) < _JANUARY_END_MS:
-        (_, number, unit), fault = min(ends), "some in January 1970"
+    before_2001 = [millis for millis, _, _ in extremes if millis < _RECENT_SECONDS * MILLIS.per_second]
+    if extremes and max(extremes)[0] >= _FAR_MS:
+        (_, number, unit), fault = max(extremes), "beyond the year 9999"
+    elif extremes and min(extremes)[0] > 0 and max(extremes)[0] < _JANUARY_END_MS:
+        (_, number, unit), fault = min(extremes), "all in January 1970"
+    elif before_2001 and min(before_2001) >= _RECENT_SECONDS and max(before_2001) < _JANUARY_END_MS:
+        (_, number, unit), fault = min(extremes), "some in January 1970"
     else:
         return None
     warning = f"the times of column {name} are numbers like {number}, read as {unit} since 1970: {fault}"

@@ -2,6 +2,9 @@
 
 A type in milliseconds would cut off microseconds, and a type without a time zone would drop an offset from UTC. Arrow's
 casts do both silently, so whole arrays are examined before them. No type holds nanoseconds, and they are ignored here.
+
+A type is *inferred* if it was chosen from earlier values, and not declared. If it has milliseconds, a time that ends in
+``.123456`` fails its row, and one that ends in ``.123000`` passes.
 """
 
 from __future__ import annotations

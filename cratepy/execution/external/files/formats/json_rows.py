@@ -90,8 +90,9 @@ def make_json_parse_state(
         keys = list(wanted)
     schemas = []
     if not needs_absent and len(types) == len(wanted) and all(data_type.kind in PARSED_KINDS for data_type in types):
-        for stamps in (pa.int64(), pa.string()):
-            fields = [stamps if data_type.is_timestamp else stored_type(data_type) for data_type in types]
+        # Times may be numbers or strings. Both are tried, and ``parse_json`` keeps the schema that fits.
+        for time_type in (pa.int64(), pa.string()):
+            fields = [time_type if data_type.is_timestamp else stored_type(data_type) for data_type in types]
             schemas.append(pa.schema(list(zip(keys, fields, strict=True))))
     return JsonParseState(make_row_decoder(keys), schemas, any(map(_keeps_digits, layout.columns)), keys, rename)
 
@@ -235,7 +236,7 @@ def _parse_line_by_line(
 
 
 def _cast_decimals(value: Any, column: ColumnDefinition, data_type: DataType | None, keys: Keys) -> Any:
-    """Replace the Decimals in a JSON value with floats, unless a number or a text of a declared type gets them.
+    """Replace the Decimals in a JSON value with floats, except where the declared type is numeric or text.
 
     Decimals under inferred or new keys are kept. ``keys`` is the value's path in the column, and ``data_type`` its
     type, or None under a key that has no type and cannot be added.
@@ -265,7 +266,7 @@ def decode_json_lines(
     With ``keeps_digits``, which is slower, fractions that double precision would change become Decimals.
     """
     decoder = EXACT_JSON if keeps_digits else _DECODER
-    no_text: CrateError | None = None
+    encoding_error: CrateError | None = None
     start = 0
     for index, text in enumerate(data.removesuffix(b"\n").split(b"\n")):
         line = chunk.line_of(index)
@@ -277,9 +278,9 @@ def decode_json_lines(
         except RecursionError:
             yield line, BadCopyFileFormat("JSON parser error: the values are nested too deeply")
         except UnicodeDecodeError:
-            if no_text is None:
-                no_text = invalid_character_error(decode_leniently(data[start:]), line, chunk.encoding)
-            yield line, no_text
+            if encoding_error is None:
+                encoding_error = invalid_character_error(decode_leniently(data[start:]), line, chunk.encoding)
+            yield line, encoding_error
         else:
             for record in found:
                 is_object = isinstance(record, dict | CrateError)

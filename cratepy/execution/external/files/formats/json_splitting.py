@@ -3,6 +3,8 @@
 The rows are the top-level objects and the elements of top-level arrays. They may be pretty-printed, share a line, or be
 one per line (JSON Lines). Only the current incomplete row is held in memory. A malformed row loses only its own lines,
 and reading resumes where the next row clearly begins.
+
+For example, ``[{"a": 1}, {"a": 2}]`` gives the rows ``{"a": 1}`` and ``{"a": 2}``. Start at ``JsonSplitter.split``.
 """
 
 from __future__ import annotations
@@ -122,20 +124,20 @@ class JsonSplitter:
         """
         # Latin-1 has one character for each byte, so the bytes of UTF-8 pass unchanged.
         text, rows, line = data.decode("latin-1"), JsonRows(), first_line
-        may_be_listed = True
+        tries_bulk = True
         try:
             while (offset := self._skip_space(text, rows.end)) < len(text):
                 line += count_line_ends(text[rows.end : offset])
                 rows.end, self._begins_line = offset, False
                 if self._take_punctuation(text, offset, is_last=is_last):
                     rows.end += 1
-                elif may_be_listed and self._open_arrays and (listed := _split_one_per_line_elements(text, offset)):
+                elif tries_bulk and self._open_arrays and (listed := _split_one_per_line_elements(text, offset)):
                     rows.end, texts = listed
                     rows.texts += texts
                     rows.lines += range(line, line + len(texts))
                     line += len(texts) - 1
                 else:
-                    may_be_listed = False
+                    tries_bulk = False
                     rows.end = self._take_row(text, offset, line, rows, is_last=is_last)
                     line += count_line_ends(text[offset : rows.end])
             if line_start := last_line_end(data[rows.end :]):
@@ -214,6 +216,7 @@ class JsonSplitter:
                 rows.faults[len(rows.texts)] = f"{cause}; lines {line} to {line + more_lines} are left out"
             elif self._open_arrays:
                 rows.faults[len(rows.texts)] = f"{cause}; the remainder of the line is left out"
+        # "?" is not JSON, so the parser fails on that row and reports its message from ``faults``.
         is_faulty = len(rows.texts) in rows.faults
         rows.texts.append("?" if is_faulty else text[offset:end].replace("\n", "").replace("\r", ""))
         rows.lines.append(line)
@@ -256,6 +259,7 @@ class JsonSplitter:
             offset = found.end()
             if _LINE_END.search(text, offset) is None:
                 raise _Incomplete
+            # Group 1 is the last character before this line, and group 2 is the line's indentation.
             if len(found[2]) > self._indent:
                 continue
             if text[offset] == "]":

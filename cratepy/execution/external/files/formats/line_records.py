@@ -3,6 +3,9 @@
 A record is one line, unless the option ``multiline`` joins the following lines to it, as for a stack trace. Whether a
 line begins a record depends only on that line, the one before it and the file's `LineFormat`, so the borders of
 chunks have no effect.
+
+With ``multiline``, the lines ``ERROR: failed``, an indented ``at Main.run`` and ``INFO: done`` are two records, and
+``find_record_starts`` returns [0, 2]. A line's *head* is the time, level or container name at its beginning.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ RECORD_TRACE_LINE: Final = (
 #: java.util.logging writes a record's level and message below a line like this.
 _JAVA_HEADER: Final = r"^\w{3} \d\d?, \d{4} [\d:]+.[AP]M \S+(?: \S+)?$"
 _JAVA_MESSAGE: Final = r"^(?:SEVERE|WARNING|INFO|CONFIG|FINE|FINER|FINEST): "
-#: With more lines than these for each line that looks like a record's first, the resemblance is taken for chance.
+#: A file counts as a log only if more than one in this many lines looks like the start of a record.
 _OTHER_LINES_PER_RECORD_MAX: Final = 10
 _MONTH_AND_DAY: Final = re.compile(rf"\b({'|'.join(MONTHS)}) +\d")
 
@@ -113,7 +116,7 @@ def split_lines(data: bytes) -> pa.Array:
 
 
 def find_record_starts(lines: pa.Array, line_format: LineFormat) -> np.ndarray:
-    """Return the indexes of the lines that begin a record. The first line does, and so does one after a full record."""
+    """Return the indexes of the lines that begin a record. The first line does, and overlong records are split."""
     if not line_format.joins_lines:
         return np.arange(len(lines))
     is_start = np.full(len(lines), not line_format.starts)

@@ -2,6 +2,8 @@
 
 :func:`~cratepy.functions.exact_values.keep_value` decides for each number. The functions here filter whole arrays
 first, so that it is called only for the few doubtful numbers.
+
+For example, ``0.1`` is read back from a double unchanged, but ``0.12345678901234567891`` is not.
 """
 
 from __future__ import annotations
@@ -102,6 +104,7 @@ def has_long_fractions(json: bytes) -> bool:
     # The slash lies between the point and the digits. It does no harm, because the runs are matched below.
     is_digit = data - np.uint8(ord(".")) <= ord("9") - ord(".")
     begins_run = is_digit
+    # After these steps, a position is true if a run of 2, 4, 8, 16 and finally 17 such bytes begins there.
     for step in (1, 2, 4, 8, 1):
         begins_run = begins_run[:-step] & begins_run[step:]
     if not begins_run.any():
@@ -116,6 +119,7 @@ def has_long_fractions(json: bytes) -> bool:
         in_exponent &= np.isin(data.take(ends, mode="clip"), np.frombuffer(b"+-0123456789", np.uint8))
         ends += in_exponent
     edges = np.minimum(np.maximum.accumulate(edges), len(data))
+    # With the edges as offsets, the pieces alternate between a run and the text up to the next run.
     pieces = pa.Array.from_buffers(pa.large_binary(), len(edges) - 1, [None, pa.py_buffer(edges), pa.py_buffer(json)])
     runs = pieces.take(np.arange(0, len(edges), 2)).cast(pa.string())
     return loses_digits(runs.filter(pc.match_substring_regex(runs, _FRACTION)))

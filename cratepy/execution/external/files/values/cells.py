@@ -3,6 +3,9 @@
 A column that a cast accepts as it is gets converted in one step. Otherwise each distinct string is normalized first
 (see ``numbers.py`` and ``dates.py``). A row with an unreadable value gets an error that names the value and the option
 that would read it.
+
+For example, with ``decimal_separator = ','``, the cell ``1,5`` is normalized to ``1.5`` and then cast. Start at
+``convert_strings``.
 """
 
 from __future__ import annotations

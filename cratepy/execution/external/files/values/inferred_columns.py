@@ -2,6 +2,10 @@
 
 The rule itself is :func:`~cratepy.functions.exact_values.keep_value`, which checks one value. This module first checks
 whether any value of a whole column could be affected, so that a clean file is never examined value by value.
+
+A type is *inferred* if it was chosen from earlier values, and not declared. An inferred bigint takes the cell ``7``,
+but refuses ``007``, which would lose its zeros. CSV cells go through ``cast_losslessly``, and through
+``convert_cell_losslessly`` if that is in doubt.
 """
 
 from __future__ import annotations
@@ -69,6 +73,7 @@ def _has_identifier_like_numbers(numbers: pa.Array) -> bool:
     offsets, data = text_buffers(numbers)
     if not len(data):
         return False
+    # Find candidates by their first bytes, so that the regular expression sees few rows. Signs sort before "0".
     starts = offsets[:-1]
     first = data.take(starts, mode="clip")
     rows = np.flatnonzero(first <= ord("0"))

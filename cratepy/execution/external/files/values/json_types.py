@@ -1,4 +1,8 @@
-"""Infers the types of JSON values, and merges the types inferred from different chunks or files."""
+"""Infers the types of JSON values, and merges the types inferred from different chunks or files.
+
+``infer_type`` examines one chunk, ``merge_types`` combines the results, and ``finalize_type`` gives the column's type.
+The values 1 and 2 give bigint. Another chunk with 2.5 makes that double precision, and one with ``"x"`` makes it text.
+"""
 
 from __future__ import annotations
 

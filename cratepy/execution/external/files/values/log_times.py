@@ -2,6 +2,8 @@
 
 Each notation is rewritten as ISO 8601 for a whole array at once, and `convert_strings` then casts the result as it does
 any other string. Digits beyond microseconds are cut off.
+
+For example, ``rewrite_times`` turns both ``1700000000`` and ``1700000000000`` into ``2023-11-14 22:13:20.000000Z``.
 """
 
 from __future__ import annotations
@@ -104,13 +106,13 @@ def rewrite_times(
 ) -> pa.Array:
     """Return the strings with each time in ISO 8601, and the others unchanged.
 
-    ``first_month`` is the first month of the file. A number is a moment in UTC, and says so if it ``has_zone``.
+    ``first_month`` is the first month of the file. A number is a moment in UTC, and gets a Z if ``has_zone``.
     """
-    is_left = pc.invert(pc.match_substring_regex(texts, _ISO)).fill_null(False)
+    is_pending = pc.invert(pc.match_substring_regex(texts, _ISO)).fill_null(False)
     for notation in (_NUMBER, *_NOTATIONS, *(_SHORT_YEAR_NOTATIONS if options.date_order == "ymd" else ())):
-        if not is_left.true_count:
+        if not is_pending.true_count:
             break
-        is_found = pc.and_(is_left, pc.match_substring_regex(texts, notation).fill_null(False))
+        is_found = pc.and_(is_pending, pc.match_substring_regex(texts, notation).fill_null(False))
         if notation == _NUMBER and options.time_unit is None:
             is_found = pc.and_not(is_found, pc.match_substring_regex(texts, _DIGIT_DATE).fill_null(False))
         if not is_found.true_count:
@@ -123,7 +125,7 @@ def rewrite_times(
         else:
             times = _format_parts(parts, options, warnings, first_month)
         texts = pc.replace_with_mask(texts, is_found, pc.coalesce(times, found.dictionary).take(found.indices))
-        is_left = pc.and_not(is_left, is_found)
+        is_pending = pc.and_not(is_pending, is_found)
     return texts
 
 
@@ -137,6 +139,7 @@ def _format_numbers(parts: dict[str, pa.Array], unit: str | None, zone: str) -> 
     nanos = np.full(len(whole), NANOS_PER_UNIT[unit or "s"])
     for name, least in UNIT_THRESHOLDS.items() if unit is None else ():
         nanos[whole >= least] = NANOS_PER_UNIT[name]
+    # A rough test in floating point comes first, so that the exact integers below cannot overflow.
     is_valid = whole * (nanos / 1000) < 2.0 * _END_MICROS
     whole = np.where(is_valid, whole, 0)
     micros = np.where(nanos == 1, whole // 1000, whole * (nanos // 1000)) + millionths * nanos // 10**9
