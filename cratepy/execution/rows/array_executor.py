@@ -1,10 +1,12 @@
 """Runs operators over small batches with NumPy and Arrow, without starting the engine.
 
 The engine needs three to thirty milliseconds to plan a dashboard's query, whatever the number of rows. Here a tree of
-operators is compiled once into an :class:`ArrayProgram`, which then takes a few microseconds for each operator.
+operators is compiled once into an ``ArrayProgram``, which then takes a few microseconds for each operator. Callers ask
+``can_run_on_arrays``, and then call ``try_run_on_arrays``.
 
-A program computes only what it is sure of. It leaves every error to the engine, and so it does with results that are
-too large, with too much work in Python, and with the sign of a zero that stands for several. Tests compare both.
+A program raises NeedsEngine when it cannot finish, and the engine then runs the operators from the start. That happens
+for every error, such as a division by zero, for too large a result or too much work in Python, and where either 0.0 or
+-0.0 could represent a group. Tests compare the two executors.
 """
 
 from __future__ import annotations

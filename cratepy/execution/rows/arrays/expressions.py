@@ -3,6 +3,9 @@
 A call uses the first implementation that takes the batch: a NumPy operation, the function's Arrow kernel, or its row
 function. An operand that can fail is computed only for the rows that need it. Parameters and other constants are read
 when the function runs, so one compiled expression serves every execution of its plan.
+
+In ``CASE WHEN n <> 0 THEN 10 / n END``, for example, the division sees only the rows where ``n <> 0``. Start at
+``compile_expression``. NeedsEngine, raised while compiling or running, hands the operators over to DataFusion.
 """
 
 from __future__ import annotations
@@ -178,6 +181,7 @@ def compile_for_some_rows(expression: Expression) -> ComputeSome:
     def compute_some(batch: VectorBatch, mask: np.ndarray) -> Vector:
         if mask.all():
             return compute(batch)
+        # Compute the selected rows alone, and put the results back in their places, with NULL in between.
         return compute(batch.narrow(ids).select(mask)).take_or_null(mask.cumsum() - 1, mask)
 
     return compute_some
@@ -206,14 +210,16 @@ def _compile_and_or(parts: Sequence[Expression], *, stops_at: bool) -> Compute:
     computes = [compile_for_some_rows(_as_boolean(part)) for part in parts]
 
     def compute(batch: VectorBatch) -> Vector:
-        is_open: np.ndarray = np.ones(batch.count, bool)
+        is_undecided: np.ndarray = np.ones(batch.count, bool)
         are_known = None
         for part in computes:
-            found = part(batch, is_open)
+            found = part(batch, is_undecided)
             goes_on = ~found.values if stops_at else found.values
-            is_open = is_open & (goes_on if found.is_valid is None else goes_on | ~found.is_valid)
+            is_undecided = is_undecided & (goes_on if found.is_valid is None else goes_on | ~found.is_valid)
             are_known = both(are_known, found.is_valid)
-        return Vector(~is_open if stops_at else is_open, None if are_known is None else are_known | ~is_open)
+        return Vector(
+            ~is_undecided if stops_at else is_undecided, None if are_known is None else are_known | ~is_undecided
+        )
 
     return compute
 
@@ -233,13 +239,13 @@ def _compile_case(branches: Sequence[Branch], default: Expression) -> Compute:
     otherwise = compile_for_some_rows(default)
 
     def compute(batch: VectorBatch) -> Vector:
-        is_open: np.ndarray = np.ones(batch.count, bool)
+        is_undecided: np.ndarray = np.ones(batch.count, bool)
         chosen = []
         for condition, value in pairs:
-            mask = is_open & condition(batch, is_open).true_mask()
+            mask = is_undecided & condition(batch, is_undecided).true_mask()
             chosen.append((mask, value(batch, mask)))
-            is_open = is_open ^ mask
-        result = otherwise(batch, is_open)
+            is_undecided = is_undecided ^ mask
+        result = otherwise(batch, is_undecided)
         for mask, values in chosen:
             result = choose(mask, values, result)
         return result

@@ -2,6 +2,9 @@
 
 The equalities of the condition give each row a number, and the pairs are the rows with the same number. The rest of the
 condition is then tested on those pairs.
+
+For example, the left keys [7, 9] and the right keys [9, 7, 9] pair the left rows [0, 1, 1] with the right rows [1, 0,
+2]. An outer join adds each unmatched row with the partner -1, which stands for a row of NULLs.
 """
 
 from __future__ import annotations
@@ -113,9 +116,12 @@ def _list_pairs(
     check_row_count(total := int(partners.sum()))
     left_rows = np.arange(len(numbers)).repeat(partners)
     if sizes.max(initial=0) <= 1:
+        # The right keys are unique, so a lookup table finds each partner without a sort.
         rows: np.ndarray = np.zeros(len(sizes), np.intp)
         rows[right_numbers] = np.arange(len(right_numbers))
         return left_rows, rows.take(numbers.take(left_rows))
+    # Once the right rows are sorted by number, a left row's partners are adjacent. Its shift is the distance from its
+    # pairs in the output to those partners.
     shifts = sizes.cumsum().take(numbers) - partners.cumsum()
     return left_rows, right_numbers.argsort(kind="stable").take(np.arange(total) + shifts.repeat(partners))
 

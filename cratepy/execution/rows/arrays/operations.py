@@ -2,6 +2,9 @@
 
 An operation takes a vector for each argument. It returns None to leave the batch to the function's Arrow kernel or row
 function, which it does whenever a row may fail.
+
+For example, NumPy would let the integer ``2147483647 + 1`` wrap around, so ``_apply_checked`` returns None for that
+batch. Start at ``find_operation``.
 """
 
 from __future__ import annotations
@@ -156,6 +159,7 @@ def compare(function: np.ufunc, left: Vector, right: Vector) -> Vector:
         found = getattr(pc, function.__name__)(flatten_strings(to_array(left, kind)), other)
         return Vector(from_array(found).values, both(left.is_valid, right.is_valid))
     if first.dtype.kind == "f" and np.isnan(first - second).any():
+        # In SQL, unlike in NumPy, NaN equals itself and is greater than every number.
         first, second = to_ordinals(left), to_ordinals(right)
     return Vector(function(first, second), both(left.is_valid, right.is_valid))
 

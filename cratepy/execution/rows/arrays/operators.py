@@ -1,4 +1,9 @@
-"""Compiles a tree of operators into nested functions that pass batches of vectors to each other."""
+"""Compiles a tree of operators into nested functions that pass batches of vectors to each other.
+
+For ``SELECT a + 1 FROM t WHERE a > 0``, ``compile_operators`` returns a function that turns the scan's Arrow batch into
+vectors, filters them and computes the sum. Each operator gets all its rows in one batch. Whatever is not supported
+raises NeedsEngine, and DataFusion runs the tree instead (``rows.array_executor``).
+"""
 
 from __future__ import annotations
 
@@ -152,9 +157,9 @@ def _compile_generated_rows(leaf: Values | TableFunction) -> Produce:
         return read(iter([combine_batches(rows)]), execution)
 
     if isinstance(leaf, Values) and all(type(value) is Literal for row in leaf.rows for value in row):
-        known = generate(iter(()), Execution(NO_STATEMENT)) if len(leaf.rows) * width <= VALUES_MAX else None
-        if known is not None:
-            return lambda _, execution: VectorBatch(known.columns, known.count, execution)
+        constant = generate(iter(()), Execution(NO_STATEMENT)) if len(leaf.rows) * width <= VALUES_MAX else None
+        if constant is not None:
+            return lambda _, execution: VectorBatch(constant.columns, constant.count, execution)
     return generate
 
 

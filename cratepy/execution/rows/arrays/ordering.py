@@ -1,6 +1,8 @@
 """Turns the values of a vector into integers that compare as the values do, and sorts rows by such integers.
 
 Sorts, groups, windows and joins all compare these integers, so SQL's order of floats and strings is defined once.
+They are called *ordinals*. The strings ['b', 'a', 'b'] have the ordinals [1, 0, 1], and ``sort_rows`` then returns the
+positions [1, 0, 2].
 """
 
 from __future__ import annotations
@@ -42,9 +44,11 @@ def to_ordinals(vector: Vector) -> np.ndarray:
     values = vector.values if vector.dictionary is None else rank_values(vector).values
     if values.dtype.kind != "f":
         return values.view(np.int8) if values.dtype.kind == "b" else values
+    # Adding 0.0 turns -0.0 into 0.0, and the next line gives all NaNs the same bits.
     numbers = np.add(values, 0.0, dtype=np.float64)
     numbers[np.isnan(numbers)] = np.nan
     bits = numbers.view(np.int64)
+    # As integers, negative floats are in reverse order. Flipping all their bits but the sign corrects that.
     ordinals: np.ndarray = bits ^ ((bits >> 63) & _INT64_MAX)
     return ordinals
 
@@ -96,6 +100,7 @@ def number_values(vector: Vector) -> tuple[pa.Array, np.ndarray]:
 
 def _find_view_changes(halves: np.ndarray) -> np.ndarray:
     """Return whether each string view from the second on differs from the one before it, given their halves."""
+    # A view is two 64-bit halves. Reading their two booleans as one 16-bit number tests both at once.
     changes: np.ndarray = (halves[2:] != halves[:-2]).view(np.uint16) != 0
     return changes
 

@@ -1,6 +1,10 @@
 """Computes window functions over a batch that is sorted once for each PARTITION BY and ORDER BY.
 
 A frame is a range of positions in the sorted rows, so each function is a few array operations for all partitions.
+
+For example, ``sum(x) OVER (ORDER BY x ROWS 1 PRECEDING)`` over [1, 2, 4] has the frame starts [0, 0, 1] and the
+exclusive ends [1, 2, 3]. Differences of the prefix sums [0, 1, 3, 7] give [1, 3, 6]. *Peers* are rows of a partition
+that tie in ORDER BY. Start at ``compile_windows``.
 """
 
 from __future__ import annotations
@@ -278,6 +282,7 @@ def _find_bounds(layout: _Layout, unit: str, offset: int, *, is_end: bool) -> np
             or largest * len(layout.partitions.sizes) >= _DISTANCE_MAX
         ):
             raise NeedsEngine
+        # Lift each partition's keys above those of the one before, so that one binary search serves them all.
         keys = layout.partitions.numbers * (high - low + 1) + layout.order[0]
     return np.asarray(keys.searchsorted(keys + offset, "right" if is_end else "left"))
 
