@@ -1,4 +1,9 @@
-"""Describes the rows and columns that a scan selects from each block, without reading them yet."""
+"""Describes the rows and columns that a scan selects from each block, without reading them yet.
+
+A scan starts with a ``BlockRows`` for each block, and indexes and filters narrow it. For example, ``keep`` with the
+mask [True, False, True] narrows the positions [2, 5, 9] to [2, 9]. ``read_all`` then builds batches of only those rows.
+A *mask of conditions* is an integer with one bit for each condition of the scan's filter.
+"""
 
 from __future__ import annotations
 
@@ -84,12 +89,12 @@ class BlockRows(msgspec.Struct, frozen=True):
         stored, total = self.block.stored, 0
         for column, field in zip(self.columns, self.schema, strict=True):
             width = field.type.bit_width // 8 if pa.types.is_primitive(field.type) else VIEW_BYTES
-            piece = stored.chunk_metadata(column.source)
-            made = 4 * stored.raw_bytes if column.source in ("_doc", "_raw") else 0
-            if piece is not None:
-                cached = piece.raw_size or (0 if self.block.live.segment.is_mapped else piece.size)
-                made = piece.count if piece.encoding is Encoding.OBJECT else cached
-            total += self.row_count * width + made
+            chunk = stored.chunk_metadata(column.source)
+            decoded_bytes = 4 * stored.raw_bytes if column.source in ("_doc", "_raw") else 0
+            if chunk is not None:
+                cached = chunk.raw_size or (0 if self.block.live.segment.is_mapped else chunk.size)
+                decoded_bytes = chunk.count if chunk.encoding is Encoding.OBJECT else cached
+            total += self.row_count * width + decoded_bytes
         return total
 
     def read(self) -> pa.RecordBatch:
@@ -112,10 +117,10 @@ class BlockRows(msgspec.Struct, frozen=True):
         positions = np.arange(self.row_count) if self.positions is None else self.positions.astype(np.int64)
         # The strings between those of the selected rows are decompressed too, so their rows count.
         counted = self.block.stored_positions(positions) if any(readers) else np.arange(len(positions))
-        numbers: np.ndarray = counted.astype(np.int64) // min(
+        slice_numbers: np.ndarray = counted.astype(np.int64) // min(
             rows_max, 2 * limits.RESULT_BATCH_BYTES // (sum(self.value_bytes()) or 1) + 1
         )
-        for start, end in pairwise([*np.flatnonzero(np.diff(numbers, prepend=-1)).tolist(), len(positions)]):
+        for start, end in pairwise([*np.flatnonzero(np.diff(slice_numbers, prepend=-1)).tolist(), len(positions)]):
             arrays = [
                 whole[start:end] if read is None else read(positions[start:end])
                 for read, whole in zip(readers, wholes, strict=True)

@@ -2,6 +2,10 @@
 
 A *rank* is a float that is lower the earlier a value sorts. Large integers may tie as floats. The *cutoff* is the rank
 of the last row that is needed, judging by the rows found so far. Whatever ranks behind it can be left out.
+
+For ``ORDER BY x DESC LIMIT 2``, the values 9, 7 and 4 have the ranks -9, -7 and -4, so the cutoff is -7. A block whose
+maximum is 6 need not be read. ``GroupCutoffs`` keeps a cutoff for each group, as for the newest row of each host. A
+block's *leaders* are the rows that sort first in their groups.
 """
 
 from __future__ import annotations
@@ -137,7 +141,7 @@ class Cutoff:
             self._rank = float(self._best[-1])
 
     def _count_buckets(self, sample: np.ndarray, find_buckets: FindBuckets) -> None:
-        """Move the cutoff to the first known row behind ``count`` buckets, which is in none of the first ones."""
+        """Move the cutoff to the best known row after the first ``count`` buckets. All their rows rank before it."""
         self._best = ranks = np.sort(np.concatenate([self._best, sample[abs(sample) < _EXACT_RANK_MAX]]))
         if len(ranks) and (buckets := find_buckets(-ranks if self._key.is_descending else ranks)) is not None:
             self._best = ranks[np.concatenate([[True], buckets[1:] != buckets[:-1]])][: self._count + 1]

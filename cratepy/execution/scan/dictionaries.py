@@ -1,5 +1,8 @@
 """Builds one dictionary for a column across all blocks of a scan, so that an expression can be evaluated once per
 distinct value instead of once per row.
+
+For example, blocks with the dictionaries ['a', 'b'] and ['b', 'c'] give the values ['a', 'b', 'c']. ``remap`` turns the
+three results of a condition into the two that a block's codes refer to.
 """
 
 from __future__ import annotations
@@ -50,13 +53,15 @@ def build_scan_dictionary(blocks: Sequence[BlockRows], source: str, context: Sta
     if not is_forced(context):
         values_left = min(values_left, row_count(blocks) // _ROWS_PER_VALUE_MIN)
     all_codes: list[Codes] = []
-    listed: list[int] = []
+    entry_counts: list[int] = []
     for block in blocks:
         codes = block.codes(source)
-        listed.append(block.row_count if codes is None else 0 if codes.dictionary is None else codes.count)
-        if (values_left := values_left - listed[-1]) < 0:
+        entry_counts.append(block.row_count if codes is None else 0 if codes.dictionary is None else codes.count)
+        if (values_left := values_left - entry_counts[-1]) < 0:
             return None
         all_codes.append(codes or _identity_codes(block.column(source)))
+    # Codes without a dictionary are offsets from a base (frame of reference). One range of numbers covers all such
+    # blocks. It comes first among the values, followed by the distinct entries of the dictionaries.
     frames = [codes for codes in all_codes if codes.dictionary is None]
     least = min((codes.base for codes in frames), default=0)
     span = max((codes.base + codes.count for codes in frames), default=0) - least
@@ -68,14 +73,14 @@ def build_scan_dictionary(blocks: Sequence[BlockRows], source: str, context: Sta
     if dictionaries := [codes.dictionary for codes in all_codes if codes.dictionary is not None]:
         distinct, numbers = distinct_values(pa.concat_arrays(dictionaries))
         values, numbers = [*values, distinct], numbers + span
-    ends = np.cumsum(listed).tolist()
-    places = [
+    ends = np.cumsum(entry_counts).tolist()
+    value_indexes = [
         slice(codes.base - least, codes.base - least + codes.count)
         if codes.dictionary is None
         else numbers[end - codes.count : end]
         for codes, end in zip(all_codes, ends, strict=True)
     ]
-    return ScanDictionary(pa.concat_arrays(values), all_codes, places)
+    return ScanDictionary(pa.concat_arrays(values), all_codes, value_indexes)
 
 
 def _identity_codes(column: pa.Array) -> Codes:

@@ -4,6 +4,9 @@ The sort and the filter first run over only the columns they need, plus row numb
 the rows that remain. In a distributed top-k the nodes exchange the sort keys of their candidates, so that only the rows
 of the global result are read and sent. (Abadi and others, "Materialization Strategies in a Column-Oriented DBMS",
 2007.)
+
+For ``SELECT * FROM logs ORDER BY ts DESC LIMIT 10``, the sort reads only ``ts``, and the other columns are read for ten
+rows. Start at ``reduce_to_top_k``.
 """
 
 from __future__ import annotations
@@ -94,6 +97,7 @@ async def _search_best_blocks(
         if (best := searched and await _select_output_rows(step, searched, steps)) is None:
             break
         await steps.workers.compute_each(cutoff.add, best)
+        # The blocks are sorted by rank, so a binary search finds the first one that the cutoff excludes.
         rest = rest[size : bisect.bisect(rest, False, size, key=lambda candidate: cutoff.excludes_all(rank(candidate)))]
         found, size = found + best, size * 4
     return found + await steps.search_blocks(rest)

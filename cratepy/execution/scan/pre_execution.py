@@ -2,6 +2,10 @@
 
 It numbers the fragment's inputs, runs small auxiliary fragments in the engine, and spreads work on blocks over worker
 threads.
+
+For example, the step in ``runtime_filters`` runs the small side of a join with ``reduce_and_execute``. It tests the
+other side's unread ``blocks`` for those keys, and stores the remaining rows with ``replace_blocks``. After the last
+step, ``prepare_inputs`` returns what the fragment still has to read.
 """
 
 from __future__ import annotations
@@ -176,6 +180,7 @@ class PreExecution:
         assert self.run_later_steps is not None, "a step is running"
         inputs = list(self.inputs)
         batches = await self.execute(await self.run_later_steps(part))
+        # Undo what the later steps did to the inputs, because the caller may still run the original part.
         self.inputs[: len(inputs)] = inputs
         return batches
 

@@ -3,6 +3,9 @@
 Keys are integers, or strings that have a dictionary. A filter may keep rows that have no join partner, because the join
 still runs. It is pushed only through operators whose output for other key values does not change when the rows with
 some key values are removed from their input.
+
+In ``sales JOIN shops ON sales.shop = shops.id WHERE shops.city = 'Rome'``, ``filter_probe_side`` can find the ids of
+the shops in Rome first. The other columns of ``sales`` are then read only for the rows with those ids.
 """
 
 from __future__ import annotations
@@ -83,9 +86,9 @@ def _find_objection(join: Join, side: Relation, targets: Sequence[int], steps: P
     """
     if join.likely_rows is None or min(join.likely_rows) > limits.EARLY_ROWS_MAX:
         return "neither side is known to be small"
-    is_here = isinstance(side, ExchangeInput) and not steps.blocks(side.phase)
+    is_in_memory = isinstance(side, ExchangeInput) and not steps.blocks(side.phase)
     is_filtered = any(leaf.phase in steps.filtered for leaf in list_inputs(side))
-    if not (is_here or is_filtered or any(isinstance(node, Filter | Limit) for node in operators(side))):
+    if not (is_in_memory or is_filtered or any(isinstance(node, Filter | Limit) for node in operators(side))):
         return "the smaller side is not filtered"
     equalities = sum(isinstance(part, Call) and part.function == "op_=" for part in conjuncts(join.condition))
     grouped = {leaf.phase for node in operators(join) if isinstance(node, Aggregation) for leaf in list_inputs(node)}

@@ -1,8 +1,10 @@
-"""Finds the joins of a fragment that follow a key which no table declares, by comparing the values of their inputs.
+"""Finds the joins whose key is unique on one side, although no table declares that, by comparing the key's values.
 
-Such a join cannot multiply rows, so it runs without cancellation checks. An estimate cannot justify that: one value
-that a million rows share hides in a sketch of a hundred million. The comparison is exact, and its result is cached for
-as long as the scanned blocks keep their rows.
+In ``sales JOIN shops ON sales.shop = shops.id``, each sale has at most one partner if no two shops have the same id.
+Such a join *follows a key*. It cannot multiply rows, so it runs without cancellation checks.
+
+An estimate of the distinct values is not enough: among a hundred million rows, it can miss that a million share one
+value. The comparison is exact, and its result is cached for as long as the scanned blocks keep their rows.
 """
 
 from __future__ import annotations
@@ -34,6 +36,7 @@ _EXTRA_ROWS_FACTOR: Final = 4
 #: Keys are marked in a table if their range is at most this many times their number, and are sorted otherwise.
 _TABLE_ENTRIES_PER_KEY: Final = 16
 _CACHE_BYTES_PER_BLOCK: Final = 256
+#: The multiplier that hashes the columns of a key into one number.
 _ODD: Final = 0x1E3779B97F4A7C15
 
 

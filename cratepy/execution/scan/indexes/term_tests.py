@@ -1,6 +1,10 @@
 """Decides the conditions that only search for terms, by testing the stored chunks (:mod:`storage.read.term_search`).
 
 The engine would have to read every column of a record, and put each object together, to find a word in one of them.
+
+To *decide* a condition is to keep exactly the rows that pass it, so that the engine need not test it again. In a search
+for "timeout" OR "refused", the second word is looked for only in the rows that lack the first. ``decide_terms`` tests a
+bounded number of rows in one call, and ``decide_many_terms`` any number.
 """
 
 from __future__ import annotations
@@ -27,7 +31,7 @@ class TermTests(msgspec.Struct, frozen=True):
     """The conditions on terms that one execution of a scan tests in its blocks."""
 
     wanted: TermCondition
-    #: The mask of those conditions.
+    #: One bit for each condition of the scan's filter that ``wanted`` includes.
     conditions: int
     uses_filters: bool
 
@@ -46,17 +50,17 @@ class TermTests(msgspec.Struct, frozen=True):
         return rows.keep(self._test(self.wanted, block, among)[stored], decided=self.conditions)
 
     def _test(self, condition: TermCondition, block: LiveBlock, among: np.ndarray) -> np.ndarray:
-        """Return a mask of those of some stored rows that pass. An operand sees only the rows that are still open."""
+        """Return a mask of the rows in ``among`` that pass. An operand sees only the rows that are still undecided."""
         assert condition is not None
         if not among.any():
             return among
         if isinstance(condition, TermTest):
             return condition.finder.find_rows(block, condition.source, among, uses_filters=self.uses_filters)
-        left = among
+        undecided = among
         for operand in condition.operands:
-            passed = self._test(operand, block, left)
-            left = passed if condition.operator == "and" else left & ~passed
-        return among & ~left if condition.operator == "or" else left
+            passed = self._test(operand, block, undecided)
+            undecided = passed if condition.operator == "and" else undecided & ~passed
+        return among & ~undecided if condition.operator == "or" else undecided
 
 
 def plan_term_tests(request: ScanRequest) -> TermTests | None:
