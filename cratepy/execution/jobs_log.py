@@ -3,6 +3,9 @@ node's log. The settings ``stats.*`` have CrateDB's meaning (docs: config/cluste
 
 Without a filter, a statement is appended to the log as it ends. With one, it waits in a queue that a background task
 filters in batches on a worker thread. A reader filters the waiting statements for itself, so it sees no delay.
+
+The *memory filter* chooses the statements for ``sys.jobs_log``, and the *persistent filter* those for the node's log.
+Each is a condition on the table's columns, such as ``error IS NOT NULL``.
 """
 
 from __future__ import annotations
@@ -98,7 +101,8 @@ class JobsLog:
         self._chars = 0
         self._waiting: deque[_Waiting] = deque()
         self._waiting_chars = 0
-        #: While the settings make the log an unfair sample, the latest statements without their texts.
+        #: The latest statements without their texts, for statistics. None under the default settings, where ``_rows``
+        #: serves that purpose.
         self._recent: deque[FinishedJob] | None = None
         self._has_work = trio.Event()
         self._warned_at = -math.inf

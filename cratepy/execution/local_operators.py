@@ -5,6 +5,8 @@ use a single engine call, and unbounded work uses an engine stream. A stream cos
 but a call (DataFusion's ``collect``) cannot be cancelled midway, so it is used only when the number of rows has a small
 upper bound. The bound is derived from the operators: joins multiply their inputs, and operators that generate rows
 (table functions, recursion) are unbounded.
+
+For example, a join of 100 rows with 50 has the bound 5,000. Start at ``run_operators``.
 """
 
 from __future__ import annotations
@@ -141,7 +143,7 @@ async def finish_in_engine(
     """Complete a result that has only inputs with one engine call, unless that is too long and it ``may_stream``."""
     if result.is_complete:
         return result
-    # A caller that streams first reduces the scans, which forcing must not skip.
+    # Scans are reduced only on the way to a stream. If access paths are forced, unread scans must go that way.
     is_unread = any(given.unread for given in result.inputs) and is_forced(context)
     input_rows = [given.row_count for given in result.inputs]
     if may_stream and (is_unread or not fits_single_engine_call(relation, input_rows, context)):

@@ -1,6 +1,9 @@
 """Executes CREATE, ALTER and DROP REPOSITORY on the handler node.
 
 The location is checked before the cluster state changes, and its identity before anything is written to it.
+
+The *identity* is a mark stored in the repository, which tells it from an unmounted share, for example. A *release* is
+the pending deletion of the files of a cold partition (``cluster.metadata.cold_releases``).
 """
 
 from __future__ import annotations
@@ -121,7 +124,7 @@ class RepositoryStatements:
         return Result(rowcount=result.partitions, warnings=(*warnings, *result.warnings))
 
     async def _wait_for_releases(self, name: str) -> None:
-        """Give the master some time to delete the files of dropped partitions, before it loses the way to them."""
+        """Give the master some time to delete the files of dropped partitions, while it can still reach them."""
 
         def is_done(state: ClusterState) -> bool:
             if any(release.repository == name for release in state.cold_releases.values()):

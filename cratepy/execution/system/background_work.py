@@ -1,6 +1,10 @@
 """Derives from the cluster state how subscriptions, retention and rewrites are getting on.
 
 The system tables, ``sys.checks`` and ``/metrics`` all show what these functions return, so they agree.
+
+Subscriptions, resizes and rewrites all copy rows into other shards, whose progress is in ``ShardRouting.mirrored``. For
+example, a resize whose two new shards are at 100 % and 50 % is shown at 75 %, with the *cause* "copying": the thing
+that it is waiting for.
 """
 
 from __future__ import annotations

@@ -302,7 +302,6 @@ def _pg_index(view: SystemView) -> Iterator[Row]:
 def _column_numbers(definition: TableDefinition, names: Iterable[str]) -> list[int]:
     """Return the 1-based column numbers for the names. A sub-column has the number of its top-level column."""
     numbers = {column.name: number for number, column in enumerate(definition.columns, start=1)}
-    # A sub-column has the number of its top-level column.
     return [numbers[name if name in numbers else split_path(name)[0]] for name in names]
 
 

@@ -2,6 +2,9 @@
 
 pg_dump writes a statement for everything that differs from PostgreSQL's defaults, and orders its statements by
 pg_depend. So this module hides what cannot be restored from a dump, gives the defaults, and adds the dependencies.
+
+For example, the schema ``sys`` is hidden, and a view gets a dependency on its table so that it is created after it. A
+*hint* is a SQL comment in the dump that carries what PostgreSQL's syntax cannot express. Start at ``adapt_for_dump``.
 """
 
 from __future__ import annotations
