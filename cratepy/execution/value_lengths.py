@@ -1,8 +1,11 @@
 """Enforces the length limits of column types: varchar(n), char(n), bit(n), vectors, points and the strings of keys.
 
-Each check has a single-value form and a columnar form. The single-value form rejects anything that does not obviously
-fit. The columnar form truncates, pads and produces the error. Messages follow ``valueForInsert`` in CrateDB's
-``StringType``, ``CharacterType``, ``BitStringType`` and ``FloatVectorType``.
+For ``varchar(3)``, ``'abc  '`` is stored as ``'abc'``, because only spaces are cut off, and ``'abcd'`` fails its row.
+
+``enforce_length`` and ``check_key_bytes`` take whole columns and produce the errors. The ``make_…`` functions serve the
+single-row path: they raise ValueError for a value that does not obviously fit, which sends its row to the columnar
+path. Messages follow ``valueForInsert`` in CrateDB's ``StringType``, ``CharacterType``, ``BitStringType`` and
+``FloatVectorType``.
 """
 
 from __future__ import annotations

@@ -1,7 +1,10 @@
 """Evaluates the values of a bulk INSERT or UPDATE, which runs once for each row of parameters.
 
-Parameters stay in columnar form, so each expression is evaluated for all rows at once. See
-:mod:`cratepy.model.plan.parameter_columns`.
+Parameters stay in columnar form, so each expression is evaluated for all rows at once
+(:mod:`cratepy.model.plan.parameter_columns`). ``VALUES (?, ? + 1)`` with the parameter rows ``[1, 10]`` and ``[2, 20]``
+gives the columns ``[1, 2]`` and ``[11, 21]``. INSERT calls ``bulk_columns``, and UPDATE calls ``bulk_values``.
+
+An *item* is one row of parameters. It inserts as many rows as the VALUES list has, which is called the *width*.
 """
 
 from __future__ import annotations
@@ -110,6 +113,7 @@ def bulk_columns(
         ]
         for row in rows
     ]
+    # So far, the values are grouped by row of the VALUES list. The result has all rows of one item together.
     order = pa.array([row * items + item for item in range(items) for row in range(width)], type=pa.int64())
     columns: list[TargetValues] = []
     for pieces in zip(*rows, strict=True):

@@ -6,6 +6,9 @@
   affects only its own item.
 - A batch of pipelined statements: each error belongs to its item, and the items after the first failure are not run
   (:mod:`cratepy.execution.writes.in_order`).
+
+An INSERT … VALUES first tries ``insert_nowait``, which writes a few rows as Python tuples. If that declines, the rows
+are converted and validated as a *block* of Arrow columns. Start at ``InsertExecutor.insert`` and ``insert_bulk``.
 """
 
 from __future__ import annotations
@@ -239,7 +242,7 @@ class InsertExecutor:
 
         async def write_elements(arrays: UnnestedArrays) -> bool | Declined | None:
             if not 0 < (count := max(arrays.lengths(context))) <= BATCH_ROWS:
-                return None  # The query makes the batches, by the same path.
+                return None  # There is no row, or more than one batch, so the query has to run.
             await gate.acquire()
             try:
                 await write(partial(self._read_unnested, plan, arrays, context), count, 0)

@@ -1,7 +1,8 @@
 """Finds the rows that a cold, closed or blocked partition will refuse, before the schema is changed for them.
 
-The primary refuses such a row anyway, but by then its new column or wider type would be there for good. Only a write
-that needs a change of the schema pays for this check.
+Suppose that an INSERT puts 1.5 into an inferred bigint column, in a closed partition. The primary would refuse the row,
+but by then the column would have become double precision for good. Only a write that needs a change of the schema pays
+for this check.
 """
 
 from __future__ import annotations
@@ -98,7 +99,7 @@ def find_refused_updates(
 
 
 def raise_passing_refusal(refusals: Iterable[CrateError]) -> None:
-    """Raise the first refusal that makes a sender repeat its whole batch. A cold partition only refuses its rows."""
+    """Raise the first temporary refusal, so that the sender retries the batch. A cold partition fails only its rows."""
     for error in refusals:
         if not isinstance(error, PartitionCold):
             raise error

@@ -1,7 +1,12 @@
 """Executes UPDATE and DELETE: finds the rows, then changes or deletes the current version of each.
 
-The search sees only the last refresh, but the optimistic loop that follows always uses the latest version. Bulk
-requests that address rows by key and assign constants run in a single pass. Other bulk requests run one item at a time.
+The *search* is the query for the WHERE clause. It returns each row's ``_id``, ``_seq_no`` and ``_primary_term``, and
+sees only the last refresh. The write is conditional on the row's version, and is retried with the latest one. If
+``DELETE … WHERE n = 1`` finds a row that another writer has since set to 2, the row is read again, no longer matches,
+and stays.
+
+Bulk requests that address rows by key and assign constants run in a single pass. Other bulk requests run one item at a
+time.
 """
 
 from __future__ import annotations
@@ -488,6 +493,7 @@ def _column_texts(found: FoundRows, layout: TableLayout, oid: int, leaf: Subcolu
 def _routing_value_of_id(id: str) -> str:
     """Decode the first component of a composite row id, which is the CLUSTERED BY value as a string."""
     data = base64.b64decode(id)
+    # After the byte that counts the components comes the first one's length, as a varint.
     length = shift = 0
     offset = 1
     while True:

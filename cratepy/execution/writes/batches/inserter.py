@@ -1,9 +1,11 @@
 """Inserts an Arrow batch that a client has sent. Its columns are converted like those of a Parquet file.
 
-The plan is that of ``INSERT INTO t (…) VALUES (?, …)``, with a target for each column of the batch. Where it has
-another expression than a parameter, such as DEFAULT, that gives the value for the column's NULLs. A row that fails does
-not stop the others, and leaves no column, key or wider type behind: before the schema is changed, the rows are tried
-against a private copy of the changed table.
+``BatchInserter.insert`` takes the plan of ``INSERT INTO t (…) VALUES (?, …)``, with a target for each column of the
+batch. If the plan has an expression such as DEFAULT in place of a ``?``, its value replaces that column's NULLs.
+
+A row that fails does not stop the others, and must not change the schema. If the only row with a value for the new
+column ``x`` violates a CHECK, the table does not get ``x``. A batch that needs a schema change therefore goes through a
+*trial* first: its rows are validated against a private copy of the changed table, and the invalid ones are dropped.
 """
 
 from __future__ import annotations
@@ -129,7 +131,7 @@ class BatchInserter:
             block = await self.blocks.try_rows(_build_program(plan), read, len(rows), context, types)
             found = block.errors
             refusals.update(block.refused.values())
-            # An invalid row may have taken the room for the columns of a valid one, which gets another trial.
+            # Invalid rows may have used up the column limit. A row that only met such an obstacle is tried again.
             invalid = {row: error for row, error in found.items() if error.obstacle is None} or found
             if invalid:
                 errors |= zip(rows[list(invalid)].tolist(), invalid.values(), strict=True)

@@ -101,6 +101,8 @@ def apply_changes(
         reject_truncated_fractions(computed, columns, layout, block.errors)
         values = _evaluate_assignments(changes.assignments, are_raw, columns, count, engine, context, block.errors)
     grown: dict[str, DataType] = {}
+    # By column, the paths and values of assignments that are applied to Python values. ``SET o['a'] = 1, o['b'] = 2``
+    # makes both changes to the old object, which is then coerced once.
     parts: dict[str, list[tuple[tuple[str | int, ...], list[Any]]]] = {}
     for item, array, is_raw in zip(changes.assignments, values, are_raw, strict=True):
         target = parse_assignment_target(item.name, layout)

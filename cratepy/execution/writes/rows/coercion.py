@@ -1,8 +1,9 @@
 """Coerces the values that a statement supplies to the types of their columns. This is the first step of a columnar
 write.
 
-If a column does not exist, or its type cannot hold the values yet, the required type is reported instead. The caller
-then changes the schema and retries with the new layout.
+``coerce_column`` never changes the schema. If a column does not exist, or its type cannot hold the values yet, it
+records the required type in ``grown``. For example, 1.5 for the inferred bigint column ``n`` sets ``grown["n"]`` to
+double precision. The caller then changes the schema and retries with the new layout.
 """
 
 from __future__ import annotations
@@ -69,6 +70,7 @@ def coerce_column(
     else:
         block.columns[column.oid] = _cast_column(block, column.type, values, source_type, is_raw=is_raw)
         return
+    # The first integer beyond 2**53 also needs a schema change, which registers it but keeps the type.
     if data_type is not column.type or any(owner == name for owner, _ in block.large_integers):
         grown[name] = data_type
 

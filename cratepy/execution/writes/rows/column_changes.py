@@ -2,6 +2,9 @@
 
 A plan names the columns that it writes and reads the others by oid. Rows are always written with the newest definition
 of the table, in which such a name may be missing or belong to another column. The statement has to fail then.
+
+A widened column fails only some rows. If ``SET m = n + 1`` was compiled for a bigint ``n`` that has since become double
+precision, a row with ``n = 2.0`` is updated. One with 2.5 fails, because the expression would lose the fraction.
 """
 
 from __future__ import annotations
@@ -76,6 +79,7 @@ def reject_truncated_fractions(
                 if not _holds(planned.type, value):
                     errors.setdefault(row, column_conflict(current.name, "changed its type"))
             continue
+        # A widened key matters only if some expression has its name as a string, as ``o['n']`` has 'n'.
         named = {part.value for item in items for part in subexpressions(item.expression) if _is_text(part)}
         for keys in (keys for keys in widened if not keys or keys[-1] in named):
             for row, value in enumerate(from_arrow(array, current.type)):

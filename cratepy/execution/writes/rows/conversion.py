@@ -1,7 +1,9 @@
 """Converts the stored rows of a table to the definition that the table has after a rewrite.
 
-This runs on the primaries of the old shards, for each page of their changes. The first row that does not fit raises an
-error, which ends the rewrite. The messages follow PostgreSQL's.
+A *rewrite* copies a table into new shards, its *mirrors*, for a statement that cannot work in place. For example,
+``ALTER COLUMN n TYPE integer`` has to cast every stored value of ``n``. The primaries of the old shards call
+``convert_rows`` for each page of rows that they send. The first row that does not fit raises an error, which ends the
+rewrite. The messages follow PostgreSQL's.
 """
 
 from __future__ import annotations
@@ -123,6 +125,7 @@ def _apply_update(
         )
     if new.errors:
         raise new.errors[min(new.errors)]
+    # The new rows are appended to the old ones, and picked in their place. If row 1 of 3 changed, this is [0, 3, 2].
     order = np.arange(block.count)
     order[rows] = block.count + np.arange(len(rows))
     for oid, array in block.columns.items():

@@ -1,7 +1,11 @@
 """Computes the ids and shards of rows, which is the last step of completing them.
 
-The id is the primary key as a string, or a generated id. The shard is derived from the id or from the CLUSTERED BY
-column (:mod:`cratepy.model.cluster.routing`).
+The id is the primary key as a string, such as ``'42'``, or a generated id. The hash of the *routing value*, which is
+the CLUSTERED BY column or else the id, chooses the shard (:mod:`cratepy.model.cluster.routing`). A *shard key* is one
+integer that identifies both a partition and a shard in it. A *leaf* is a sub-column used as a key, such as ``o['id']``.
+
+A block of rows goes through ``set_ids`` and, in a partitioned table, ``assign_partition_shards``. The single-row path
+gets the same results from ``make_row_id_function`` and ``make_row_router``.
 """
 
 from __future__ import annotations
@@ -57,6 +61,7 @@ def make_row_id_function(layout: TableLayout) -> Callable[[Sequence[Any]], str] 
         (place,), write = places, _make_key_writer(types[0])
         return lambda row: write(row[place])
     parts = list(zip(places, map(_make_key_writer, types), strict=True))
+    # A composite id starts with the CLUSTERED BY column.
     parts.insert(0, parts.pop(layout.clustered_position or 0))
     if all(write is str for _, write in parts):
         read = operator.itemgetter(*(place for place, _ in parts))
@@ -86,7 +91,8 @@ def make_row_router(layout: TableLayout) -> Callable[[ClusterState, str, TupleRo
             row_id if (value := row.values[routing]) is None else write_routing(value)
         )
     wanted = [(places[part.oid], _make_key_writer(part.type)) for part in layout.partitioned_by]
-    #: The version of the state and the partition values of the last row, its partition's first key, and its router.
+    # Consecutive rows usually share a partition, so the last lookup is cached: the version of the cluster state, the
+    # partition values, the key of the partition's shard 0, and its router.
     last: tuple[int, list[str | None], int, Callable[[str], int]] = -1, [], NO_SHARD, layout.shard_of
 
     def place(state: ClusterState, row_id: str, row: TupleRow) -> int:
@@ -192,6 +198,7 @@ def group_by_partition(block: RowBlock, hashes: np.ndarray[Any, np.dtype[np.int6
     layout, count = block.layout, block.count
     good = block.good_rows()
     rows: np.ndarray[Any, np.dtype[np.int64]] = np.arange(count) if good is None else good
+    # Each partition column splits the groups further. Valid row i has the values ``values[found[i]]`` so far.
     found: np.ndarray[Any, np.dtype[np.int64]] = np.zeros(len(rows), dtype=np.int64)
     values: list[PartitionValues] = [()]
     for part in layout.partitioned_by:
@@ -229,7 +236,7 @@ def assign_partition_shards(block: RowBlock, state: ClusterState) -> list[Partit
         return []
     known = partitions_of(state, block.layout.definition.uuid).by_values
     found = [known.get(values) for values in partitioned.values]
-    # Rows whose partition does not exist get the shard key NOWHERE.
+    # Rows whose partition does not exist get the shard key NO_SHARD.
     definitions = [None if uuid is None else state.tables[uuid].definition for uuid in found]
     layouts = [
         (NO_SHARD, 1, 1)

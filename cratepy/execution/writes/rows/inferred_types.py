@@ -1,5 +1,9 @@
 """Stores values in a column whose types were inferred: keeps each value, widens the type, or rejects the row.
 
+A type is *inferred* if it was taken from the first values instead of being declared. An inferred bigint column stores 2
+as it is, becomes double precision for 2.5, and rejects ``'abc'``. Start at ``InferredTypeTracker.convert_or_widen``.
+Throughout, ``keys`` is a path inside an object column, and ``()`` is the column itself.
+
 :mod:`cratepy.functions.exact_values` decides whether a type holds a value, and this module adds the rules that depend
 on the table. One column cannot hold both an integer beyond 2**53 and a fraction. Each is registered with the master
 before the row is written: the integer in the column's ``large_integers``, and the fraction as a wider type. The master
@@ -69,7 +73,7 @@ class InferredTypeTracker:
 
     def __init__(self, name: str, block: RowBlock | None = None, *, is_new: bool = False) -> None:
         self._name = name
-        #: Where to report values that were respelled. None if they are refused, or kept as conflicts.
+        #: Where to warn that ``'5'`` was stored as ``5``, or the reverse. If None, such values are not converted.
         self._warnings = None if block is None or keeps_conflicts(block.layout.definition) else block.warnings
         block = None if is_new else block
         self._block = block
@@ -211,7 +215,7 @@ def convert_inferred_column(
         except CrateError as error:
             block.errors[row] = error.without_frames()
             value = None
-        # A numeric goes on, so that one change of the schema gives it the digits of all values.
+        # For a numeric, the remaining rows are read too, so that one schema change adds all the digits needed.
         if data_type is not column.type and innermost(data_type).kind != TypeKind.NUMERIC:
             return data_type
         kept.append(value)

@@ -1,6 +1,8 @@
 """Applies the defaults, generation expressions and constraints of the keys of objects to a block of rows.
 
-An object is stored as JSON text, so a column with such a rule is decoded, changed and encoded again.
+With ``o OBJECT AS (a int DEFAULT 1, b int)``, the value ``{b = 2}`` gets ``a = 1``, and a NULL object stays NULL. Each
+rule is an ``Item`` that is named after its key's path, here ``o['a']``. In an array of objects, it applies to every
+element. An object is stored as JSON text, so a column with such a rule is decoded, changed and encoded again.
 """
 
 from __future__ import annotations
@@ -112,7 +114,7 @@ def _group_by_column(block: RowBlock, items: Sequence[Item]) -> Iterator[tuple[C
 def _list_parents(block: RowBlock, objects: Sequence[Any], path: str) -> list[tuple[int, dict[str, Any]]]:
     """Return each object that should have the key at ``path``, with its row.
 
-    An omitted object on the way is created, unless the way goes on through an array, which would have no elements.
+    Missing parent objects are created, except those above an array: that array is missing too, so it has no elements.
     """
     arrays = list_enclosing_arrays(block.layout.definition, path)
     keys_to_array = len(split_path(arrays[-1])[1]) if arrays else 0

@@ -4,6 +4,10 @@ Nearly all objects of a running system are of this kind. They need neither the p
 :mod:`~cratepy.execution.writes.rows.objects`, which together take 60 µs for ten keys. This module produces no error
 messages. An object that it does not recognize takes the general path, and one that it recognizes gets the value that
 the general path would store.
+
+If a dynamic object has only the bigint key ``n``, ``{"n": 1}`` is recognized, but ``{"n": 1.5}`` and ``{"m": 1}`` are
+not. ``KnownObjects`` has this check in three forms: ``convert`` for one Python value, ``convert_parameters`` for many,
+and ``convert_texts`` for JSON that has not been parsed yet.
 """
 
 from __future__ import annotations
@@ -173,6 +177,7 @@ class KnownObjects:
             low, high = bounds
             return lambda value: value if type(value) is int and low <= value <= high else otherwise(value)
         if kind == TypeKind.DOUBLE:
+            # ``value - value`` is 0.0 unless the value is NaN or infinite.
             return lambda value: value if type(value) is float and value - value == 0.0 else _integer_to_double(value)
         if kind == TypeKind.TEXT:
             length = sys.maxsize if data_type.length is None else data_type.length
@@ -262,7 +267,8 @@ class KnownObjects:
         try:
             values = list(map(decode, texts))
             lines, given = _encode_lines(values), b"".join(texts)
-            # A dropped key takes two quotes with it. Only this escape could add some to make up for them.
+            # The decoder silently drops unknown and repeated keys, which shows as fewer quotes in the output. A quote
+            # written as a Unicode escape comes out as a real one, and could hide that loss.
             if _count_quotes(lines) != _count_quotes(given) or (b"\\" in given and rb"\u0022" in given):
                 return None
             if finish is not None:

@@ -5,6 +5,9 @@ New keys in a DYNAMIC object add fields to the column's type, which the caller s
 STRICT objects reject unknown keys, and IGNORED objects store them unchanged. A rejected row adds no key. With
 ``mapping.keep_conflicts``, a value that no sub-column can hold stays in the JSON and does not fail its row.
 
+``fit_objects`` turns the column's type into a *shape*, a mutable tree that grows as rows are fitted, and finally back
+into a type. Fitting ``{a = '1', b = 2}`` to ``OBJECT AS (a int)`` gives ``{a = 1, b = 2}`` and adds ``b bigint``.
+
 New keys get the types bigint (integers), double precision (other numbers), text, boolean, dynamic object, or arrays of
 these. A key that has only ever been NULL or ``[]`` has the undefined type, or an array of it, until it gets a value.
 New columns of a dynamic table are typed in the same way, except that a column with only NULLs is not created. Sources:
@@ -310,6 +313,7 @@ class _Fitter:
                 kept = keep_value(value, widen(inferred.type))
                 inferred.type, self.has_new_parts = widen(inferred.type), True
                 return spell_non_finite(kept)
+        # Registering a large integer pins the type, because such a key is never widened.
         if not self._tracker.may_be_large(inferred.keys):
             self._tracker.record_large_integer(inferred.keys)
         self.conflicts.append((inferred.keys, "other type"))

@@ -1,9 +1,13 @@
 """Compiles a write's plan into a write program: the steps that turn the supplied values into complete rows.
 
-The steps themselves are in :mod:`~cratepy.execution.writes.rows.steps`. `WriteProgram` is the columnar path, which
-handles blocks of any content. `RowInsert` and `RowChange` are the single-row path, which takes microseconds and uses no
-Arrow, engine or thread. They are compiled for one version of the table. When they return None, the row takes the
-columnar path, with the same outcome.
+For ``INSERT INTO t (id, ts) VALUES (?, ?)``, the program adds the other columns' defaults and generated values, checks
+the constraints, and computes the row's id and shard. ``WriteProgram.complete`` lists these steps, which are implemented
+in :mod:`~cratepy.execution.writes.rows.steps`.
+
+`WriteProgram` is the columnar path, which handles blocks of any content. `RowInsert` and `RowChange` are the single-row
+path, which takes microseconds and uses no Arrow, engine or thread. They are compiled for one version of the table. When
+they return None, the row takes the columnar path, with the same outcome. There, a ``fit`` function converts one value
+for its column, and raises if it cannot.
 """
 
 from __future__ import annotations
@@ -73,6 +77,7 @@ from cratepy.types.registry import definition_of
 _RAW_TYPES: Final = frozenset[type]({bool, int, float, decimal.Decimal, str, list, dict})
 #: The types whose columns store every value of a Python type as it is.
 _UNCHECKED_TYPES: Final[Mapping[DataType, type]] = {DOUBLE: float, BOOLEAN: bool}
+#: The bounds that ``_find_unchanged_bound`` tries, largest first.
 _INTEGER_BOUNDS: Final = tuple(2**bits - 1 for bits in (63, 53, 44, 31, 15, 7))
 #: From this many rows of parameters on, checking a column at once is faster than checking each value.
 _BY_COLUMN_ROWS_MIN: Final = 8
@@ -180,6 +185,7 @@ class WriteProgram:
     may_change_schema: bool = True
     #: Targets that may be new columns, and the types of their values; see InsertPlan.
     new_columns: tuple[Field, ...] = ()
+    #: The columns whose NULLs are replaced by the next values of a sequence.
     numbered: tuple[tuple[str, SequenceDefinition], ...] = ()
     #: The columns that the table had when the statement was compiled.
     table_columns: tuple[ColumnDefinition, ...] = ()

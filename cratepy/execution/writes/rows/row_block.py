@@ -1,6 +1,8 @@
 """Defines `RowBlock`, the columnar form of a write's rows while they are being completed.
 
-A failed row keeps its position, filled with NULLs, until the valid rows are extracted.
+*Completing* rows means adding defaults and generated columns, checking constraints, and computing ids and shards. Each
+step changes the block in place. If the second of three rows violates NOT NULL, its error goes into ``errors[1]``, but
+every column keeps three entries, so that positions stay valid. ``good_rows`` then returns ``[0, 2]``.
 """
 
 from __future__ import annotations
@@ -44,7 +46,7 @@ class PartitionedRows:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BlockSeries:
-    """What a block of time series has in place of the series columns that the write program does not need."""
+    """The series of a block's rows. Columns that describe a series, such as its labels, can be read on demand."""
 
     series_ids: np.ndarray
     #: All series columns of the table, in an order that is the same for every write. The block may have some of them.
@@ -103,7 +105,7 @@ class RowBlock:
 
     @property
     def invalid(self) -> dict[int, CrateError]:
-        """Return the errors of the rows that are wrong in themselves."""
+        """Return the errors of the rows with invalid values, without those that a partition refused."""
         return {row: error for row, error in self.errors.items() if row not in self.refused}
 
     def reserve_column(self) -> bool:
@@ -145,7 +147,7 @@ class RowBlock:
         assert series is not None
         fields = dict(zip(self.layout.by_oid, self.layout.schema, strict=True))
         series_schema = pa.schema([fields[oid] for oid in series.oids])
-        # Storage gives a column that is left out its missing value, so only one whose missing value is NULL may be.
+        # Storage fills an omitted column with its ``missing_value``. If that is not NULL, the NULLs must be explicit.
         point_oids = [
             oid
             for oid, column in self.layout.by_oid.items()

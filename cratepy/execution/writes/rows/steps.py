@@ -177,6 +177,7 @@ def compile_generated_step(items: Sequence[Item], given: Set[str], layout: Table
                 raise ValueError
             row[position] = value
 
+    # Only several columns, or a given value, need the list and the comparison of ``generate``.
     if len(steps) != 1 or steps[0][2]:
         return generate
     place, compute_one, _ = steps[0]
@@ -198,7 +199,10 @@ def _make_generator(
 
 
 class _PartitionRange:
-    """Computes a partition column that never decreases, and remembers a range of arguments with the latest value."""
+    """Computes a partition column such as ``date_trunc('day', ts)``, and caches its value for a range of arguments.
+
+    The expression never decreases, so if 09:00 and 11:00 give the same day, every time between them does too.
+    """
 
     def __init__(
         self, compute: Callable[[list[Any], StatementContext], Any], generated: GeneratedPartition, place: int
@@ -220,7 +224,8 @@ class _PartitionRange:
             self._low, self._high, self._value, self._beyond = argument, argument, value, _ARGUMENT_MAX
             return value
         self._low, self._high = min(self._low, argument), max(self._high, argument)
-        # Times rise, so the range has to be ahead of them. It doubles, and then closes in on the end of the partition.
+        # Later rows usually have later times, so try to extend the range: double it, but go at most halfway to the
+        # first argument known to be in another partition.
         ahead = min(2 * self._high - self._low, (self._high + self._beyond) // 2)
         if (found := self._generated.evaluate(ahead)) is not None and found == self._generated.evaluate(argument):
             self._high = ahead
