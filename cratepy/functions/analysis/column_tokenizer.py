@@ -3,8 +3,9 @@
 Splitting the result at spaces gives the same words as the tokenizer in :mod:`~cratepy.functions.analysis.tokenizers`,
 so the index only needs its fastest tokenizer. With a regular expression per text, building was six times slower.
 
-All bytes are classified at once with numpy, which suffices for ASCII, Latin and Cyrillic letters. Rows with other
-characters, isolated underscores or overlong words are split one by one.
+All bytes are classified at once with numpy, which suffices for ASCII, Latin and Cyrillic letters. Separators are
+overwritten in place: ``a=1.5`` becomes ``a 1.5`` for ``standard`` and ``a 1 5`` for ``logs``. Rows with other
+characters, isolated underscores or overlong words are called *hard*, and are split one by one.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import pyarrow as pa
 
 from cratepy.functions.analysis.tokenizers import ESCAPE, TOKEN_CHARS_MAX, split_logs, split_standard
 
+#: The classes of bytes. A "mid" mark stays inside a word between two letters (``a:b``), two digits (``1,5``), or both.
 _SEPARATOR, _LETTER, _DIGIT, _MID_LETTER, _MID_NUMBER, _MID_BOTH, _JOINER, _HARD = range(8)
 _BLANK: Final = 32
 
@@ -102,6 +104,7 @@ def _separate_slice(array: pa.Array, offsets: np.ndarray, tokenizer: ColumnToken
         hard.append(_isolated_underscores(special[found == _JOINER], kinds, begins_row))
     if not content.isascii():
         data: np.ndarray = np.frombuffer(content, dtype=np.uint8)
+        # The multiplication and division signs share their first byte with letters.
         hard.append(np.flatnonzero((data[:-1] == 0xC3) & ((data[1:] == 0x97) | (data[1:] == 0xB7))))
     if int(np.diff(offsets).max()) > TOKEN_CHARS_MAX:
         hard.append(_offsets_in_long_words(words, begins_row))

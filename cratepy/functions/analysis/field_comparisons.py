@@ -1,11 +1,13 @@
 """Implements ``_compare_field(text, operator, operand)``, which is true if any value in a field's text passes a test.
 
-The text is one of :mod:`cratepy.functions.analysis.field_texts`. The operators are:
+It serves the search syntax, in which a field has no fixed type. The text comes from
+:mod:`cratepy.functions.analysis.field_texts`, and has the field's values separated by form feeds. A field with the
+values 200 and 503 passes ``>= 500``. ``compare_field`` tests one text and ``compare_fields`` an array. Operators:
 
   <  <=  >  >=    compares numbers if the operand is one, and otherwise texts
   =               the value is the operand, or 5.0 for 5
   like, ilike     ``*`` in the operand stands for any characters, and ``ilike`` ignores the case of ASCII letters
-  words           the value is no number, but has the operand as a term, which is a number and perhaps a ``*``
+  words           the operand (a number, perhaps with ``*``) is a word in a non-numeric value: 500 in ``error 500``
 """
 
 from __future__ import annotations
@@ -103,7 +105,7 @@ def _test_values(values: pa.Array, symbol: str, operand: str) -> np.ndarray:
     if symbol == "ilike":
         return _test_values(pc.ascii_lower(values), "like", _lower(operand))
     if symbol == "like":
-        # RE2 takes linear time, and \Q quotes everything but the backslash of its own end.
+        # RE2 takes linear time. Text between \Q and \E is literal; a backslash is escaped outside, since it may end it.
         pieces = (piece.replace("\\", r"\E\\\Q") for piece in operand.split("*"))
         regex = r"(?s)^\Q" + r"\E.*\Q".join(pieces) + r"\E$"
         return to_mask(values.is_valid() if operand == "*" else pc.match_substring_regex(values, regex))
@@ -123,6 +125,7 @@ def _compare_numbers(values: pa.Array, symbol: str, operand: str) -> np.ndarray:
     numbers, bound = to_numbers(texts.cast(pa.float64())), float(operand)
     passes: np.ndarray = ORDERS[symbol](numbers, bound)
     if abs(bound) >= _EXACT_INTEGER_MAX:
+        # Different large integers can round to the same double, so ties are compared again exactly.
         close = np.flatnonzero(numbers == bound)
         passes[close] = [_test_value(value, symbol, operand) for value in values.take(close).to_pylist()]
     return passes

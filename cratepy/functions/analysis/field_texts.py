@@ -1,8 +1,10 @@
 """Implements ``field_text(object, name)``, which reads a key as text whatever its type.
 
-The dots of a name may lie within a key or between nested keys, and arrays are looked into. A name can therefore have
-several values, which are joined by form feeds. Being one text, the result is scanned like a sub-column, and a condition
-on it is tested once for each distinct value of a block (docs/architecture/search.md#finding-every-field).
+The name ``a.b`` finds both ``{"a.b": 1}`` and ``{"a": {"b": 1}}``, and in ``{"a": [{"b": 1}, {"b": 2}]}`` it finds two
+values. Several values are joined by form feeds. Because the result is one text, it can be scanned like a sub-column,
+and a condition on it is tested once for each distinct value of a block
+(docs/architecture/search.md#finding-every-field). ``read_field_text`` defines the result, and ``extract_field_texts``
+computes it for a column.
 """
 
 from __future__ import annotations
@@ -69,6 +71,7 @@ def is_within_field(path: Sequence[str], name: str) -> bool:
 
 def extract_field_texts(objects: pa.Array, name: str) -> pa.Array:
     """Return :func:`read_field_text` for each JSON text. Python decodes only those with nested or unusual values."""
+    # First skip the objects whose text lacks the last key. Only a part of it that JSON never escapes is searched for.
     last_key = name.removesuffix(AND_BELOW).rpartition(".")[2]
     ending = max(_PLAIN_KEY.findall(last_key), key=len)
     may_have = pc.match_substring_regex(objects, ending + '[".]' * last_key.endswith(ending))

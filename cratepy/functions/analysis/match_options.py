@@ -229,6 +229,8 @@ def _is_within_edit_distance(word: str, other: str, edits: int, *, has_transposi
     """
     if abs(len(word) - len(other)) > edits:
         return False
+    # Levenshtein's table, row by row: row[j] is the distance between word[:i] and other[:j]. ``before`` is the previous
+    # row, and ``last`` the one before that, which a swap needs.
     before: list[int] = []
     row = list(range(len(other) + 1))
     for i, char in enumerate(word, 1):

@@ -1,6 +1,10 @@
 """Lists the texts that a search sees in an Arrow array: its strings, and the scalars within its lists and its JSON.
 
-A number or a boolean has the text that JSON gives its value, however it was spelled. Keys and NULLs have none.
+``{"a": "x", "b": [1e3, true, null]}`` has the texts ``x``, ``1000.0`` and ``true``. Numbers get one spelling, however
+they were written, and keys and NULLs have no text.
+
+``list_texts`` flattens an array into ``Texts``. If those are JSON, ``list_json_scalars`` extracts their scalars. It
+avoids parsing each document: NumPy finds all quotes, and what is not quoted is punctuation or a *bare* value.
 """
 
 from __future__ import annotations
@@ -108,6 +112,7 @@ def list_json_scalars(documents: Texts) -> Iterator[Texts]:
     """Yield the texts of the scalars at any depth of some valid JSON texts, in no order."""
     data = documents.data
     has_escapes = b"\\" in data
+    # Escaped quotes are hidden without moving any byte, so the remaining quotes alternately open and close a string.
     masked = data.replace(b"\\\\", b"__").replace(b'\\"', b"__") if has_escapes else data
     quotes = np.flatnonzero(np.frombuffer(masked, np.uint8) == _QUOTE)
     starts: np.ndarray = quotes[::2] + 1
@@ -115,12 +120,13 @@ def list_json_scalars(documents: Texts) -> Iterator[Texts]:
     # The structure is what is left without the characters of strings: {"":"","":5}.
     between = cut_strings(data, np.append(0, ends), np.append(starts, len(data)))
     structure = make_texts(between, np.arange(len(between)))
-    # A colon follows the key that ends where its part of the structure begins.
+    # A string is a key if the part of the structure that follows it has a colon.
     is_value: np.ndarray = np.ones(len(starts), bool)
     is_value[structure.locate(np.flatnonzero(structure.characters == _COLON)) - 1] = False
     strings = cut_strings(data, starts[is_value], ends[is_value])
     texts = make_texts(strings, documents.rows[documents.locate(starts[is_value])])
     yield from _unescape(texts) if has_escapes else (texts,)
+    # In the structure, each document starts earlier by the length of all strings before it.
     removed = np.append(0, np.cumsum(ends - starts))[ends.searchsorted(documents.offsets)]
     yield from _list_bare_values(Texts(structure.data, documents.offsets - removed, documents.rows))
 
@@ -150,6 +156,7 @@ def _list_bare_values(documents: Texts) -> Iterator[Texts]:
     values = make_texts(cut_strings(documents.data, starts, ends), documents.rows[documents.locate(starts)])
     characters = values.characters
     is_float: np.ndarray = np.zeros(len(starts), bool)
+    # Setting the bit of a space, 0x20, turns "E" into "e".
     is_float[values.locate(np.flatnonzero((characters == ord(".")) | (characters | _SPACE == ord("e"))))] = True
     is_float &= documents.characters[starts] <= ord("9")  # "true" and "false" have an e too.
     others = values.keep(~is_float)

@@ -1,8 +1,9 @@
-"""Defines what a word or a phrase of ``search`` finds in a text, and which words of an index such a text has.
+"""Turns a *term* of ``search``, which is a word or a phrase, into a regular expression and hints for index lookups.
 
-A regular expression is the definition: the term occurs as written, in any case, and does not begin or end inside a word
-of the ``logs`` analyzer. A terminal's changes of color are no part of a word, and may stand beside any punctuation. An
-index only finds the same rows sooner (docs/architecture/search.md#from-a-search-box-to-conditions).
+The expression defines what matches: the term occurs as written, in any case, and does not begin or end inside a word of
+the ``logs`` analyzer. So ``time`` finds ``Time-out`` but not ``timeout``, and ``time*`` finds both. A terminal's
+changes of color (ANSI escape sequences) are no part of a word, and may stand beside any punctuation. An index only
+finds the same rows sooner (docs/architecture/search.md#from-a-search-box-to-conditions). Start at ``analyze_term``.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ _SPECIAL: Final = re.compile(r"[\\.^$*+?()\[\]{}|]")
 
 
 class _Word(NamedTuple):
-    """A word of a term. At an open side, the word in the text may go on."""
+    """A word of a term. A side is open if the word in the text may continue there, as after ``time`` in ``time*``."""
 
     text: str
     is_open_before: bool
@@ -68,14 +69,14 @@ class SearchTerm:
     is_phrase: bool
     #: The whole runs of ASCII letters and digits that a text with the term has, in lower case, the longest first.
     ascii_words: tuple[str, ...]
-    #: Some ASCII letters and digits in lower case that such a text contains in any case. There may be none.
+    #: The term's longest run of ASCII letters and digits, in lower case, for a quick search in bytes. It may be empty.
     anchor: bytes
     #: True if the term is nothing but its anchor.
     is_anchor: bool
 
     @property
     def may_be_in_number(self) -> bool:
-        """Return False if the anchor shows that the text of no number has the term."""
+        """Return False if the anchor has a letter that cannot occur in a number."""
         return not self.anchor.strip(b"0123456789e")
 
     def make_patterns(self, *, are_words_joined: bool) -> tuple[list[str], bool]:
@@ -114,6 +115,7 @@ def analyze_term(text: str, *, has_wildcards: bool) -> SearchTerm:
             is_open_before = is_first and (follows_wildcard or is_unspaced)
             words.append(_Word(word, is_open_before, is_last and (precedes_wildcard or is_unspaced)))
     pieces = [piece for piece in parts[::2] if piece]
+    # A wildcard at either end is left out of the expression. It only removes the need for a word boundary there.
     inner = parts[2 * (not parts[0]) : len(parts) - 2 * (not parts[-1])]
     start = rf"(?:\A|{_NO_WORD})" if _needs_boundary(parts[0][:1]) else ""
     end = rf"(?:\Z|{_NO_WORD})" if _needs_boundary(parts[-1][-1:]) else ""

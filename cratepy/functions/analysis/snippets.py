@@ -1,5 +1,8 @@
 """Implements ``highlight``, which returns the best passage of a text as HTML, with the words of a MATCH marked.
 
+For the query ``fox``, the text ``a quick fox`` gives ``a quick <mark>fox</mark>``. ``highlight`` finds the *hits* (the
+ranges of text that match), chooses the passage with the most different query words, and marks the hits in it.
+
 The text is analyzed again, as its index would, because the index stores no offsets. The SQL analyzer appends the MATCH
 predicates on the column to the call's arguments: their :class:`Searches` as JSON, and then each one's query text and
 the values of its options that are parameters.
@@ -264,9 +267,9 @@ def _choose_passage(text: str, hits: Sequence[_Hit], length: int) -> tuple[int, 
 
 
 def _choose_best_hits(hits: Sequence[_Hit], length: int) -> tuple[int, int]:
-    """Return the range of the first hits within ``length`` that have the most different query words, then most hits."""
+    """Return the first range of hits within ``length`` that has the most different query words, then most hits."""
     best, chosen, first, count = (0, 0), (0, 0), 0, 0
-    # These count the hits in the range by their origins, and those origins by their bits.
+    # A window slides over the hits. These count its hits by their origins, and its distinct origins by query word.
     origins: collections.Counter[int] = collections.Counter()
     words: collections.Counter[int] = collections.Counter()
     for last, hit in enumerate(hits):

@@ -1,7 +1,9 @@
 """Implements ``_has_term(value, term, has_wildcards)``, which tests whether a value has a word or a phrase.
 
-The value may be an object or an array, in which any scalar may have the term. An array of values is tested in two
-steps. NumPy finds the term's *anchor* in the bytes of all texts, which settles most of them. RE2 tests the others.
+The value may be an object or an array, in which any scalar may have the term. ``has_term`` tests one value, and
+``match_values`` a column, in two steps. First NumPy searches the bytes of all texts for the term's *anchor*, its
+longest run of ASCII letters and digits: ``connection`` for ``connection lost``. That rules out most texts. RE2 then
+tests the rest with the term's regular expression.
 """
 
 from __future__ import annotations
@@ -149,10 +151,12 @@ def _match_texts(texts: Texts, term: SearchTerm) -> np.ndarray:
     if not term.anchor:
         return _match_regex(texts, term.regex)
     found: np.ndarray = np.zeros(len(texts.rows), bool)
+    # These texts are undecided, and need the regular expression.
     is_open = _mark_odd_cases(texts)
     starts = _find_bytes(texts, term.anchor)
     holders = texts.locate(starts)
     if len(starts) and term.is_anchor and ESCAPE.encode() not in texts.data:
+        # The term is one plain word, so the bytes beside it decide. The edge of a text counts as 0, which is _ENDS.
         ends: np.ndarray = starts + len(term.anchor)
         text_ends = texts.offsets[holders + 1]
         before = _NEIGHBORS.take(texts.characters.take(starts - 1)) * (starts > texts.offsets[holders])
@@ -171,6 +175,7 @@ def _find_bytes(texts: Texts, wanted: bytes) -> np.ndarray:
     characters, last = texts.characters, len(wanted) - 1
     if len(characters) <= last:
         return np.zeros(0, np.int64)
+    # Compare the first, middle and last byte everywhere, and then all bytes at the few places that remain.
     folded, count = characters | _CASE_BIT, len(characters) - last
     is_start = folded[:count] == wanted[0] | _CASE_BIT
     for at in (last // 2, last):
@@ -184,7 +189,7 @@ def _find_bytes(texts: Texts, wanted: bytes) -> np.ndarray:
 
 
 def _mark_odd_cases(texts: Texts) -> np.ndarray:
-    """Return a mask of the texts in which a letter of an anchor may have other bytes."""
+    """Return a mask of the texts with a non-ASCII letter that matches an ASCII one, as the Kelvin sign matches k."""
     mask: np.ndarray = np.zeros(len(texts.rows), bool)
     for letter in () if texts.data.isascii() else ASCII_CASES:
         mask[texts.locate(_find_bytes(texts, letter.encode()))] = True
