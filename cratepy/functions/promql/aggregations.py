@@ -1,7 +1,10 @@
 """Evaluates PromQL's aggregations, at once or in parts that are merged.
 
-The state of a part is an ordinary vector with a row for each group. Its columns are one or more planes, each with a
-value for every step:
+For ``avg by (job) (up)``, ``partial`` reduces some of the series to a *state* with a sum and a count for each job.
+``combine`` merges such states, and ``finalize`` divides. ``aggregate`` does it all for a single vector.
+
+A state is an ordinary vector with a row for each group. Each quantity that it keeps is a *plane* of one column for each
+step (evaluation time), and the planes lie side by side:
 
 ========================  ==============================================================================
 sum                       the sum, and what rounding has cut off it
@@ -195,6 +198,7 @@ def _add_histograms(
     vector: Vector, ids: Indexes, values: Floats, is_found: Mask, context: Context, *, is_state: bool
 ) -> HistogramCells | None:
     """Return the sums of the histograms of each group, and write their counts and conflicts into the planes."""
+    # A group is "spoiled" at a step if its values cannot be added. The module's docstring says how a state marks that.
     step_count, is_spoiled = values.shape[2], np.zeros(is_found[:, 0].shape, np.bool_)
     if is_state:
         was_spoiled = vector.present[:, step_count : 2 * step_count] & ~vector.present[:, :step_count]

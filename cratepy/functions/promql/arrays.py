@@ -1,4 +1,8 @@
-"""Provides the small operations on NumPy arrays that the modules of this package share."""
+"""Provides the small operations on NumPy arrays that the modules of this package share.
+
+Lists of different lengths are kept as consecutive *runs* of one flat array. Runs with the lengths ``[2, 0, 1]`` have
+the *offsets* ``[0, 2, 2, 3]``, and their elements have the *owners* ``[0, 0, 2]``.
+"""
 
 from __future__ import annotations
 
@@ -47,11 +51,12 @@ def chunks(count: int, *, cells_each: int) -> Iterator[slice]:
 def padded_groups(ids: Indexes, *, step_count: int) -> Iterator[tuple[Indexes, Indexes, slice]]:
     """Arrange the rows of groups in rectangles, so that many groups can be sorted or searched at once.
 
-    Yields groups, a matrix with the rows of each of them in their order, and the steps to work on. Groups of similar
-    sizes go together, and the shorter ones are filled up with -1.
+    ``ids`` has the group of each row. Yields groups of similar sizes, a matrix of their rows padded with -1, and the
+    steps to work on. The ids ``[0, 1, 0, 1, 1]`` give the groups ``[0, 1]`` and the matrix ``[[0, 2, -1], [1, 3, 4]]``.
     """
     sizes = np.bincount(ids)
     starts, ordered = to_offsets(sizes), np.argsort(ids, kind="stable")
+    # The class is the bit length of the size, so padding at most doubles a group.
     size_classes = np.frexp(sizes)[1]
     for size_class in np.bincount(size_classes[sizes > 0]).nonzero()[0]:
         similar = (size_classes == size_class).nonzero()[0]

@@ -1,6 +1,9 @@
 """Evaluates ``histogram_quantile`` and ``histogram_fraction`` over classic histograms.
 
 A classic histogram is a group of series that differ in the label ``le``. Each counts the observations up to that bound.
+With the counts 10, 30 and 40 for ``le`` 1, 2 and +Inf, the median is observation number 20, its *rank*. That lies
+halfway through the second bucket, so the result is 1.5. ``_evaluate`` arranges many histograms as the columns of a
+matrix, one for each group and step, and ``_quantile`` or ``_fraction`` computes all columns at once.
 """
 
 from __future__ import annotations
@@ -93,6 +96,7 @@ def _arrange(bounds: Floats, counts: Floats, present: Mask) -> _Buckets:
     all_bounds = np.broadcast_to(bounds[..., None], counts.shape).reshape(size, -1)
     counts, present = counts.reshape(size, -1), present.reshape(size, -1)
     if (present[1:] > present[:-1]).any():
+        # Some bucket has no sample at some step. Move the present ones to the top of their columns.
         order = np.argsort(~present, axis=0, kind="stable")
         all_bounds, counts = np.take_along_axis(all_bounds, order, 0), np.take_along_axis(counts, order, 0)
     return _Buckets(bounds=all_bounds, counts=counts, last=present.sum(axis=0) - 1)
@@ -114,6 +118,7 @@ def _quantile(buckets: _Buckets, fractions: Floats, context: Context) -> Floats:
     start, before = (np.where(found > 0, at(matrix, found - 1), 0) for matrix in (bounds, counts))
     end = at(bounds, found)
     result = start + (end - start) * ((rank - before) / (at(counts, found) - before))
+    # Nothing can be interpolated in the +Inf bucket, or in a first bucket that ends at or below 0: use the finite end.
     result = np.where(found == last, start, np.where((found == 0) & (end <= 0), end, result))
     return outside_quantiles(np.where(is_complete & (last > 0) & (total != 0), result, np.nan), fractions)
 

@@ -1,5 +1,9 @@
 """Holds many native histograms as arrays, and adds and compares them.
 
+A native histogram is one sample with all its buckets. Their bounds are either listed (*custom*) or *exponential*: at
+*scale* 0, the bucket with index i covers (2**(i-1), 2**i], and each higher scale splits every bucket in two. The *zero
+bucket* counts the observations near 0. ``add_up`` is the core, on which differences and resets are built.
+
 The buckets of all histograms lie in two flat arrays, ordered by their values within each histogram. The key of an
 exponential bucket is its index plus ``KEY_BIAS``, negated for negative observations. The key of a custom bucket is its
 upper bound, and empty custom buckets are kept because they define the layout. Source: Prometheus' specification
@@ -18,6 +22,7 @@ from cratepy.support.records import dataclass
 
 #: The scale of a histogram with custom bounds.
 CUSTOM: Final = -53
+#: Makes every index positive, so that the sign of a key is free to tell the sign of the observations.
 KEY_BIAS: Final = 2**32
 #: The rows of ``Histograms.fields``. The first three can be added.
 COUNT, SUM, ZERO_COUNT, ZERO_THRESHOLD, SCALE, HINT = range(6)
@@ -133,7 +138,7 @@ def without_empty_buckets(table: Histograms) -> Histograms:
 def add_up(
     table: Histograms, rows: Indexes, *, targets: Indexes, signs: Floats | None = None
 ) -> tuple[Histograms, Mask]:
-    """Add each of ``rows`` to its target, times its sign or other factor. Every target up to the last needs a row.
+    """Add the histogram ``rows[i]``, times ``signs[i]``, to the sum number ``targets[i]``. No sum may be without terms.
 
     A sum has the lowest scale, the widest zero bucket and the common custom bounds of its terms. Also returns which
     sums are valid, which those of both exponential and custom buckets are not.
@@ -164,10 +169,12 @@ def add_up(
         )
         fields[ZERO_COUNT] += np.bincount(owners[is_zero], counts[is_zero], count)
         is_kept &= ~is_zero
+    # Reduce each term to the scale of its sum. One scale lower, the buckets 1 and 2 become 1, and 3 and 4 become 2.
     halvings = np.where(is_kept, scales - fields[SCALE, owners], 0)
     if halvings.any():
         coarser = np.copysign(np.ceil((np.abs(keys) - KEY_BIAS) / np.exp2(halvings)) + KEY_BIAS, keys)
         keys = np.where(halvings > 0, coarser, keys)
+    # A custom bound survives only if every term has it.
     needed = np.where(custom_counts > 0, term_counts, 1)
     return _merge_buckets(fields, owners[is_kept], keys[is_kept], counts[is_kept], needed), is_valid
 

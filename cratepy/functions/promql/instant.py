@@ -1,4 +1,8 @@
-"""Evaluates the PromQL functions whose arguments are instant vectors, scalars and strings."""
+"""Evaluates the PromQL functions whose arguments are instant vectors, scalars and strings.
+
+All *steps* (evaluation times) of a query are computed at once: a vector is a matrix of series by steps, and a scalar
+has a value for each step. For ``abs(x)``, ``call`` applies ``np.abs`` to the matrix and drops the metric's name.
+"""
 
 from __future__ import annotations
 
@@ -224,6 +228,7 @@ def _add_native(
         [classic, series.compact(native_buckets.evaluate(vector, context, compute))], vector.step_count
     )
     ids, firsts = label_sets.group(both.labels)
+    # A twin is a native result with the same labels as a classic one, which comes earlier.
     twins = (firsts[ids] != np.arange(len(ids))).nonzero()[0]
     conflicts = np.zeros(both.present.shape, np.bool_)
     conflicts[twins] = conflicts[firsts[ids[twins]]] = both.present[twins] & both.present[firsts[ids[twins]]]

@@ -1,4 +1,8 @@
-"""Converts native histograms from the rows of their table, and to the forms in which Prometheus shows them."""
+"""Converts native histograms from the rows of their table, and to the forms in which Prometheus shows them.
+
+``from_rows`` builds the flat arrays that ``promql.histograms`` describes, and ``to_api`` and ``to_texts`` print them. A
+row with the scale 0, ``positive_indexes = [1]`` and ``positive_counts = [3]`` has three observations in ``(1,2]``.
+"""
 
 from __future__ import annotations
 
@@ -50,6 +54,7 @@ def _read_lists(column: pa.Array) -> tuple[Indexes, Floats]:
 
 
 def _read_buckets(batch: pa.RecordBatch, fields: Floats) -> Histograms:
+    """Merge each row's lists of custom, negative and positive buckets into one list that is sorted by key."""
     is_custom = fields[SCALE] == CUSTOM
     # Custom buckets are all kept, and the last one ends at infinity.
     bound_counts, bounds = _read_lists(batch.column("custom_bounds"))
@@ -62,6 +67,7 @@ def _read_buckets(batch: pa.RecordBatch, fields: Floats) -> Histograms:
         lengths, indexes = _read_lists(batch.column(f"{side}_indexes"))
         count_lengths, side_counts = _read_lists(batch.column(f"{side}_counts"))
         rows = owners_of(lengths)
+        # A custom histogram has its counts in the positive lists, whose indexes are positions among its bounds.
         is_listed = is_custom[rows]
         is_outside = (sign < 0) | (indexes < 0) | (indexes > bound_counts[rows])
         if (lengths != count_lengths).any() or (is_listed & is_outside).any():

@@ -1,7 +1,10 @@
 """Estimates quantiles, fractions and variances from the buckets of native histograms.
 
 Observations are taken to be spread exponentially within an exponential bucket, and evenly within the zero bucket and
-within a custom one.
+within a custom one. If all lie in (1, 4], the median is 2 for an exponential bucket and 2.5 for a custom one.
+
+``evaluate`` has ``lay_out`` turn the flat arrays of ``promql.histograms`` into matrices of bounds and counts, with a
+row for each histogram. ``quantile``, ``fraction`` and ``variance`` then compute all rows at once.
 """
 
 from __future__ import annotations
@@ -77,7 +80,7 @@ def locate_buckets(table: Histograms) -> tuple[tuple[Indexes, Indexes], tuple[In
 
 
 def find_natural_bounds(buckets: Buckets) -> tuple[Floats, Floats]:
-    """Return the bounds with 0 as the natural end of a histogram that has observations on only one side of it."""
+    """Return the bounds, with the bucket around 0 cut off at 0 if all other buckets lie on one side of it."""
     is_exponential = ~buckets.is_linear
     has_negative = (is_exponential & (buckets.upper < 0)).any(axis=1, keepdims=True)
     has_positive = (is_exponential & (buckets.lower > 0)).any(axis=1, keepdims=True)
@@ -99,6 +102,7 @@ def quantile(buckets: Buckets, fractions: Floats) -> Floats:
     totals = ordered.cumsum(axis=1)
     is_reached = (totals >= rank[:, None]) & (ordered != 0)
     last = counts.shape[1] - 1
+    # Take the first bucket that reaches the rank or, if none does, the last one that is not empty.
     position = np.where(
         is_reached.any(axis=1), is_reached.argmax(axis=1), last - (ordered != 0)[:, ::-1].argmax(axis=1)
     )

@@ -1,6 +1,11 @@
 """Evaluates PromQL's arithmetic, comparison and set operators, and matches the series of two vectors.
 
-Matching is decided at each step, so series that replace one another over time do not conflict.
+Two series match if they have the same *signature*: the labels that ``on`` or ``ignoring`` selects. In
+``errors / on (job) group_left total``, each series of ``errors`` (the "many" side) is divided by the series of
+``total`` with the same job (the "one" side). Start at ``binary``.
+
+Matching is decided at each step, so the "one" side may have two series with one signature if they never have a value at
+the same step. Such series are called *successors*.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """Gives OpenTelemetry's metrics the names and labels that they have in Prometheus.
 
+The monotonic sum ``http.sent`` with the unit ``By`` becomes ``http_sent_bytes_total`` (``name_metric``), and the
+attribute ``http.method`` becomes the label ``http_method`` (``label_point``).
+
 The rules are those of "Prometheus and OpenMetrics Compatibility" in OpenTelemetry's specification, as Prometheus 3
 applies them by default (the strategy ``UnderscoreEscapingWithSuffixes``).
 """
@@ -134,7 +137,7 @@ def label_point(
 
 
 def label_target(resource: Mapping[str, Any]) -> dict[str, str]:
-    """Return all labels of a resource's ``target_info``, or none if it has nothing to tell or to be joined by."""
+    """Return the labels of ``target_info``, or none unless the resource has identifying and other attributes."""
     others = {key: value for key, value in resource.items() if key not in _IDENTIFYING}
     if not others or not (SERVICE in resource or _INSTANCE in resource):
         return {}

@@ -1,4 +1,9 @@
-"""Evaluates the aggregations that order or tell apart the values of a group: topk, bottomk, quantile, count_values."""
+"""Evaluates the aggregations that sort or count the values of a group: topk, bottomk, quantile and count_values.
+
+Each step (evaluation time) is ranked separately. If series a has the values ``[1, 5]`` and b has ``[3, 2]``, then
+``topk(1, …)`` returns both series: b with only its first value, and a with only its second. ``padded_groups`` arranges
+the groups in matrices, so that one call of NumPy sorts many groups and steps.
+"""
 
 from __future__ import annotations
 
@@ -58,6 +63,7 @@ def top(
         rows, is_real = ordered[positions], positions >= 0
         present = vector.present[rows, steps] & is_real[..., None]
         keys = sort_keys(vector.values[rows, steps], present, is_descending=is_descending).transpose(0, 2, 1).copy()
+        # The keys are groups × steps × series. Keep all that sort before the k-th, and fill up to k with its ties.
         count = np.minimum(wanted[steps], rows.shape[1])[None, :, None]
         limit = np.take_along_axis(np.sort(keys, axis=-1), np.maximum(count - 1, 0), axis=-1)
         is_better, is_tied = keys < limit, keys == limit
@@ -110,6 +116,7 @@ def count_values(vector: Vector, label: str, keys_of: Callable[[Labels], Labels]
     # A clause "without" that names the label removes it again.
     if label not in keys_of(label_sets.with_column(others, label, others.column(label))).columns:
         codes = np.zeros_like(codes)
+    # Each distinct pair of a group and a value, encoded as one integer, becomes a series of the result.
     width = max(1, len(printed))
     pairs, targets = np.unique(ids[rows] * width + codes, return_inverse=True)
     shape = (len(pairs), vector.step_count)

@@ -4,6 +4,9 @@ Prometheus compensates its sums with Kahan's method, which is such a loop. Here 
 that are so short that each slice adds up exactly, even through running totals (Rump, Ogita and Oishi, "Accurate
 floating-point summation", 2008). Whole numbers need one slice, and most other data two or three. A huge value therefore
 never disturbs a sum that it is not a part of, and the order of the terms does not matter.
+
+For example, ``1e20 + 1 - 1e20`` is 0 in plain floats. In ``exact_sums``, the high slice adds up to 0 and the low slice
+to 1, so the result is 1.
 """
 
 from __future__ import annotations
@@ -32,10 +35,12 @@ def exact_sums(values: Floats, add: Adder, *, terms_max: int) -> tuple[Floats, F
     largest = _magnitude(values)
     if not math.isfinite(largest):
         total, error = exact_sums(np.where(np.isfinite(values), values, 0), add, terms_max=terms_max)
+        # NaN counts as both infinities, whose sum is NaN again.
         above = add((~(values < np.inf)).astype(np.float64)) > 0
         below = add((~(values > -np.inf)).astype(np.float64)) > 0
         special = np.where(above, np.inf, 0) + np.where(below, -np.inf, 0)
         return np.where(above | below, special, total), np.where(above | below, 0, error)
+    # ``terms_max`` integers of this many bits add up without rounding. Each round cuts that many off the top.
     bits = _MANTISSA_BITS - terms_max.bit_length()
     rest = values
     slices: list[Floats] = []
