@@ -147,6 +147,7 @@ def _evaluate_lazy_call(expression: Call, row: Row, context: StatementContext) -
         chosen = values[:1] if evaluate_expression(condition, row, context) is True else values[1:]
         return evaluate_expression(chosen[0], row, context) if chosen else None
     if function == BIND:
+        # The leading arguments are computed once. The last one reads them by index, through BOUND_OPERAND.
         values = [evaluate_expression(operand, row, context) for operand in expression.arguments[:-1]]
         return evaluate_expression(expression.arguments[-1], ChainMap({OPERANDS_KEY: values}, row), context)  # type: ignore[arg-type]
     assert function == BOUND_OPERAND

@@ -2,6 +2,9 @@
 
 The analyzer (``sql``) and the engine read the same declaration, so they always agree on types.
 
+For ``"E[],E -> E[]"`` and the arguments ``integer[]`` and ``bigint``, ``bind`` sets the type variable ``E`` to bigint.
+Its ``Binding`` has the types to cast the arguments to, and the result type ``bigint[]``.
+
 Binding follows CrateDB's ``SignatureBinder``. It tries an exact match, then casts only to types of higher precedence,
 then any implicit cast. Among several matches, the one whose parameters have the lowest precedence wins. All arguments
 that one :class:`TypeVariable` stands for get their common type. If one argument of a call has microseconds, so have

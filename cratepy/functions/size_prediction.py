@@ -1,5 +1,8 @@
 """Predicts how much memory the result of a function takes, before the function runs.
 
+``repeat('ab', 10000000)`` makes 20 MB from a few bytes, so a check afterwards would come too late. ``with_size_check``
+wraps a row function, and first consults ``PREDICTIONS`` for the result and ``WORK_PREDICTIONS`` for temporary objects.
+
 Most functions make at most a small multiple of what their arguments hold together, and need no entry here.
 ``tests/costs/test_function_sizes.py`` calls every function of the registry with large arguments, and fails if one
 allocates more than these tables predict.

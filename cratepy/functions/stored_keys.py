@@ -1,6 +1,7 @@
 """Reads the value of a typed key of a stored object, which is NULL if the JSON holds a value of another type there.
 
-A write converts each value to the type of its key, so only the conflicts that a table has kept are of another type.
+A write converts each value to the type of its key. With ``mapping.keep_conflicts``, a value that does not fit stays in
+the JSON as a *conflict*: if ``o['n']`` is a bigint, ``{"n": "abc"}`` is stored whole, and ``o['n']`` reads as NULL.
 Sub-columns and subscripts both read through this module, and therefore agree.
 """
 

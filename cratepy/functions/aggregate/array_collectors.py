@@ -4,6 +4,9 @@ A collector takes an Arrow list array with the values of each group (including N
 list) and returns an array with one value per group. Numbers are sorted in place within each group, and duplicates are
 found by hashing each value together with its group number.
 
+For example, the collector of ``median`` turns ``[[3, 1, NULL], NULL, [5]]`` into ``[2.0, NULL, 5.0]``. It works on the
+flat values ``[3, 1, 5]`` and the *bounds* of the groups, ``[0, 2, 2, 3]``. Start at ``find_array_collector``.
+
 :mod:`cratepy.functions.aggregate.collectors` has the Python reference implementations, which also handle the remaining
 cases: arguments that vary by row, intervals and arrays. Both give the same results, except for the order of 0.0 and
 -0.0, which compare equal.
@@ -61,7 +64,7 @@ COLLECTORS_OF_ALL_ARGUMENTS: Final[dict[str, Callable[..., Any]]] = {
     "rollup": lambda lists: _MERGERS[lists.type.value_type.value_type](lists),
 }
 
-#: A call for each group costs little beside sorting groups that are larger than this.
+#: Groups with more values than this are sorted one by one, since the sorting then outweighs the cost of a call.
 _PADDED_WIDTH_MAX: Final = 128
 _NUMBERS: Final = frozenset(
     {TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.REAL, TypeKind.DOUBLE}
@@ -279,7 +282,8 @@ def _find_modes(is_descending: bool, lists: Any) -> Any:
     starts_run: np.ndarray = np.append(True, to_mask(pc.not_equal(keys[1:], keys[:-1])))
     starts_run[groups.bounds[:-1][is_filled]] = True
     runs = np.flatnonzero(starts_run)
-    # A run's score is its length, and then its place in the order.
+    # A run is a stretch of equal values. Its score encodes its length and, to break ties, its position, so that one
+    # maximum per group finds the winner and the remainder tells which run it is.
     places = np.arange(len(runs))
     scores = np.diff(runs, append=len(ordered)) * len(runs) + (places if is_descending else places[::-1])
     best = np.maximum.reduceat(scores, runs.searchsorted(groups.bounds[:-1][is_filled])) % len(runs)
@@ -312,6 +316,7 @@ def _count_distinct(groups: _Groups) -> _Distinct:
         numbers: Any = np.zeros_like(codes_found)
         counts = np.bincount(codes, minlength=len(codes_found))
     else:
+        # One integer encodes both the group and the value, so a single pass counts the values of all groups.
         both = np.repeat(np.arange(groups.count, dtype=np.int64) * known, groups.sizes) + codes
         found = pc.value_counts(pa.array(both))
         numbers, codes_found = np.divmod(found.field(0).to_numpy(), known)

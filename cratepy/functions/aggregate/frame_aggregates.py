@@ -4,8 +4,9 @@ The engine moves a frame by subtracting the rows that leave it. With floats that
 rounding error of a large value stays in all later results. Here a result is made only of the values in its frame.
 
 A table holds the partial aggregate of the 1, then 2, 4, 8 … rows from each position, and a frame merges one entry for
-each bit of its size. That takes O(rows × log(frame size)) time, and NumPy does all work on rows. Variances merge by
-the formula of Chan, Golub and LeVeque ("Updating Formulae and a Pairwise Algorithm for Computing Sample Variances").
+each bit of its size (``fold_frames``). The frame of the six rows 10 to 15 merges the entries for 10 to 13 and for 14 to
+15. That takes O(rows × log(frame size)) time, and NumPy does all work on rows. Variances merge by the formula of Chan,
+Golub and LeVeque ("Updating Formulae and a Pairwise Algorithm for Computing Sample Variances").
 """
 
 from __future__ import annotations
@@ -89,6 +90,7 @@ def aggregate_ranges(
         return pa.array(fold(bits[None], merge, neutral)[0], mask=counts == 0)
     if function in ("sum", "avg", "geometric_mean"):
         terms = np.log(to_numbers(arguments[0]) + 0.0) if function == "geometric_mean" else to_numbers(arguments[0])
+        # NULL becomes -0.0, the only float whose addition changes nothing: -0.0 + 0.0 would lose the sign.
         sums = reduce(np.add, (_sum(np.where(is_present, terms, -0.0), *frame_range, check) for frame_range in ranges))
         found = sums if function == "sum" else sums / counts if function == "avg" else np.exp(sums / counts)
         return pa.array(found, mask=counts == 0)
@@ -147,7 +149,11 @@ def _initial_moments(arguments: Sequence[pa.Array], is_present: np.ndarray) -> S
 
 
 def _merge_moments(left: States, right: States) -> States:
-    """Merge two sets of moments with Chan's formula. Each mean is an offset from a value of its own rows."""
+    """Merge two sets of moments with Chan's formula.
+
+    For one variable, the four rows are the count, the origin, the offset and the sum of squared deviations. The mean is
+    origin + offset, where the origin is one of the values, so that small differences between large values survive.
+    """
     variables = 1 if len(left) == 4 else 2
     origins, offsets = slice(1, 1 + variables), slice(1 + variables, 1 + 2 * variables)
     merged: States = left + right

@@ -337,6 +337,7 @@ def _to_regtype(context: StatementContext, text: str) -> int | None:
         for kind in types
         if (kind.schema, kind.name) == (place, name)
     )
+    # The oid of a user-defined type's array type is the type's own plus one.
     return type_oid_of_name(text) or next((kind.oid + text.endswith("[]") for kind in found), None)
 
 

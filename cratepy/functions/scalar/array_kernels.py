@@ -80,6 +80,7 @@ def quantified_kernel(symbol: str, *, is_all: bool) -> ArrowMaker:
         if (beside := elements.broadcast(operands)) is None:
             return None
         answers = getattr(pc, COMPARISONS[symbol])(beside, elements.values)
+        # One true comparison decides ANY, and one false one decides ALL. Without that, a NULL makes the result NULL.
         is_decided = elements.count_per_row(to_mask(pc.invert(answers) if is_all else answers)) > 0
         is_unknown = ~is_decided & (elements.count_per_row(to_mask(answers.is_null())) > 0)
         return pa.array(is_decided != is_all, mask=is_unknown | to_mask(lists.is_null()))

@@ -1,6 +1,8 @@
 """Declares the constructors, operators and functions of ranges (PostgreSQL's manual, section 9.20).
 
-They run row by row.
+They run row by row. A range is stored as text, such as ``[1,5)``. ``_declare`` parses each argument into a ``_Span``,
+whose start and end can be compared without asking whether they are inclusive. So ``[1,5)`` and ``[5,9)`` are adjacent
+because the end of one equals the start of the other.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""Splits a template into its text and the tokens of its actions, and reads Go's literals."""
+"""Splits a Go template into its text and the tokens of its *actions*, the parts in double braces, and reads literals.
+
+``Load {{ $value }}%`` gives tokens of the kinds ``text``, ``open``, ``variable``, ``close``, ``text`` and ``end``.
+"""
 
 from __future__ import annotations
 
@@ -9,6 +12,7 @@ from typing import Final, NamedTuple
 from cratepy.functions.templates.values import Failure
 
 _SPACE: Final = " \t\r\n"
+#: The start of an action. Group 1 is the ``-`` that trims the white space before it, and group 2 begins a comment.
 _OPEN: Final = re.compile(r"\{\{(-[ \t\r\n])?(/\*)?")
 _TOKEN: Final = re.compile(
     r"(?P<close>\}\}|[ \t\r\n]++-\}\}[ \t\r\n]*+)|(?P<space>[ \t\r\n]++)"

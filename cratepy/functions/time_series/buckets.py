@@ -1,5 +1,9 @@
 """Implements ``time_bucket``, which rounds a time or an integer down to the start of its bucket.
 
+With a width of 15 minutes, 10:37 becomes 10:30. ``Buckets.round_down`` converts a time to local time, computes its
+bucket's number as ``(time - origin) // width``, and converts that bucket's start back. Times are *ticks*: milliseconds
+or microseconds since 1970.
+
 Buckets have a fixed width or a number of months. In a time zone they follow the local clock, so a day can have 23 or 25
 hours. The analyzer supplies every optional argument (:mod:`cratepy.sql.analyze.expression.bucket_calls`).
 """
@@ -102,6 +106,7 @@ class Buckets:
         zone, unit = self.zone, self.unit
         assert zone is not None
         earlier, later = zone.from_local(local, unit, prefers_earlier=True), zone.from_local(local, unit)
+        # If the clocks jump from 02:00 to 03:00, a bucket of 02:30 starts at the jump, which a binary search finds.
         for skipped in np.unique(local[zone.to_local(later, unit) != local]).tolist():
             end = zone.from_local(skipped, unit)
             moments = range(end - 2 * unit.per_day, end + 1)

@@ -1,6 +1,8 @@
-"""Implements the internal functions of gap filling: the buckets that a row stands for, and linear interpolation.
+"""Implements the internal functions of gap filling, which list the missing buckets and interpolate their values.
 
-:mod:`cratepy.sql.analyze.query.gap_filling` describes the plan that calls them.
+Suppose that the *grid* of all wanted buckets is 0, 10, 20, 30, 40, and a series has rows for 10 and 30. Then
+``_gap_buckets`` gives ``[0, 10, 20]`` for the first row and ``[30, 40]`` for the second, so that unnesting the lists
+yields every bucket once. :mod:`cratepy.sql.analyze.query.gap_filling` describes the plan that calls them.
 """
 
 from __future__ import annotations

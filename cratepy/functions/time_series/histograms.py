@@ -1,7 +1,8 @@
 """Implements TimescaleDB's ``histogram``, which counts values in buckets of equal width, and adds histograms up.
 
 A histogram is an ``integer[]``: the count below the range, one count for each bucket, and the count from the end of the
-range on. A value is in the bucket that ``width_bucket`` gives it.
+range on. A value is in the bucket that ``width_bucket`` gives it. For the values 1, 2, 7 and 10,
+``histogram(x, 0, 10, 2)`` is ``[0, 2, 1, 1]``.
 """
 
 from __future__ import annotations

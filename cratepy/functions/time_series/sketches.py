@@ -1,5 +1,8 @@
 """Implements the mergeable sketches ``hyperloglog`` and ``percentile_agg``, and the functions that merge and read them.
 
+A sketch is a small summary that answers a question approximately. If a table has ``hyperloglog(1024, visitor)`` for
+each hour, ``distinct_count(rollup(sketch))`` estimates the visitors of a whole day without the original rows.
+
 A sketch is a ``bigint[]``: a header, and then one element ``slot * 2**35 + amount`` for each slot that is in use, in
 ascending order. Tables store sketches, so this format and the hashes never change. A sketch does not depend on the
 order of its values, so merged sketches equal the sketch of all their values.
@@ -51,6 +54,7 @@ def build_hyperloglogs(size_lists: Any, value_lists: Any) -> Any:
         raise SQLParseError(f"The number of buckets of a hyperloglog must be from {_REGISTERS[0]} to {_REGISTERS[-1]}")
     registers = np.array(_REGISTERS)[np.searchsorted(_REGISTERS, sizes)]
     hashes = _hash_values(values)
+    # The rank is one more than the number of leading zeros in the hash's top 40 bits. Its low bits choose the register.
     ranks = _RANK_MAX - np.frexp((hashes >> np.uint64(65 - _RANK_MAX)).astype(np.float64))[1]
     slots = hashes.view(np.int64) & (registers - 1)
     return _pack(len(value_lists), groups, registers, slots, ranks.astype(np.int64))

@@ -1,5 +1,8 @@
 """Implements ``counter_agg`` and ``time_weight``, which summarize readings in time order, and merges their summaries.
 
+A counter that reads 10, 15 and 3 was reset once, so its summary has a ``delta`` of 5 + 3 = 8. Building and merging both
+end in ``_join``, which combines consecutive summaries, called *pieces*.
+
 A summary is an array of doubles with the elements of :class:`Field`. Tables store summaries, so elements are only ever
 appended. A counter's summary from before they could be merged ends after ``NUM_ELEMENTS``.
 
@@ -144,7 +147,7 @@ def _resolve_overlaps(groups: np.ndarray, rows: np.ndarray) -> tuple[np.ndarray,
     """Return summaries with separate periods, sorted by group and time. ``rows`` has a row of fields for each one."""
     if not len(rows):
         return groups, rows
-    # A place orders the ends of all periods by group and time.
+    # Each start and end becomes one integer, its place, which sorts by group and then by time.
     times, ranks = np.unique(rows[:, [Field.FIRST_TIME, Field.LAST_TIME]].ravel(), return_inverse=True)
     places = ranks.reshape(-1, 2) + groups[:, None] * len(times)
     order = np.argsort(places[:, 0], kind="stable")

@@ -3,6 +3,9 @@
 The ``interpolated_`` functions extend a summary to the ends of its bucket with the readings of the summaries before and
 after it. Each step between two buckets is split at their border, so the results of consecutive buckets add up to that
 of all readings. :mod:`cratepy.sql.analyze.expression.summary_calls` supplies their optional arguments.
+
+For example, a counter reads 100 at 10:50 and 130 at 11:20. With hourly buckets, ``interpolated_delta`` gives 10 of that
+growth to the first hour and 20 to the second. ``_measure`` does this for all of these functions.
 """
 
 from __future__ import annotations

@@ -144,7 +144,8 @@ class _Containment:
         nested = [item for item in part if isinstance(item, dict | list)]
         if len(nested) < self._INDEXED_ITEMS_MIN:
             return all(self._find(whole, item) for item in nested)
-        # An element can contain an item only if it has all of the item's leaves, so the rarest leaf chooses.
+        # An element can contain an item only if it has all of the item's leaves. So the elements are indexed by leaf,
+        # and only those with the item's rarest leaf are tested.
         by_leaf: dict[int, list[Any]] = {}
         for element in whole:
             for leaf in set(self._hash_leaves(element)):

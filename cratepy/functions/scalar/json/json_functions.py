@@ -1,4 +1,9 @@
-"""Declares PostgreSQL's JSON operators and functions. They take ``json``, ``jsonb`` and objects, and run row by row."""
+"""Declares PostgreSQL's JSON operators and functions. They take ``json``, ``jsonb`` and objects, and run row by row.
+
+``_declare_scalar`` wraps an operation of ``json_documents``: it decodes the arguments into *documents* (Python's dicts,
+lists and scalars), and encodes the result. For ``'{"a": 1}'::jsonb ->> 'a'``, it calls ``child({"a": 1}, "a")`` and
+returns the text ``1``.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,10 @@
 """Evaluates a parsed JSON path on a decoded document.
 
-Each step yields a sequence of items. In lax mode, an array stands for its elements where a step expects something else,
-a value stands for an array of itself, and a missing key or index gives no item. In strict mode these are errors.
+Each step of the path yields a sequence of JSON values, called *items*. On ``{"a": [1, 2, 3]}``, the path
+``$.a[*] ? (@ > 1)`` yields 2 and 3. Start at ``Evaluation._evaluate``.
+
+In lax mode, an array is *unwrapped* into its elements where a step expects something else, a single value counts as an
+array of one element, and a missing key or index gives no item. In strict mode these are errors.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ from cratepy.functions.scalar.text.patterns import contains_match
 from cratepy.functions.scalar.text.regex_translation import translate_pattern
 from cratepy.types.values import EXACT_CONTEXT, truncate_near_bigint
 
-#: The items that a JSON path may visit: so many, and so many more for each character of the document.
+#: The number of items that a JSON path may visit: a fixed allowance, plus more for each character of the document.
 JSON_PATH_STEPS_MIN: Final = 20_000
 JSON_PATH_STEPS_PER_CHARACTER: Final = 16
 
@@ -74,6 +77,7 @@ class Evaluation:
 
     def _has_item(self, step: Step, place: _Place) -> bool:
         found = (True for _ in self._evaluate(step, place))
+        # A strict path is evaluated to its end, because a later item may still raise.
         return sum(found) > 0 if self._path.is_strict else any(found)
 
     def _spend(self, steps: int = 1) -> None:

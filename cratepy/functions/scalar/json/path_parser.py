@@ -1,4 +1,9 @@
-"""Parses the text of a JSON path into a tree."""
+"""Parses the text of a SQL/JSON path into a tree of steps. Start at ``parse_path``.
+
+The last operation is the root. ``$.a[*]`` becomes a step ``[*]``, whose operand is a step ``key`` with the value ``a``,
+whose operand is the step ``$``. From loosest to tightest, the grammar has ``||``, ``&&``, comparisons, sums, products,
+signs, and *accessors*: ``.key``, ``[index]`` and the filter ``? (condition)``.
+"""
 
 from __future__ import annotations
 
@@ -65,7 +70,7 @@ class _Parser:
         for token in _TOKEN.finditer(text):
             tokens.append(token[0])
             if token[0] == '"':
-                break  # The string has no end, which each further quote would search for again.
+                break  # An unclosed string is an error. Going on would scan the rest again at every quote.
         self._tokens = ["", *reversed(tokens)]
         #: The symbols that may be used here: ``@`` inside a filter, and ``last`` inside a subscript.
         self._symbols: tuple[str, ...] = ("$",)

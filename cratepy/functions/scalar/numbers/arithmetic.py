@@ -2,6 +2,9 @@
 
 They follow CrateDB. Integer overflow is an error, integer division truncates towards zero, and floats follow IEEE 754.
 Numerics are exact, except that a quotient or a root has 38 digits. Intervals are added to timestamps by the calendar.
+
+A binary operator has up to three implementations, chosen by its types: ``_arithmetic_row`` for single Python values,
+``_arithmetic_sql`` for a template in the engine's SQL, and ``_arithmetic_arrow`` for an Arrow kernel.
 """
 
 from __future__ import annotations
@@ -227,6 +230,7 @@ def _arithmetic_sql(symbol: str) -> Callable[[tuple[DataType, ...], DataType], s
             return f"({{0}} {symbol} {{1}})"
         if result.kind == TypeKind.INTEGER and kinds == ["integer", "integer"]:
             if symbol in "+-*":
+                # The result always fits in 64 bits, and the cast back to 32 reports an overflow.
                 return f"arrow_cast(CAST({{0}} AS BIGINT) {symbol} CAST({{1}} AS BIGINT), 'Int32')"
             return f"({{0}} {symbol} {{1}})"
         if result.kind == TypeKind.BIGINT and kinds == ["bigint", "bigint"] and symbol in "/%":

@@ -1,6 +1,7 @@
 """Reads numbers by PostgreSQL's templates (``to_number``; its manual, section 9.8). The locale is C.
 
-Each place of the template takes one character, and what does not fit there is skipped.
+``to_number('1,234.5-', '9G999D9S')`` is -1234.5. ``_to_number`` walks the template, while a ``_Reader`` collects the
+sign and the digits. Each *place* (``9``, ``0`` or the point) consumes one character, and ignores it if it does not fit.
 """
 
 from __future__ import annotations
@@ -46,6 +47,7 @@ class _Reader:
                 self.position += 1
         character, is_read = self.peek(), True
         if character in _DIGITS and self.fraction is not None and len(self.fraction) == self._template.scale:
+            # The fraction already has all the digits that the template allows, so this one is dropped.
             self.position += 1
             return
         if character in _DIGITS:

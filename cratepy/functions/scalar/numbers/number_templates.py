@@ -1,9 +1,11 @@
 """Writes numbers by PostgreSQL's templates, such as ``FM999G990D00`` (``to_char``; its manual, section 9.8).
 
-The locale is C: ``D`` is a point, ``G`` a comma, and the currency symbol ``L`` a space.
+With that template, 1234.5 becomes ``1,234.50``. Each ``9`` or ``0`` is a *place* for a digit; an unused leading ``9``
+is a blank, which ``FM`` removes. The locale is C: ``D`` is a point, ``G`` a comma, and the currency symbol ``L`` a
+space. ``_format_row`` rounds a number, and ``_lay_out`` assigns its digits to the places.
 
-Where the digits go depends only on a number's *shape*: its sign, its length and its trailing zeros. The kernel computes
-one layout for each shape in a batch, and copies the digits of all rows into it.
+That layout depends only on a number's *shape*: its sign, its length and its trailing zeros. The kernel computes one
+layout for each shape in a batch, and copies the digits of all rows into it.
 """
 
 from __future__ import annotations
@@ -38,6 +40,7 @@ _EXCLUSIVE: Final = (
     *(("PR", sign) for sign in ("S", "MI", "PL", "SG")),
     *(("EEEE", other) for other in ("B", "FM", "S", "MI", "PL", "SG", "PR", "RN", "V")),
 )  # fmt: skip
+#: The digits 0 to 9, where a, b and c stand for the letters of one, five and ten, such as I, V and X.
 _ROMAN_DIGITS: Final = ("", "a", "aa", "aaa", "ab", "b", "ba", "baa", "baaa", "ac")
 _ROMAN_WIDTH: Final = 15
 #: The significant digits that are written of a floating point number.
@@ -122,6 +125,7 @@ def _lay_out(template: NumberTemplate, digits: str, *, is_negative: bool) -> lis
     if not is_filled and "." in digits:
         last = max(len(digits.rstrip("0")) - 1, min(template.zeros_end - missing, len(digits) - 1))
     ends_at_point = last is not None and digits[last] == "."
+    # Unless the template has a 0 before the point, 0.5 is written as ".5".
     has_blank_zero = template.zeros_from is None and digits[0] == "0" and "." in digits and template.scale > 0
     opening, closing = _sign_marks(template, sign, blank)
     first = missing if template.zeros_from is None else min(missing, template.zeros_from)
@@ -227,7 +231,7 @@ def _format_arrow(arguments: tuple[DataType, ...], _result: DataType) -> Callabl
 
 
 def _format_array(kind: TypeKind, numbers: Any, templates: Any) -> PartialResult | None:
-    """Write an array of numbers. Long numbers, and those that lie halfway between two results, are left to the rows."""
+    """Write an array of numbers. Long ones, and those too near a tie to round safely, go to the row function."""
     text = constant_value_of(templates)
     if text is None or len(text) > limits.PATTERN_KERNEL_CHARS_MAX or not is_number_template(text):
         return None
@@ -243,6 +247,7 @@ def _format_array(kind: TypeKind, numbers: Any, templates: Any) -> PartialResult
     units = np.where(is_sure, np.rint(scaled), 0).astype(np.int64)
     is_negative = np.signbit(values) & ((units != 0) | (kind in _FLOAT_DIGITS))
     powers: np.ndarray = 10 ** np.arange(digits_max)
+    # One integer encodes each row's shape, so that sorting brings equal shapes together.
     shapes = powers.searchsorted(units, "right") * 2 + is_negative
     if "FM" in template.keywords:
         shapes = shapes * 100 + sum(units % power == 0 for power in powers[1 : scale + 1])

@@ -45,8 +45,8 @@ def _out_of_range(name: str) -> RowOverflow:
 
 
 # --- angles in degrees -----------------------------------------------------------------------------------------------
-# These take NumPy's arrays or scalars. Each formula is divided by its own value at a well-known angle, which makes it
-# exact there.
+# These take NumPy's arrays or scalars. sin(radians(30)) is 0.49999999999999994, but sind(30) must be 0.5. Each formula
+# is therefore divided by its own value at such an angle, which makes it exact there.
 
 
 def _sine_to_30(angle: Any) -> Any:
@@ -88,7 +88,7 @@ def _arccosine(value: Any) -> Any:
 
 
 def _declare_in_degrees(name: str, formula: Callable[..., Any], *, count: int = 1, is_total: bool) -> Declaration:
-    """Declare a function of ``count`` doubles. It raises where ``formula`` gives NaN for numbers."""
+    """Declare a function of ``count`` doubles that raises if numbers give NaN. With ``is_total``, they never do."""
 
     def row(*values: float) -> float:
         with np.errstate(all="ignore"):

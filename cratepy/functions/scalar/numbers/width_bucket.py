@@ -1,4 +1,8 @@
-"""Implements ``width_bucket`` as PostgreSQL does."""
+"""Implements ``width_bucket``, which numbers the histogram bucket that a value falls into, as PostgreSQL does.
+
+``width_bucket(5, 0, 10, 5)`` divides 0 to 10 into five equal buckets, and returns 3. The second form takes the sorted
+lower bounds of the buckets: ``width_bucket(5, [1, 4, 9])`` is 2.
+"""
 
 from __future__ import annotations
 
@@ -48,6 +52,7 @@ def _find_float_bucket(value: float, start: float, end: float, count: int) -> in
     if math.isinf(start) or math.isinf(end):
         raise SQLParseError("lower and upper bounds must be finite")
     if math.isfinite(value) and math.isinf((end - start) * count):
+        # Floats would overflow, so exact fractions are used.
         return _find_bucket(Fraction(value), Fraction(start), Fraction(end), count)
     return _find_bucket(value, start, end, count)
 

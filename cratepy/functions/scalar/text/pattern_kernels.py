@@ -4,6 +4,9 @@ there.
 Our dialect is that of the ``regex`` package. RE2 has no look-around and no backreferences, its digit, word, space and
 word-boundary classes are ASCII-only, and its ``$`` does not match before a final newline. Rows where that could matter
 are left to the row function. Source: RE2's "Syntax".
+
+For example, ``a(?=b)`` is never sent to RE2: ``_translate_for_re2`` returns None, and so does the kernel. ``a$`` is
+sent, but the kernel's ``PartialResult`` marks the rows that contain a newline, which are then computed again.
 """
 
 from __future__ import annotations
@@ -35,6 +38,7 @@ _ODD_CLASS: Final = re.compile(r".\[|&&|--|~~|\|\||\0-.|[^\[^]-\0")
 #: Syntax outside classes that is not sent to RE2: special groups, possessive quantifiers, braces that are not a count.
 _NOT_RE2: Final = re.compile(r"\(\?(?!:|i:)|[*+?}]\+|\{(?!\d+(,\d*)?\})")
 _LEADING_FLAGS: Final = re.compile(r"\(\?([ism]+)\)")
+#: Syntax with which a group may match the empty string, as in ``(a*)``, ``(a?)`` and ``(a|)``.
 _MAY_SKIP: Final = re.compile(r"[*^$]|(?<!\()\?|\{0|[(:|][|)]")
 _JAVA_GROUP: Final = re.compile(r"\$(\d)(?!\d)")
 #: The Turkish dotted and dotless I, which RE2 does not case-fold.
@@ -88,6 +92,7 @@ def _translate_for_re2(pattern: str | None, *, ignores_case: bool = False) -> _R
         return None
     pattern_for_re2 = _ESCAPE.sub(lambda escape: r"\z" if escape[1] == "Z" else escape[0], pattern)
     source = f"(?{''.join(sorted(letters))}:{pattern_for_re2})"
+    # A word boundary never matches in an empty text, so it is removed to test whether a match can be empty.
     unbounded = _ESCAPE.sub(lambda escape: "(?:)" if escape[1] in "bB" else escape[0], source)
     try:
         # Try RE2 first: it immediately rejects a pattern that would expand to a million repetitions.

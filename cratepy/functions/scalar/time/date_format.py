@@ -1,4 +1,8 @@
-"""Formats timestamps by a pattern of MySQL's specifiers (``date_format``), as CrateDB's TimestampFormatter does."""
+"""Formats timestamps by a pattern of MySQL's specifiers (``date_format``), as CrateDB's TimestampFormatter does.
+
+The pattern ``%d %b %Y`` gives ``05 Mar 2024``. ``_compile`` splits it into literal text and an ``Element`` for each
+specifier: how to read a number from the timestamp, how to print it, and for how many seconds it stays the same.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Provides the building blocks for vectorized date and time functions.
 
-They contain no calendar or time zone logic. They call the row function once for each distinct day, hour or other unit
-in the batch, and copy the results to the rows.
+They contain no calendar or time zone logic. To find the weekdays of a batch of timestamps from two consecutive days,
+``map_by_day`` calls the row function twice and copies the results to the rows. ``time_kernel`` turns such a NumPy
+function into an Arrow kernel. Timestamps are *ticks*: milliseconds or microseconds since 1970, depending on their type.
 """
 
 from __future__ import annotations

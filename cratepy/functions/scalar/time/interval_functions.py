@@ -1,5 +1,8 @@
 """Builds, scales and normalizes intervals as PostgreSQL does (its manual, section 9.9).
 
+An interval has three fields: months, days and microseconds. Each function here maps fields to fields, and works on
+numbers and NumPy arrays alike. For example, ``1 month`` times 1.5 is ``1 month 15 days``.
+
 Unlike the operators of :mod:`cratepy.types.intervals`, these functions do not carry hours into days. In UTC, where
 every day has 24 hours, the analyzer applies ``_carry_hours`` to a product or a quotient.
 """
@@ -56,7 +59,7 @@ def _carry(high: Any, low: Any, size: int) -> tuple[Any, Any]:
 
 
 def _borrow(high: Any, low: Any, size: int, sign: Any) -> tuple[Any, Any]:
-    """Move one unit from a field to the next lower one where the higher field has the opposite of ``sign``."""
+    """Borrow one unit from ``high`` where its sign is opposite to ``sign``: 1 day and -1 hour become 23 hours."""
     moved = np.sign(high) * (np.sign(high) * np.sign(sign) < 0)
     return high - moved, low + moved * size
 
@@ -69,7 +72,7 @@ def _carry_hours(interval: IntervalFields) -> IntervalFields:
 def combine_and_carry(apply: Callable[[Any, Any], Any], left: Any, right: Any) -> IntervalFields:
     """Add or subtract arrays of intervals, or multiply them by integers, as the ordinary operators do.
 
-    A result whose time is too long to be exact gets too many months to fit, which leaves it to the row function.
+    Where a float cannot hold the time exactly, the months are set to infinity, which sends the row to the row function.
     """
     pairs = zip(*(operand if isinstance(operand, tuple) else (operand,) * 3 for operand in (left, right)), strict=True)
     months, days, micros = (apply(first.astype(np.float64), second) for first, second in pairs)

@@ -1,7 +1,11 @@
 """Reads dates and timestamps by PostgreSQL's templates (``to_date`` and ``to_timestamp``; its manual, section 9.8).
 
-The row function follows PostgreSQL's lenient rules: any separator matches any other, spaces are skipped, and the input
-may end early. The kernel reads the strings that match a template of the usual keywords exactly.
+For ``to_date('05 Mar 2024', 'DD Mon YYYY')``, a ``_Reader`` collects the fields day 5, month 3 and year 2024.
+``_resolve_date`` makes a date of them, and ``_combine`` adds the time and checks the ranges. Start at ``_parse_row``.
+
+That row function follows PostgreSQL's lenient rules: any separator matches any other, spaces are skipped, and the input
+may end early. The kernel turns a template of common keywords into a regular expression, and leaves the strings that do
+not match it exactly to the row function.
 """
 
 from __future__ import annotations
@@ -169,6 +173,7 @@ class _Reader:
             # A partial year is the one that is nearest to 2020.
             value += 2000 if value < 70 or 100 <= value < 520 else 1900 if value < 100 else 1000
         elif token.keyword == "D" and value:
+            # D counts from Sunday, but the field counts from Monday.
             value = value - 1 or 7
         elif token.keyword == "ID":
             value = value if 1 <= value <= 6 else 7
@@ -209,6 +214,7 @@ def _resolve_date(fields: dict[str, int], keywords: Sequence[str]) -> tuple[int,
     if fields.get("julian"):
         year, month, day = civil_from_days(fields["julian"] - JULIAN_EPOCH)
     week, day_of_year = fields.get("week", 0), fields.get("day_of_year", 0)
+    # ISO week 1 is the week that contains 4 January.
     monday = (fourth := days_from_civil(year, 1, 4)) - weekday_of(fourth)
     if week and is_iso:
         year, month, day = civil_from_days(monday + 7 * (week - 1) + (fields.get("weekday") or 1) - 1)

@@ -1,5 +1,9 @@
 """Splits PostgreSQL's templates for dates and times, and writes timestamps and intervals by them (``to_char``).
 
+The template ``FMDDth Mon YYYY`` gives ``5th Mar 2024``. ``split_template`` finds its keywords, here ``DD`` with the
+modifiers ``FM`` (no padding) and ``th``. ``_compile`` turns each into an ``Element``, which reads one number from the
+value's ``Fields`` and prints it. The fields of an interval have no date, so their ``days`` is None.
+
 The keywords and modifiers are those of PostgreSQL's manual, section 9.8. Names are English, also with ``TM``.
 """
 
