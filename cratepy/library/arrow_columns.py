@@ -1,6 +1,8 @@
 """Rewrites Arrow columns in the plain types that a node reads, and refuses those whose meaning would be lost.
 
-Views and dictionaries are expanded, because each slice of those would carry all of their values.
+``simplify_batch`` runs on the client before an insert. A categorical column of strings becomes plain strings, while a
+pandas Period is refused, because it would arrive as a bare integer. Views and dictionaries are expanded because a large
+batch is sent in slices, and each slice would otherwise carry the values of the whole column.
 """
 
 from __future__ import annotations
@@ -101,6 +103,7 @@ def _has_nanoseconds(array: pa.Array) -> bool:
     if pa.types.is_large_list(kind) or pa.types.is_map(kind):
         return _has_nanoseconds(array.values)
     if pa.types.is_interval(kind) and len(valid := array.drop_null()):
+        # An interval takes two 64-bit words, of which the second has the nanoseconds.
         pairs: Any = np.frombuffer(valid.buffers()[1], np.int64, 2 * len(valid), 16 * valid.offset)
         return bool((pairs[1::2] % 1000).any())
     return getattr(kind, "unit", None) == "ns" and bool((array.view(pa.int64()).drop_null().to_numpy() % 1000).any())

@@ -120,7 +120,8 @@ class Connection:
         self.cancellations += 1
         if (self._is_waiting or self._is_streaming) and (open_socket := self._get_channel().http.sock) is not None:
             with contextlib.suppress(OSError):
-                socket.socket.shutdown(open_socket, socket.SHUT_RDWR)  # That of TLS would change the reader's state.
+                # The shutdown of a TLS socket would change state that the reading thread is using.
+                socket.socket.shutdown(open_socket, socket.SHUT_RDWR)
 
     def raise_if_cancelled(self, cancellations: int) -> None:
         """Raise SqlError if :meth:`cancel` was called since :attr:`cancellations` had this value."""
@@ -181,7 +182,8 @@ class Connection:
         connection = self._get_channel().http
         self._close_if_stale()
         if self._may_have_settings and (connection.sock is None or connection.sock is not self._session_socket):
-            # An older node would ignore the state, so a harmless statement goes first.
+            # The socket is new. An older node would ignore the state and run the statement with default settings, so a
+            # harmless statement first tests whether the node restores the session.
             trial = self._exchange(
                 "/_sql", b'{"stmt":"SELECT 1"}', {"Content-Type": JSON, _SESSION_HEADER: self._state}
             )

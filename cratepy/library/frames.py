@@ -1,6 +1,7 @@
 """Encodes data frames and other tables as Arrow IPC streams that are small enough for one request each.
 
-Whatever is in memory is converted before the first stream is made, so a value that is refused here writes no row.
+``encode_streams`` converts an input such as ``[{"a": 1}, {"a": 2}]`` to Arrow columns, simplifies their types, and cuts
+the rows into streams. Data in memory is converted before the first stream is made, so a refused value writes no row.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from cratepy.limits import MIB
 
 #: The Arrow data in one request of an insert, unless one row is larger.
 LIBRARY_INSERT_BYTES: Final = 16 * MIB
-#: An unnamed index of pandas with a larger integer does not number rows, because no frame has that many.
+#: An unnamed pandas index that reaches this value is stored as data. It is too large to be row numbers.
 LIBRARY_ROW_NUMBER_MAX: Final = 1_000_000_000
 
 

@@ -62,6 +62,7 @@ def convert_objects(name: str, values: list[Any], *, is_nan_null: bool, warnings
     try:
         array = converter.convert_column(values)
     except CONVERSION_ERRORS as error:
+        # An error names no row, and may come from a mix of values. Search for the shortest prefix that fails.
         row = bisect.bisect_left(range(len(values)), True, key=lambda count: find_error(count) is not None)
         raise DataError(str(find_error(row) or error), name, row) from None
     if converter.has_cut_nanoseconds:
@@ -78,7 +79,7 @@ class _Converter:
         self._has_wide_integers = False
 
     def convert_column(self, values: list[Any]) -> pa.Array:
-        """Convert dicts to JSON texts, which keep the keys of each. Only times, decimals and the like need a struct."""
+        """Convert a column. Dicts become JSON if that is lossless, else a struct, else JSON with values as strings."""
         values, kinds = self._classify(values)
         if not _holds_dicts(values, kinds):
             return self._convert(values, kinds, 0)

@@ -1,4 +1,9 @@
-"""Prepares a statement for the node: numbers its named parameters, and makes the paths of its files absolute."""
+"""Prepares a statement for the node: numbers its named parameters, and makes the paths of its files absolute.
+
+``number_parameters`` turns ``a = :x OR b = :x`` into ``a = $1 OR b = $1``. In the directory ``/data``,
+``resolve_paths`` turns ``FROM read_csv('a.csv')`` into ``FROM read_csv('/data/a.csv')``. Neither parses the SQL. They
+scan its tokens, so that the contents of strings and comments are not mistaken for code.
+"""
 
 from __future__ import annotations
 
@@ -109,6 +114,7 @@ def _find_table_places(words: list[str]) -> Iterator[int]:
 def _find_paths(statement: str) -> Iterator[re.Match[str]]:
     """Yield the string literals that are the first argument of a file function, or an element of it."""
     tokens = list(_read_tokens(statement))
+    # With this padding, words[place] is two tokens before tokens[place]: the function's name, for its first argument.
     words = ["", "", *(token[0].lower() for token in tokens), ""]
     tables, is_in_list = set(_find_table_places(words)), False
     for place, token in enumerate(tokens):
