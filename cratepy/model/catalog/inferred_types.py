@@ -1,8 +1,10 @@
 """Determines which types of a table were inferred from values, and which of them may still be widened.
 
-A column, or an object key at any depth, is identified by the column's definition and a path of ``Keys``. Arrays add
-nothing to a path: the keys of an array of objects are those of its elements. See
-docs/architecture/types.md#inferred-types.
+A column that was created by inserting 1 is an inferred bigint. Inserting 1.5 *widens* it to double precision, unless
+``find_widening_obstacle`` objects. See docs/architecture/types.md#inferred-types.
+
+A column, or an object key at any depth, is identified by the column's definition and a path of ``Keys``: ``("a", "b")``
+for ``o['a']['b']``. Arrays add nothing to a path: the keys of an array of objects are those of its elements.
 """
 
 from __future__ import annotations

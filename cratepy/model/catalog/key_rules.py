@@ -1,4 +1,9 @@
-"""Answers questions about the defaults, generation expressions and constraints of the keys of objects."""
+"""Looks up the defaults, generation expressions and constraints that a table declares for keys inside its objects.
+
+A key, also called a *part*, is named by its path. With ``items ARRAY(OBJECT AS (n int NOT NULL))``, the key
+``items['n']`` has the enclosing array ``items``, so its constraint is tested for each element. Writes apply the rules
+in ``execution.writes.rows.key_rules``.
+"""
 
 from __future__ import annotations
 
