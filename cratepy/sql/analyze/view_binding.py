@@ -4,6 +4,8 @@ A view is stored as text and analyzed whenever it is used. It also stores its *s
 with the columns that it reads. While the text is analyzed, the other columns of those relations are hidden, so a column
 that was added later cannot capture an alias or an outer reference, or make a name ambiguous
 (docs/architecture/rollups.md#when-the-table-changes).
+
+For example, ``SELECT x, y FROM a, b`` still reads ``a.x`` after ``b`` has got a column ``x`` too.
 """
 
 from __future__ import annotations
@@ -62,7 +64,7 @@ class ViewBinding:
 
     @cached_property
     def _has_fixed_stars(self) -> bool:
-        """False if ``*`` stands for later columns too, as in CrateDB, and nothing else in the query changes by that."""
+        """True if ``*`` must leave out later columns. As in CrateDB, it includes them where they do no harm."""
         fixes_stars = _has_star if is_postgres_sql(self._sql) else _depends_on_positions
         return self.is_materialized or any(fixes_stars(node) or is_natural_join(node) for node in self._nodes)
 

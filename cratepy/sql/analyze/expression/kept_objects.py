@@ -1,7 +1,9 @@
-"""Compares the objects of tables that keep conflicts, in which ``{n = 5}`` and ``{n = '5'}`` are different values.
+"""Casts the operands of a comparison of objects, when their table may hold conflicts.
 
-The rule is that of a write: a declared key is cast if its value allows that, and an inferred key is left as it is. All
-operands take the same steps, so an object equals the value that it is returned as, whichever side that is on.
+A *conflict* is a value that was stored although it does not fit the type of its key. Comparisons follow the same rule
+as writes. If the user declared ``n`` as an integer, values are cast where possible, so ``{n = 5}`` equals
+``{n = '5'}``. If the type of ``n`` was inferred from the data, nothing is cast, and the two differ. All operands get
+the same casts, so a stored object equals the value that a query returns for it, on either side of the comparison.
 """
 
 from __future__ import annotations
@@ -62,17 +64,19 @@ def align_compared_objects(
 
 def _find_shapes(operands: Sequence[Expression], *, is_quantified: bool) -> list[DataType] | None:
     """Return each operand's type with untyped objects in it, or None if some operand does not stand for objects."""
-    at, known = next(pair for pair in enumerate(operands) if innermost(pair[1].type).kind == TypeKind.OBJECT)
-    first: DataType | None = with_element(known.type, _UNTYPED_OBJECT)
-    if first is not None and is_quantified and at:
-        first = first.element
-    if first is None:
+    object_index, first_object = next(
+        pair for pair in enumerate(operands) if innermost(pair[1].type).kind == TypeKind.OBJECT
+    )
+    left_shape: DataType | None = with_element(first_object.type, _UNTYPED_OBJECT)
+    if left_shape is not None and is_quantified and object_index:
+        left_shape = left_shape.element
+    if left_shape is None:
         return None
-    shapes = [first, *[array_of(first) if is_quantified else first] * (len(operands) - 1)]
+    shapes = [left_shape, *[array_of(left_shape) if is_quantified else left_shape] * (len(operands) - 1)]
     for operand, shape in zip(operands, shapes, strict=True):
-        is_open = isinstance(operand, Literal | Parameter) and operand.type in (TEXT, UNDEFINED)
+        is_untyped = isinstance(operand, Literal | Parameter) and operand.type in (TEXT, UNDEFINED)
         is_object = innermost(operand.type).kind == TypeKind.OBJECT
-        if not is_open and not (is_object and with_element(operand.type, _UNTYPED_OBJECT) == shape):
+        if not is_untyped and not (is_object and with_element(operand.type, _UNTYPED_OBJECT) == shape):
             return None
     return shapes
 

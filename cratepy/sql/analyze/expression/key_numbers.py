@@ -1,8 +1,11 @@
-"""Computes with undeclared keys of objects, whose numbers may be whole in one row and have a fraction in the next.
+"""Types arithmetic on undeclared keys of objects, which may hold an integer in one row and a fraction in the next.
 
-Beside integers, such a key is read as a numeric, so that it keeps its fraction. A *key number* is a numeric that comes
-from only such keys and integers. It acts like an integer where the two types differ: it counts days beside a date and
-milliseconds beside a timestamp, the quotient of two whole numbers is whole, and a whole one is an integer in an object.
+In ``o['n'] + 1``, reading the key as an integer would truncate 2.5, so it is read as a numeric. A numeric that is
+computed only from such keys and integers is called a *key number*. It behaves like an integer where the two types
+differ: ``o['n'] / 2`` is 3 for 7, but 3.75 for 7.5. Added to a date it counts days, and added to a timestamp
+milliseconds. If it is whole, an object stores it as an integer.
+
+Key numbers have no type of their own, so ``note_key_number`` records them in the context.
 """
 
 from __future__ import annotations
@@ -51,6 +54,7 @@ def keep_key_fractions(
     if not any(map(_is_key, arguments)) or context.semantics.is_earlier_rollup or context.is_row_key:
         return None
     is_statistic = is_aggregate and chosen.result_type == DOUBLE
+    # The number of leading arguments that may have fractions. In "round(x, digits)", only the first may.
     count = 2 if chosen.function in _ARITHMETIC else int(is_statistic or chosen.function in _OF_ONE_NUMBER)
     if not any(map(_is_key, arguments[:count])) or not all(
         data_type.is_integer for data_type in chosen.argument_types[:count]
@@ -107,6 +111,7 @@ def as_json_number(context: Context, value: Expression) -> Expression:
 
 def as_key_value(value: Expression) -> Expression:
     """Return a number or a ``jsonb`` as the value of an undeclared key."""
+    # This builds ('{"value":' || value::text || '}')::object['value'].
     opened = Call("op_||", (Literal('{"value":', TEXT), Cast(value, TEXT)), TEXT)
     carrier = Cast(Call("op_||", (opened, Literal("}", TEXT)), TEXT), OBJECT)
     return Call("subscript", (carrier, Literal("value", TEXT)), ANY_JSON)

@@ -1,5 +1,8 @@
 """Chooses the one type in which values are compared or combined, so that no operand is changed on the way.
 
+For an integer column, ``id = '1.5'`` compares numerics, because no integer holds 1.5. For a smallint column,
+``small = 5`` compares smallints, so that the column needs no cast.
+
 Every construct that brings values together asks :func:`fit_operands`: comparisons, IN, ANY and ALL, CASE, arrays,
 VALUES, set operations, and the functions whose arguments share a type, such as ``coalesce`` and ``lag``. For the
 reasons, see docs/architecture/types.md#comparing-values.
@@ -163,7 +166,7 @@ def _may_round(number: Expression, floating: DataType) -> bool:
 
 
 def _needs_exact_digits(operands: Sequence[Expression], *, is_comparison: bool) -> bool:
-    """Return True if only constants make doubles of some numbers, and a double would round another constant."""
+    """Return True if the operands need numerics, because their common type, double, would round a constant."""
     numbers = [operand for operand in operands if innermost(operand.type).is_numeric]
     floats = [number for number in numbers if innermost(number.type).kind in FLOAT_KINDS]
     if not is_comparison:

@@ -1,4 +1,8 @@
-"""Analyzes OVERLAPS into comparisons. Source: PostgreSQL's manual, section 9.9."""
+"""Analyzes OVERLAPS into comparisons. Source: PostgreSQL's manual, section 9.9.
+
+``(start, end) OVERLAPS (other_start, other_end)`` is true if the periods share a moment. A period excludes its end, so
+09:00 to 10:00 overlaps 09:30 to 11:00, but not 10:00 to 11:00.
+"""
 
 from __future__ import annotations
 
@@ -67,6 +71,7 @@ def _build_overlap(points: Sequence[Expression]) -> Expression:
         # Comparing the ends makes the result NULL if the answer depends on an unknown end.
         Branch(_test(">", start, other_start), _test("or", _test("<", start, other_end), _test("<", end, other_end))),
         Branch(_test("<", start, other_start), _test("or", _test("<", other_start, end), _test("<", other_end, end))),
+        # Periods with the same start overlap. "= OR <>" is true unless an end is NULL.
         Branch(_test("=", start, other_start), _test("or", _test("=", end, other_end), _test("<>", end, other_end))),
     )
     return Case(branches, Literal(None, BOOLEAN), BOOLEAN)

@@ -2,6 +2,9 @@
 
 A call that CrateDB defines differently is replaced by calls of other functions, so the plan does not depend on the
 setting. docs/reference/compatibility.md lists the differences.
+
+For example, ``extract(dow FROM ts)`` gets ``% 7``, because Sunday is 7 in CrateDB and 0 in PostgreSQL. Start at
+``build_postgres_call``, which looks up the function's adapter in ``_ADAPTERS`` at the end of the file.
 """
 
 from __future__ import annotations
@@ -137,6 +140,7 @@ def adapt_aggregate(context: Context, name: str, call: _Call) -> Expression:
             count = Cast(replace(call, function="count", type=BIGINT), bounded_argument(NUMERIC, BIGINT))
             return Call("_postgres_divide", (_sum_exactly(context, call), count), NUMERIC)
         case "array_agg":
+            # Without rows, PostgreSQL returns NULL and not an empty array.
             rows = replace(call, function="count", arguments=(), type=BIGINT)
             if isinstance(rows, Aggregate):
                 rows = replace(rows, is_distinct=False, order_by=())

@@ -1,6 +1,7 @@
 """Gives literals and casts PostgreSQL's meaning, for SQL that is analyzed with ``compatibility = postgres``.
 
-A cast stays an ordinary one. Its operand is replaced by a value for which that cast gives PostgreSQL's result.
+The cast itself keeps CrateDB's meaning, and ``adapt_cast_operand`` changes its operand instead. For example, CrateDB
+truncates ``2.7::integer`` to 2, whereas PostgreSQL returns 3, so the cast becomes ``round(2.7)::integer``.
 """
 
 from __future__ import annotations
@@ -108,7 +109,7 @@ def _apply(context: Context, function: str, arguments: tuple[Expression, ...], r
 
 
 def _spell_digits(context: Context, operand: Expression, target: DataType) -> Expression:
-    """Return the operand of a cast to times, with its strings of digits as PostgreSQL reads them."""
+    """Add separators to strings such as ``'20240107'``, which a cast to a time would read as milliseconds."""
     earlier = _separate_date(operand) if operand.type == TEXT and target.kind in DATETIME_KINDS else operand
     spelled: Expression
     if isinstance(operand, Literal):

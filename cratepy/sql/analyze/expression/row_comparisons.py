@@ -1,5 +1,7 @@
 """Rewrites comparisons of written rows, such as ``(a, b) < (1, 2)``, as comparisons of their values.
 
+That example becomes ``a < 1 OR (a = 1 AND b < 2)``. Start at ``expand_row_comparison``.
+
 As in PostgreSQL (section 9.24.5 of its manual), the result is NULL if a NULL is among the values that decide it. A row
 inside a row is one composite value, in which NULL equals NULL and is greater than any other value.
 """
@@ -119,6 +121,7 @@ def _compare_with_nulls_last(operator: str, left: tree.Node, right: tree.Node) -
     if operator in ("=", "<>"):
         return tree.IsDistinct(left, right, operator == "=")
     lesser, greater = (left, right) if operator[0] == "<" else (right, left)
+    # NULL is the greatest value: "a <= b" also holds if b is NULL, and "a < b" if only b is.
     by_null: tree.Node = tree.IsDistinct(greater, tree.NullLiteral(), True)
     if operator in ("<", ">"):
         by_null = tree.Logic("and", (by_null, tree.IsDistinct(lesser, tree.NullLiteral(), False)))

@@ -3,6 +3,9 @@
 PostgreSQL keeps a scale with each value. Here it follows from the types and constants that the value is computed from,
 by the same rules. Where it varies from row to row, as in a quotient, the result is the least that any row has. Plans do
 not contain scales, so they change neither types nor comparisons (:mod:`cratepy.types.display_scales`).
+
+If ``price`` is a ``numeric(10, 2)``, then ``price * 1.5`` has 2 + 1 digits, so 3 is shown as 3.000. A ``Scale`` is a
+pair: the digits of nonzero values, and those of zero. Start at ``find_scales``.
 """
 
 from __future__ import annotations
@@ -198,8 +201,10 @@ def _derive_from_call(context: Context, name: str, arguments: Sequence[Expressio
     scales = tuple(scale for argument in arguments for scale in find_scales(context, argument, bound))
     if name == "_row" or not scales:
         return scales
-    of_others, of_zero = zip(*scales, strict=True)
-    return (_limit(sum(of_others), sum(of_zero)) if name == "op_*" else (max(of_others), max(of_zero)),)
+    nonzero_digits, zero_digits = zip(*scales, strict=True)
+    return (
+        _limit(sum(nonzero_digits), sum(zero_digits)) if name == "op_*" else (max(nonzero_digits), max(zero_digits)),
+    )
 
 
 def _constant_scales(context: Context, constant: Literal) -> Scales:

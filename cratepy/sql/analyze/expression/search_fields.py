@@ -1,4 +1,9 @@
-"""Finds the columns and keys that a name in a search stands for."""
+"""Resolves the field names in a search, such as ``status`` in ``status:500``, to columns and keys of objects.
+
+The key ``attributes['status']`` has the *full name* ``attributes.status`` and the *short name* ``status``. In a table
+of logs, a column also has *sent names*, which are those that loggers use for it: ``msg`` means the column ``body``. An
+*open* object may hold keys that the schema does not list. Start at ``Fields.find``.
+"""
 
 from __future__ import annotations
 
@@ -88,6 +93,7 @@ class Fields:
         self._schema = schema
         self._column = schema.column
         self._holds_conflicts = bool(schema.tables_with_conflicts)
+        #: True for ``search_record``, and False for ``search``.
         self.is_record = is_record
         self.is_basic = is_basic
         self.top_level = schema.top_level
@@ -142,7 +148,7 @@ class Fields:
 
     @functools.cached_property
     def _full_objects(self) -> list[Field]:
-        """Those of the open objects that are columns and declare no new keys."""
+        """The open objects whose new keys never enter the schema: untyped columns, or those at the column limit."""
         is_at_limit = any(map(keeps_undeclared_keys, self._schema.tables_with_conflicts))
         return [
             field for field in self._open_objects if not field.keys and (is_at_limit or field.type.has_untyped_keys)
@@ -161,7 +167,7 @@ class Fields:
         return bool(self._full_objects)
 
     def may_be_text(self, name: str, *, follows_word: bool) -> bool:
-        """Return True if ``name:value`` may be a piece of a line, although a column answers to the name."""
+        """Return True if ``name:value`` may be text from a log line, although ``name`` is a sent name of a column."""
         if name not in self._sent or self._find_short(name):
             return False
         return follows_word or _SENT_NAMES[name] not in (BODY, SEVERITY_TEXT)
@@ -172,7 +178,7 @@ class Fields:
         return is_body and name in self._sent and _SENT_NAMES[name] == BODY and not self._find_short(name)
 
     def is_column(self, name: str) -> bool:
-        """Return True if a column answers to the name."""
+        """Return True for the name of a column, or for one of its sent names."""
         return name in self.columns or name in self._sent
 
     def __contains__(self, name: object) -> bool:

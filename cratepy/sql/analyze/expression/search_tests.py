@@ -1,7 +1,10 @@
-"""Builds the expression that tests a row for a parsed search, without the help of a full-text index.
+"""Turns a parsed search into a boolean expression that tests one row.
 
-The terms come without their values, which are used only through :class:`~cratepy.sql.search_words.SearchWords`. The
-questions about a value, and its spellings, are the functions at the end of this module.
+``timeout status:500`` has two *terms*. The *bare* term ``timeout`` looks for that word in the searched column. The
+other term tests each column or key named ``status``, and holds if any of them matches. Start at ``RowTests.build``.
+
+One cached plan should serve searches for other words, so the terms come without their values. This module reaches a
+value only through ``SearchWords``, to which it passes the small functions at the end of the file.
 """
 
 from __future__ import annotations
@@ -94,6 +97,7 @@ class RowTests:
         self._words = a.context.search_words
         #: True if the search has the same effect whether it is NULL or false.
         self._is_filter = is_filter
+        #: False while older nodes lack the functions for terms. Regular expressions and casts then replace them.
         self._has_term_tests = a.context.target.has_term_tests
         self.notices: list[str] = []
 

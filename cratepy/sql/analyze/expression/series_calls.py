@@ -1,7 +1,8 @@
 """Chooses between the series of integers and the series of numerics for the arguments of ``generate_series``.
 
-CrateDB has only the first, and casts all numbers to integers. A call keeps that type if the cast changes no row.
-Otherwise it is a series of numerics, as in PostgreSQL.
+CrateDB has only the first, and casts all arguments to integers. That is kept if it changes no row:
+``generate_series(1, 3.5)`` returns the integers 1, 2 and 3. But ``generate_series(0, 1, 0.5)`` returns the numerics 0,
+0.5 and 1, as in PostgreSQL. With PostgreSQL's compatibility, the type of ``3.5`` is enough to choose numerics.
 """
 
 from __future__ import annotations
@@ -24,16 +25,16 @@ def adapt_series_arguments(
 
     ``call`` builds the call of a scalar function.
     """
-    known = [argument.type for argument in arguments if argument.type.kind != TypeKind.UNDEFINED]
-    is_number = (kind.is_numeric or kind.kind == TypeKind.TEXT for kind in known)
-    if len(arguments) not in (2, 3) or not known or not all(is_number):
+    known_types = [argument.type for argument in arguments if argument.type.kind != TypeKind.UNDEFINED]
+    is_number = (kind.is_numeric or kind.kind == TypeKind.TEXT for kind in known_types)
+    if len(arguments) not in (2, 3) or not known_types or not all(is_number):
         return arguments
     start, stop, step = context.fold((*arguments, Literal(1, BIGINT))[:3])
-    are_numerics = all(kind.kind == TypeKind.NUMERIC for kind in known)
-    is_declared = context.is_postgres and (
-        are_numerics or any(kind.kind == TypeKind.NUMERIC and may_have_fraction(kind) for kind in known)
+    are_numerics = all(kind.kind == TypeKind.NUMERIC for kind in known_types)
+    has_numeric_type = context.is_postgres and (
+        are_numerics or any(kind.kind == TypeKind.NUMERIC and may_have_fraction(kind) for kind in known_types)
     )
-    if not (is_declared or _has_fraction(start) or _has_fraction(step)):
+    if not (has_numeric_type or _has_fraction(start) or _has_fraction(step)):
         # A cast moves the end towards zero, which adds a row if the series runs towards zero.
         first, last, *rest = arguments
         end, increment = _number_of(stop), _number_of(step)

@@ -1,5 +1,8 @@
 """Builds the casts and chooses the common types that depend on the session's time zone.
 
+In a session in Berlin, ``ts::date`` of a ``timestamptz`` becomes ``_cast_in_zone(ts, 'Europe/Berlin', 'explicit')``.
+Start at ``build_cast``.
+
 The zone becomes a constant argument in the plan, so nothing below the analyzer reads the session. A session in UTC gets
 the same plans as if there were no time zones. Casts and common types also depend on the session's compatibility.
 """

@@ -1,7 +1,8 @@
 """Converts the expressions in a table definition to stored SQL text, and analyzes that text where it is used.
 
 DEFAULT, GENERATED and CHECK expressions are stored with every column name quoted, which is how CrateDB prints them in
-SHOW CREATE TABLE.
+SHOW CREATE TABLE: ``to_stored_sql`` turns ``(price * 2)`` into ``"price" * 2``. A statement that writes rows gets the
+expressions back from ``analyze_defaults``, ``analyze_generated`` and ``analyze_checks``.
 """
 
 from __future__ import annotations
@@ -95,9 +96,9 @@ def to_stored_query(context: Context, text: str) -> str:
 
 
 def unquote_widths(context: Context, text: str) -> str:
-    """Return an analyzed text with a number for each quoted width of a bucket that was taken for an integer.
+    """Rewrite ``time_bucket('10', n)`` to ``time_bucket(10, n)`` where the analysis read the width as an integer.
 
-    The text then keeps its meaning when it is stored, where a quoted width is a number of seconds.
+    In stored SQL a quoted width is a number of seconds, so the quotes would change the meaning.
     """
     if not context.integer_buckets:
         return text

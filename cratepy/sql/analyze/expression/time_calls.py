@@ -3,6 +3,10 @@
 A call is adapted twice. Before its overload is chosen, the arguments get the types that PostgreSQL would give them, and
 some calls are passed to another function. Afterwards, if the session is not in UTC, a call whose result depends on the
 zone is replaced by one that has the zone as an argument.
+
+For example, the string in ``ts + '1 day'`` first becomes an interval. For a ``timestamptz`` in Berlin, where a day may
+have 23 or 25 hours, the sum then becomes ``date_add(ts, INTERVAL '1 day', 'Europe/Berlin')``. Start at
+``build_time_call``. A *moment* is a timestamp with a time zone, and a *local time* is one without.
 """
 
 from __future__ import annotations
@@ -417,6 +421,7 @@ def _apply_zone(context: Context, call: Call) -> Expression:
             return replace(call, arguments=(build_cast(context, array, array_of(TEXT)), *others))
         case "op_+" | "op_-" as sign, (left, right) if INTERVAL in (left.type, right.type):
             time, interval = (right, left) if left.type == INTERVAL else (left, right)
+            # An interval without months and days has the same length in every time zone.
             if has_moment and not (isinstance(interval, Literal) and (interval.value or [0, 0])[:2] == [0, 0]):
                 return in_zone("date_add" if sign == "op_+" else "date_subtract", time, interval)
         case field, (time,) if field.startswith("extract_timezone"):

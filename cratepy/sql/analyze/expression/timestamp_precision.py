@@ -1,7 +1,8 @@
-"""Decides which precision a timestamp has, and when a value that is written as a plain one keeps its microseconds.
+"""Decides whether a timestamp expression has milliseconds or microseconds.
 
 A plain ``TIMESTAMP`` has milliseconds. Drivers, however, send every time as ``'…'::timestamptz`` or as a parameter of
-that type, whatever the column. So the digits of a constant are cut off only if it does not meet microseconds.
+that type, whatever the column. If ``ts`` has microseconds, ``ts = '2026-01-01 00:00:00.123456'::timestamptz`` would cut
+the constant to ``.123`` and miss the row. So ``keep_micros`` widens a constant that is used together with microseconds.
 
 With PostgreSQL's compatibility, constants and parameters always keep their digits until a cast or a column rounds them.
 """

@@ -1,4 +1,8 @@
-"""Recognizes ``t`` and ``t.*`` as a whole row of a relation: as a value, in ``ROW(t.*)`` and in ``count(t.*)``."""
+"""Recognizes ``t`` and ``t.*`` as a whole row of a relation: as a value, in ``ROW(t.*)`` and in ``count(t.*)``.
+
+In ``SELECT u FROM t LEFT JOIN u ON …``, the value is NULL where the join finds no match, which differs from a row whose
+columns are all NULL. The hidden column ``ROW_MARKER`` tells the two apart: it is true only in a real row of ``u``.
+"""
 
 from __future__ import annotations
 

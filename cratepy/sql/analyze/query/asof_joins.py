@@ -1,5 +1,8 @@
 """Builds an ASOF JOIN, which pairs each left row with the nearest right row in time that has the same keys.
 
+``trades t ASOF JOIN quotes q ON t.symbol = q.symbol AND t.ts >= q.ts`` gives each trade the latest quote up to its
+time. A further term ``q.ts > t.ts - INTERVAL '1 minute'`` is a *tolerance*: it limits how far away that quote may be.
+
 The terms of the condition mean what they mean in DuckDB:
 
 - Equalities between the sides are the keys.
@@ -114,6 +117,7 @@ def _is_tolerance(term: Expression, ordering: Call, right_ids: frozenset[int]) -
                 return {1}
         return {1, -1}
 
+    # With false below true, a term that never goes up cannot become true again for a farther row.
     return 1 not in trends(term)
 
 

@@ -1,7 +1,11 @@
-"""Rewrites the text of a view's query so that it keeps its meaning where the view's binding is not known.
+"""Rewrites the query of a view for a dump, so that columns which were added after the view do not change its meaning.
 
-A dump creates each table with all of today's columns, and then the view from its text. As PostgreSQL does, the dumped
-text therefore gives another name to each later column that would be in the way, and lists what a ``*`` stands for.
+A view's *binding* hides such *unbound* columns from its query (``sql.analyze.view_binding``). A dump has no bindings:
+it creates each table with all of today's columns, and then the view from its text. As in PostgreSQL, the dumped text
+therefore renames the unbound columns that are in the way, and lists what a ``*`` stands for.
+
+Suppose that the view is ``SELECT x, y FROM a, b``, and ``b (y)`` later gets an ``x`` too, which makes that name
+ambiguous. ``spell_out_binding`` then returns ``SELECT x, y FROM a, b AS b (y, x_1)``.
 """
 
 from __future__ import annotations
@@ -147,6 +151,7 @@ def _rename_unbound(cursor: Cursor, trace: NameTrace, mentioned: Collection[str]
         cursor.rewind(indexes[table.start])
         parse_qualified_name(cursor)
         first = cursor.index
+        # Count the tokens of the existing "AS alias (a, b)", which the edit replaces.
         written = cursor.take("as") + (table.alias is not None) + 2 * len(table.columns) + bool(table.columns)
         listed = ", ".join(map(format_identifier, aliases[: clashes[-1] + 1]))
         yield first, first + written, f" AS {format_identifier(table.alias or table.parts[-1])} ({listed}) "

@@ -2,6 +2,9 @@
 
 The result is a scope and a function that builds the relation (:func:`FromClause.relation`). That function is called
 after all expressions of the SELECT are analyzed, because only then is it known which columns the scans must read.
+
+In ``SELECT u.name FROM users u``, ``analyze_from`` adds a *source* named ``u`` to the scope. Resolving ``u.name`` marks
+that column as used, and the scan that is built afterwards reads only ``name``.
 """
 
 from __future__ import annotations
@@ -539,8 +542,8 @@ def _analyze_join(context: Context, table: tree.JoinTable, scope: Scope) -> Rela
     if table.kind == "cross" or (is_unconditional and isinstance(table.right, tree.FunctionTable)):
         return cross_join_tables(context, left, (table.right,), scope)
     right = _analyze_table(context, table.right, scope)
-    optional = scope.sources[before:middle] if table.kind in ("right", "full") else []
-    for source in (*optional, *(scope.sources[middle:] if table.kind in ("left", "full") else ())):
+    nullable_left = scope.sources[before:middle] if table.kind in ("right", "full") else []
+    for source in (*nullable_left, *(scope.sources[middle:] if table.kind in ("left", "full") else ())):
         source.marker.new_id = context.next_id
     applies: list[PendingApply] = []
     if table.on is None:
@@ -602,15 +605,15 @@ def _outer_dependencies(applies: list[PendingApply]) -> list[set[int]]:
 
     Subqueries that are compared with each other share their ids, because they must be on the same side of the join.
     """
-    named = [set(read_ids(apply)) for apply in applies]
+    dependencies = [set(read_ids(apply)) for apply in applies]
     for user, apply in enumerate(applies):
         read = read_ids(apply)
         for used, other in enumerate(applies):
             if other.id in read:
-                named[user] |= named[used]
+                dependencies[user] |= dependencies[used]
                 # Share one set, so that ids added later count for both.
-                named[used] = named[user]
-    return named
+                dependencies[used] = dependencies[user]
+    return dependencies
 
 
 def _analyze_using(

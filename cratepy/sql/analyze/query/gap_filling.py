@@ -6,10 +6,12 @@
       └ WindowCalculation  finds the next bucket and the next values of each series
         └ the groups, after HAVING
 
-A series is the groups that agree in all other keys. A group stands for the missing buckets up to the next group of its
-series, and the first group also for those before it. Each added row therefore has the group before the gap at hand,
-which is all that ``locf`` needs. Without other keys, a row without a bucket is added, so that an empty input is filled
-too.
+A *series* is the groups that agree in all other keys. Each group is repeated for the missing buckets up to the next
+group of its series, and the first group also for those before it. With hourly groups at 01:00 and 04:00, the first is
+repeated for 02:00 and 03:00. There ``avg(x)`` is NULL, and ``locf(avg(x))`` (last observation carried forward) is the
+value of 01:00. Without other keys, a row without a bucket is added, so that an empty input is filled too.
+
+The calls of ``time_bucket_gapfill``, ``locf`` and ``interpolate`` are *placeholders*, which ``GapFiller`` replaces.
 """
 
 from __future__ import annotations
@@ -140,8 +142,9 @@ class GapFiller:
             )
         self._low, self._high = low, high
         self._windows: list[Item] = []
-        #: The window columns are computed over these keys, and ``_own`` is the bucket of a row before filling.
+        #: The group keys other than the bucket, by which the windows are partitioned.
         self._series: tuple[Expression, ...] = ()
+        #: The bucket of a group, that of the next group in its series, and that of an output row. ``fill`` sets them.
         self._row_bucket = self._next = self._filled = Column(0, "", bucket.type)
 
     def replace_bucket(self, expression: Expression) -> Expression:

@@ -1,5 +1,8 @@
 """Finds the conditions that bound the time of a query with ``time_bucket_gapfill``.
 
+Gap filling has to know its first and last bucket. For ``WHERE ts >= $1 AND ts < $2``, ``find_comparisons`` yields
+``op_>=`` with ``$1`` and ``op_<`` with ``$2``, from which ``gap_filling`` derives the range.
+
 A bound is a comparison that every grouped row has passed. Its other side is constant within the statement, and may
 have scalar subqueries that do not refer to the query's rows.
 """

@@ -7,6 +7,9 @@ The subquery is never run once per row. The first of these rewrites that applies
 - The same holds if its select list can raise an error, which is then computed above the join.
 - Otherwise it is computed for all distinct values of the left side at once, and joined on those values
   (``plan_analysis.dependent_join``). ``WHERE key = left.key ORDER BY … LIMIT n`` thus becomes a window function by key.
+
+For example, ``a, LATERAL (SELECT * FROM b WHERE b.x = a.x) s`` becomes ``a JOIN b ON b.x = a.x``. Start at
+``build_lateral_join``.
 """
 
 from __future__ import annotations
@@ -135,6 +138,7 @@ def _remove_references(
     """
     left, right, written = join.left, join.right, conjuncts(join.condition)
     kind = "left" if join.kind == "left" else "inner"
+    # A subquery that can raise or is volatile must be computed for exactly the left rows that need it.
     is_exact = (fails_by_outer_row(right) or varies_by_outer_row(right)) and _may_read_twice(left)
     if is_exact:
         left = _keep_asked_rows(left, context.where_condition)
@@ -146,6 +150,7 @@ def _remove_references(
         if keeps_order and (projected := _project_after_join(context, kind, left, right, outer)) is not None:
             return Filter(projected, join.condition or TRUE)
     if is_exact and varies_by_outer_row(right):
+        # Equal left rows each need their own result of "random()", so a row number makes their outer values distinct.
         equal_rows = tuple(reference(column) for column in output_columns(left) if column.id in outer)
         number = Item(context.next_id(), "number", Window("row_number", (), BIGINT, equal_rows))
         left, outer = WindowCalculation(left, (number,)), outer | {number.id}

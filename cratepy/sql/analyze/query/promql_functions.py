@@ -3,6 +3,10 @@
 Each selector reads the sources that can have its series. A source is analyzed like a query of the user, so the user's
 privileges apply. Its filter has the selector's equalities, and the times that the selector needs as expressions of the
 function's arguments. One plan therefore serves every range of time, and all label values that are arguments.
+
+For ``promql('rate(requests{job="api"}[5m])', $1, $2, 60)``, a table of samples is scanned for that metric and job, from
+five minutes before ``$1`` up to ``$2``. Start at ``analyze_promql``. If several schemas have a metric, one table may
+*yield* to another, as ``sql.promql.precedence`` explains.
 """
 
 from __future__ import annotations
@@ -417,6 +421,7 @@ def _analyze_source(
     outputs = [source.time, source.name, source.labels, *source.keys, *fields.values(), *is_stale]
     outputs += [column for column, _ in listed]
     project = _analyze_select(context, f"SELECT {', '.join(outputs)} FROM {source.relation} WHERE {source.condition}")
+    # The calls of next() below take the expressions in the order of "outputs".
     analyzed = (item.expression for item in project.items)
     time, name, labels = next(analyzed), next(analyzed), next(analyzed)
     time = time if time.type.is_timestamp else cast_to(context, time, TIMESTAMPTZ)

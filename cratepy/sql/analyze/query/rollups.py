@@ -1,4 +1,12 @@
-"""Analyzes the query of a materialized view as a rollup, and derives the hidden columns of the view's table."""
+"""Analyzes the query of a materialized view as a rollup, and derives the hidden columns of the view's table.
+
+A *rollup* is a materialized view that groups a table by a time bucket and is refreshed incrementally. Its hidden
+columns store the group keys and partial aggregates, such as a sum and a count for ``avg(x)``. The visible columns are
+computed from those on each read. A rollup may read another one, which is its *lower* rollup.
+
+Start at ``analyze_rollup``, whose results ``describe_rollup`` caches. A rollup without ``has_exact_values`` still
+computes with the types of release 0.2.0, so that its new rows agree with the stored ones.
+"""
 
 from __future__ import annotations
 

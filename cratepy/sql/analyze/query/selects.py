@@ -16,6 +16,9 @@
 Expressions are first analyzed over the columns of FROM. Group keys and aggregates in them are then replaced by columns
 of the Aggregation, and window functions by columns of the WindowCalculation. In a grouped query, what remains must not
 refer to a column that is not a group key.
+
+Start at ``_analyze_clauses``. An *apply* is a subquery whose result becomes an extra column. ``Clauses.sets`` holds the
+calls of set-returning functions, such as ``unnest``.
 """
 
 from __future__ import annotations
@@ -147,8 +150,9 @@ def analyze_select(
 ) -> QueryRelation:
     """Analyze one SELECT into a relation whose output columns are its select list.
 
-    If the aggregates that it takes from its subqueries would make it an invalid grouped query, they stay where they are
-    written. Earlier versions always computed them there.
+    In ``SELECT (SELECT max(t.x)) FROM t``, the aggregate belongs to the outer query, because it reads only that query's
+    columns. If this makes an invalid grouped query, the SELECT is analyzed again with such aggregates left in their
+    subqueries, where earlier versions always computed them.
     """
     spend_steps(100)
     trace = context.name_trace or NameTrace()
@@ -554,7 +558,7 @@ def _add_aggregation(clauses: Clauses, relation: Relation) -> Relation:
         keep(dependent[column_id])
     _check_outer_columns(relation, late, set(plain_keys))
     clauses.applies = [replace(apply, operand=operands[apply.id]) for apply in late]
-    if not keys and not aggregates:  # Without any column, no rows would not become one group.
+    if not keys and not aggregates:  # An empty input must still give one group, and that needs a column.
         aggregates.append(Item(clauses.context.next_id(), "count", Aggregate("count", (), BIGINT)))
     rows = with_applies(relation, early, [item.expression for item in (*keys, *aggregates)])
     result = grouping.expand(clauses.context, Aggregation(rows, tuple(keys), tuple(aggregates)))

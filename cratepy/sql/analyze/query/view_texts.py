@@ -1,4 +1,9 @@
-"""Resolves the names in the stored query of a view, for dumps, which are restored without the view's search path."""
+"""Resolves the names in the stored query of a view, for dumps, which are restored without the view's search path.
+
+If the view found ``orders`` in the schema ``shop``, then ``format_dumped_view`` turns ``FROM orders`` into
+``FROM shop.orders``, and ``'orders'::regclass`` into ``'shop.orders'::regclass``. User-defined functions and types get
+their schemas too.
+"""
 
 from __future__ import annotations
 
