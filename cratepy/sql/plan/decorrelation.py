@@ -1,5 +1,8 @@
 """Decorrelates subqueries by pulling the predicates on outer columns up to the top, where they become a join condition.
 
+``EXISTS (SELECT * FROM orders o WHERE o.customer = c.id AND o.total > 9)`` is split into the orders with ``total >
+9`` and the predicate ``o.customer = c.id``. Start at ``pull_up_predicates``.
+
 After that, the rest of the subquery no longer depends on the outer row. Predicates can be pulled up through filters,
 projections (which then also return the columns needed), sorts, inner joins and the left side of left joins. If an outer
 column occurs below any other operator, decorrelation fails and the subquery stays an Apply.

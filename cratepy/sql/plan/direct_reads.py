@@ -1,5 +1,8 @@
 """Detects queries that the handler node answers without distributed phases: reads by primary key, and table row counts.
 
+With the primary key ``(a, b)``, ``WHERE a = 1 AND b IN (2, 3) AND x > 0`` reads the keys (1, 2) and (1, 3), and tests
+the *residual* predicate ``x > 0`` on those rows. Start at ``as_key_read``.
+
 The scan of such a query is replaced by a :class:`KeyRead` or :class:`RowCount`. A predicate pins the primary key if it
 restricts it to a list of values: its equalities (:mod:`cratepy.plan_analysis.restrictions`) are joined by AND, which
 combines columns, and OR, which adds keys. For a single-column key, ``= ANY($1)`` reads as many keys as the array has.

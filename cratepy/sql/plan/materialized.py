@@ -6,6 +6,10 @@ finds it.
 
 Repeated sums are computed only for the groups that some reader wants. A reader's condition may have the value of a
 subquery, as in ``shop = (SELECT max(id) FROM shops)``. That subquery then runs before the sums, unless it reads them.
+
+A *reader* is a scan of the materialized rows. If two readers filter by ``shop = 1`` and ``shop = 2``, the sums are
+computed for ``shop = 1 OR shop = 2``. ``sql.plan.repeated_sums`` explains why sums are shared. A *slot* is the number
+under which a subplan stores its result. Start at ``plan_materialized``.
 """
 
 from __future__ import annotations
@@ -108,7 +112,8 @@ def plan_materialized(
         if definition.key_ids and all(
             condition is not None or read.guard_slot is not None for read, condition in wanted
         ):
-            # A GUARD subplan is not worth all groups. Without it, the error leads to the UNSHARED subplan.
+            # A GUARD subplan runs only after an error, so it is dropped if it alone would need all groups. After an
+            # error, the query then runs again without shared sums (the UNSHARED subplan).
             dropped |= {read.guard_slot for read, condition in wanted if condition is None}
             wanted = [(read, condition) for read, condition in wanted if condition is not None]
         if not wanted:

@@ -185,7 +185,7 @@ def _rewrite_filter(relation: Filter, subqueries: Subqueries) -> Relation:
     """Turn the subqueries directly below a filter into semi or anti joins, where the filter requires them to be true or
     false.
     """
-    asked = conjuncts(relation.predicate)
+    conditions = conjuncts(relation.predicate)
     applies: list[Apply] = []
     base: Relation = relation.child
     while isinstance(base, Apply):
@@ -194,8 +194,8 @@ def _rewrite_filter(relation: Filter, subqueries: Subqueries) -> Relation:
     answered: list[Expression] = []
     for apply in reversed(applies):
         column = Column(apply.id, apply.name, apply.type)
-        wants_true = next((p for p in asked if p == column), None)
-        wants_false = next((p for p in asked if p == Call("op_not", (column,), BOOLEAN)), None)
+        wants_true = next((p for p in conditions if p == column), None)
+        wants_false = next((p for p in conditions if p == Call("op_not", (column,), BOOLEAN)), None)
         predicate: Expression | None = wants_true or wants_false
         joined = None
         if predicate is not None:
@@ -210,7 +210,7 @@ def _rewrite_filter(relation: Filter, subqueries: Subqueries) -> Relation:
         value = Item(apply.id, apply.name, TRUE if wants_true is not None else FALSE)
         base = Project(joined, (*(pass_through(c) for c in output_columns(base)), value))
         answered.append(predicate)
-    predicate = merge_predicates([p for p in asked if p not in answered])
+    predicate = merge_predicates([p for p in conditions if p not in answered])
     return base if predicate is None else Filter(base, predicate)
 
 
@@ -354,6 +354,8 @@ def _rewrite_value(apply: Apply, first_slot: int, subqueries: Subqueries) -> Rel
         if joined is None and has_outer_recursion(apply.left):
             joined = read_outer_rows_once(apply, subqueries.new_id)
         return joined or apply
+    # "asking" has the outer rows that need the value. If the precomputed subquery fails, a GUARD subplan looks for such
+    # a row, and the error counts only if there is one.
     asking: Relation | None = None if apply.guard is None else Filter(apply.left, apply.guard)
     if asking is not None and apply.kind == "scalar" and not is_self_contained(asking):
         return apply
@@ -447,15 +449,15 @@ def _decorrelate_aggregate(apply: Apply, new_id: Callable[[], int]) -> Relation 
     ):
         return None
     pairs = [split_correlated_equality(predicate, outer) for predicate in pulled.predicates]
-    empty: dict[int, Expression] = {}
+    results: dict[int, Expression] = {}
     for item in right.aggregates:
         assert isinstance(item.expression, Aggregate)
         if item.expression.function not in _EMPTY_VALUES:
             return None
         column = Column(item.id, item.name, item.expression.type)
-        nothing = _EMPTY_VALUES[item.expression.function]
-        known = Call("coalesce", (column, Literal(nothing, column.type)), column.type)
-        empty[item.id] = column if nothing is None else known
+        empty_value = _EMPTY_VALUES[item.expression.function]
+        with_default = Call("coalesce", (column, Literal(empty_value, column.type)), column.type)
+        results[item.id] = column if empty_value is None else with_default
     keys: list[Item] = []
     conditions: list[Expression] = []
     for pair in pairs:
@@ -467,4 +469,4 @@ def _decorrelate_aggregate(apply: Apply, new_id: Callable[[], int]) -> Relation 
     grouped = Aggregation(pulled.relation, tuple(keys), right.aggregates)
     value = items[0].expression if items is not None else reference(output_columns(right)[0])
     joined = Join("left", apply.left, grouped, merge_predicates(conditions))
-    return _with_value(apply, joined, substitute(localize_outer_columns(value, outer), empty))
+    return _with_value(apply, joined, substitute(localize_outer_columns(value, outer), results))

@@ -1,5 +1,8 @@
 """Reorders operators so that a correlated subquery that can raise an error sees only the rows that need it.
 
+In ``SELECT (SELECT x FROM b WHERE b.k = a.k) FROM a ORDER BY a.id LIMIT 1``, the subquery fails if it finds two rows.
+That must not fail the query for a row of ``a`` that the LIMIT drops. Start at ``place_subqueries``.
+
 This runs before subqueries are rewritten, and changes nothing where no error is possible:
 
 - A correlated condition moves below the projections, groupings and subqueries that can raise. Filter pushdown does this
@@ -96,6 +99,7 @@ def _lower_conditions(relation: Relation, conditions: Sequence[Expression]) -> t
 
     Return the new tree and the conditions that it includes, or None if none moves.
     """
+    # For each input, the operator's output columns that come from it unchanged, by their ids.
     passed: list[dict[int, Expression]]
     match relation:
         case Apply() | Filter() | Sort():

@@ -2,6 +2,9 @@
 
 The trees must have the same operators and conditions. They may differ in their column ids and names, and in the columns
 that they scan, project and aggregate.
+
+``SELECT k, sum(x) FROM t GROUP BY k`` and ``SELECT k, count(*) FROM t GROUP BY k`` become one aggregation with both
+aggregates. ``unify`` walks both trees bottom-up, and maps each column id of the second to an id in the result.
 """
 
 from __future__ import annotations
@@ -153,6 +156,7 @@ class _Unifier:
     def _match_operators(self, first: Relation, second: Relation) -> None:
         """Require operators that differ only in their inputs and, if they have a condition, in its parameters."""
         second = with_children(second, children(first))
+        # With all expressions blanked out, this compares the other fields, such as the kind of a join.
         _require(map_expressions(first, lambda _: TRUE) == map_expressions(second, lambda _: TRUE))
         for wanted, given in zip(expressions_of(first), expressions_of(second), strict=True):
             found = self._translate(given)

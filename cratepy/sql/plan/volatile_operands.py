@@ -1,5 +1,8 @@
 """Computes the volatile operands of operators as columns of a projection below them, so that each has one value a row.
 
+An expression is *volatile* if each evaluation may give another value. ``ORDER BY random()`` becomes a projection that
+adds ``random()`` as a column, and a sort by that column.
+
 Later stages copy operands freely: an average becomes a sum and a count, a top-k sorts on every node and again on the
 handler, and a join key is hashed for the exchange and then compared. None of them copies or inlines a volatile item of
 a projection. This step runs once, before the rules.

@@ -1,5 +1,8 @@
 """Gives the first rows of a table with cold partitions a plan of their own, which runs before the rest of the query.
 
+A *cold* partition has been moved to a repository and is slow to read. ``ORDER BY time DESC LIMIT 10`` does not need it
+if the newer partitions have ten rows.
+
 Only a plan that is one LIMIT over one scan can stop before it reaches the cold partitions
 (``execution.distributed.partition_rounds``). A LIMIT below a join, a union or an aggregation is therefore cut out, and
 the query reads its rows like those of a materialized WITH query. ``max(time)`` needs only the row of ``ORDER BY time

@@ -98,7 +98,9 @@ class Placement:
     def _align_copies(self, routed: Sequence[Scan], scans: Sequence[Scan]) -> None:
         """Choose copies so that the tables and partitions of the ``routed`` scans have equal shard numbers on one node.
 
-        The first table goes first, and each other one joins those with the same shard counts if it can.
+        If shard 0 of one table is on nodes A and B, and shard 0 of another on B and C, both are read on B. Tables with
+        equal shard counts are added to a group in the given order, unless that would leave a shard without a common
+        node.
         """
         groups: dict[tuple[int, int], tuple[TableState, list[str]]] = {}
         for table_uuid in dict.fromkeys(scan.table_uuid for scan in routed):

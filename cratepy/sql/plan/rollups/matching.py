@@ -1,8 +1,11 @@
 """Decides whether an aggregation of a table can be computed from the stored groups of a rollup of that table.
 
-It can if the rollup filters by some of its conditions, the others are about the rollup's keys or bound its time, its
-keys follow from the rollup's keys, and the partial results of its aggregates are stored. Expressions are compared as
-they are written, so an exact aggregate is never computed from a sketch.
+A rollup of ``sum(x)`` by hour and host can answer ``sum(x)`` by day ``WHERE host = 'a'``: the stored groups are
+filtered by host, and their sums are added up. It cannot answer ``WHERE x > 0``, which needs the single rows.
+
+``match_rollup`` checks four things. The query has every condition of the rollup. Its other conditions test the rollup's
+keys or bound the time. Its group keys can be computed from the rollup's keys. The partial results of its aggregates are
+stored. Expressions are compared as they are written, so an exact aggregate is never computed from a sketch.
 """
 
 from __future__ import annotations

@@ -229,7 +229,6 @@ def _prune_apply(apply: Apply, needed: Ids) -> Relation:
 def _prune_set_operation(operation: SetOperation, needed: Ids) -> Relation:
     """Drop the unneeded columns of a UNION ALL. Other set operations keep all, because they compare whole rows."""
     if operation.kind != "union_all":
-        # The other set operations compare whole rows.
         return with_children(operation, [prune_columns(child) for child in operation.children])
     kept = [i for i, column in enumerate(operation.columns) if column.id in needed] or [0]
     if not operation.columns:
@@ -304,8 +303,10 @@ def remove_redundant_projects(relation: Relation) -> Relation:
             return operator
         incoming = output_columns(operator.child)
         same = len(incoming) == len(operator.items) and all(
-            isinstance(item.expression, Column) and item.id == item.expression.id == come.id and item.name == come.name
-            for item, come in zip(operator.items, incoming, strict=True)
+            isinstance(item.expression, Column)
+            and item.id == item.expression.id == column.id
+            and item.name == column.name
+            for item, column in zip(operator.items, incoming, strict=True)
         )
         return operator.child if same else operator
 

@@ -157,6 +157,8 @@ def _collect_conditions(relation: Relation, members: Sequence[Relation], estimat
                 selectivity = equi_join_selectivity(list(zip(predicate.arguments, of_sides, strict=True)), estimates)
                 selectivities = so_far.setdefault(first | second, [])
                 selectivities.append(selectivity)
+                # Equalities between the same two members usually form one key. Each gets only the factor that it adds,
+                # so that the product of all is their combined selectivity.
                 selectivity = combine_selectivities(selectivities, of_sides, estimates) / combine_selectivities(
                     selectivities[:-1], of_sides, estimates
                 )
