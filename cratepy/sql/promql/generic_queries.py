@@ -1,5 +1,8 @@
 """Replaces the label values, patterns and metric names of a query with parameters, so that many queries share a plan.
 
+``node_load1{job="api"}`` has the *generic form* ``$2 { job = $1 }``, with the value ``api`` and the metric
+``node_load1``.
+
 A query is valid if its generic form is, so only that form is parsed, once for all of its queries. What decides the
 shape of a plan stays in the text: an empty value, a pattern that matches one, and a pattern that lists several values.
 """
@@ -85,6 +88,7 @@ def _find_metrics(tokens: list[tuple[str, str]]) -> Iterator[int]:
     previous, closing = "", ""
     for index, ((kind, token), (_, following)) in enumerate(zip(tokens, [*tokens[1:], ("", "")], strict=False)):
         word = token.lower()
+        # Label matchers, ranges and lists such as "by (a_b)" contain no metrics, so skip to their closing bracket.
         if closing:
             closing = "" if token == closing else closing
         elif token in ("{", "[") or (token == "(" and previous in GROUPINGS):

@@ -1,6 +1,10 @@
-"""Describes each numeric or boolean field of line protocol as the metric ``measurement_field``.
+"""Lets PromQL read the tables that InfluxDB's line protocol writes, with one metric for each numeric or boolean field.
 
-The tags are the labels. A table that a user has declared without ``tags`` has them in its primary key, beside the time.
+The line ``cpu,host=a idle=90`` has the *measurement* (table) ``cpu``, the *tag* ``host`` and the *field* (column)
+``idle``. PromQL sees it as ``cpu_idle{host="a"}``. If a user has declared the table without the column ``tags``, the
+labels are the columns of its primary key other than the time.
+
+``find_measurements`` finds the tables for a selector, and ``describe_fields`` gives the SQL expressions that read them.
 """
 
 from __future__ import annotations
@@ -117,9 +121,9 @@ def describe_fields(
     else:
         known = {field.name: (f"{_TAGS}[{quote_literal(field.name)}]", field.type) for field in tags.type.fields}
         keys, labels = (_SERIES if _SERIES in table.primary_key else _TAGS,), _TAGS
-    has_others = tags is not None and (tags.type.policy == "ignored" or keeps_undeclared_keys(table))
+    has_undeclared_tags = tags is not None and (tags.type.policy == "ignored" or keeps_undeclared_keys(table))
     of_missing = [matcher for matcher in matchers if matcher.name != NAME_LABEL and matcher.name not in known]
-    if not has_others and not all(matches_missing_label(matcher) for matcher in of_missing):
+    if not has_undeclared_tags and not all(matches_missing_label(matcher) for matcher in of_missing):
         return []
     # The columns that are read as they are stored get a scan of their own, so that the others do not slow it down.
     stored, converted = {}, {}

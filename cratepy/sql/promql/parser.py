@@ -1,6 +1,9 @@
 """Parses and checks a PromQL query with the library ``promql_parser``, and converts its tree into ours.
 
-The library checks the syntax and the types. :mod:`cratepy.sql.promql.tokens` keeps from it what it would get wrong.
+The library checks the syntax and the types, but misreads some literals. ``sql.promql.tokens`` therefore *masks* them
+with numbered placeholders: ``rate(up[5m]) > 0.5`` reaches the library as ``rate(up[1]) > 2``. ``_Converter`` puts the
+real values back. A *formula* is a duration that is written as an expression.
+
 Errors are ParsingError, StatementTooComplex, or UnsupportedFeature with the name of what is not supported. As in
 Prometheus, a modifier on the range of a function that does not take it is a PromqlEvaluationError.
 """

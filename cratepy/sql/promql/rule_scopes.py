@@ -1,7 +1,11 @@
-"""Makes the query of a rule mean what it means inside Prometheus.
+"""Makes the query of an alerting or recording rule mean what it means inside Prometheus.
 
-There, a rule sees the series that other rules have recorded, and never sees the external labels. Remote write adds
-those to every series, so ``sum by (job) (used) > size`` would compare ``{job}`` with ``{job, cluster}`` in vain.
+There, a rule sees the series that other rules have recorded. Here they may be in other schemas, which
+``choose_schemas`` adds.
+
+There, a rule also never sees the *external labels*, such as ``cluster``, which remote write adds to every series. Here
+``sum by (job) (used) > size`` would match ``{job}`` against ``{job, cluster}`` and find no pairs, so
+``match_without_external_labels`` removes ``cluster`` from the right operand.
 """
 
 from __future__ import annotations
@@ -77,6 +81,7 @@ def lacks_label(node: Node, name: str, metrics_without: tuple[str, ...]) -> bool
     match node:
         case Selector():
             return node.metric in metrics_without
+        # The label is listed in "without (…)", or is not listed in "by (…)".
         case SeriesAggregate() if node.name not in _SELECTING and (name in node.labels) == node.is_without:
             return True
         case FunctionCall() if node.name in _ABSENT:

@@ -5,7 +5,7 @@ Precedence, from high to low (CrateDB's SqlBaseParser): ``::`` ``[]`` ``.field``
 NOT; AND; OR.
 
 Chains of one operator are parsed in loops, so only nesting recurses, and its depth is limited when the text is
-tokenized. Calls with special syntax are in ``parse.calls``.
+tokenized. Calls with special syntax are in ``parse_special_form``.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """Parses the elements of CREATE TABLE, and option lists of the form ``WITH (name = value, …)``.
 
 DEFAULT, GENERATED and CHECK expressions are returned with their source text, which is what the schema stores.
+
+A *hint* is a comment in a dump that carries what PostgreSQL's syntax cannot express (``model.catalog.dump_hints``).
 """
 
 from __future__ import annotations
@@ -226,7 +228,6 @@ def parse_with_text(cursor: Cursor) -> tuple[Node, str]:
     start = cursor.start
     node = parse_expression(cursor)
     text = cursor.snippet(start, cursor.index)
-    # In ``AS (a + 1)`` the parentheses belong to the clause, and the rest to the expression.
     return node, text
 
 
