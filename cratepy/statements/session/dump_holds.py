@@ -1,8 +1,11 @@
-"""Keeps retention from moving rows into rollups while a dump reads both, and fails a dump in which it has done so.
+"""Keeps a dump consistent while retention moves expired rows from a table into its rollups.
 
-The two are independent. A hold in the cluster state only asks the master to wait
-(:mod:`cratepy.model.cluster.dump_holds`). A dump is right because its session notes when each rollup last took over
-rows, and reads neither the rollup nor its source once that has changed. For the reasons, see
+A dump reads one relation after another. If rows expire after it has read the rollup and before it reads the table, it
+has them in neither. In the opposite order it has them twice.
+
+There are two independent protections, which both start in ``DumpHolds.begin_statement``. A *hold* in the cluster state
+asks the master to postpone retention, but is no guarantee (``model.cluster.dump_holds``). So the session also notes
+when each rollup last took over rows, and fails a read of the rollup or its source once that has changed. See
 docs/architecture/dumps.md#dumps-and-retention.
 """
 

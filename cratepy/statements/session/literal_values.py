@@ -1,4 +1,9 @@
-"""Converts the literals of a text into the values of a plan template's parameters, as the compiler would."""
+"""Converts the literals of a text into the values of a plan template's parameters, as the compiler would.
+
+A *plan template* is a cached plan with parameters in place of literals, so that ``WHERE id = 7`` can reuse the plan of
+``WHERE id = 5``. ``choose_converter`` picks a function for each parameter, which here turns the text ``7`` into an
+integer. That function returns None for a value that might need another plan, such as 70000 for a smallint parameter.
+"""
 
 from __future__ import annotations
 
@@ -66,6 +71,7 @@ def choose_converter(
         return _choose_text_converter(split.pieces[index], target, view)
     if split.places[index].is_stored:
         return partial(_convert_stored_number, target, is_postgres=view.is_postgres)
+    # In "x -1", the sign stays in the template's text, so the value begins after it.
     start = int(has_operator(split, index, literal))
     if NUMBER_TYPES[kind] == DOUBLE:
         return (lambda text: _convert_double(text[start:])) if target == DOUBLE else None

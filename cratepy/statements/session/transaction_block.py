@@ -1,5 +1,8 @@
 """Remembers what a session has changed since BEGIN, so that it can tell its client what a ROLLBACK leaves behind.
 
+Each statement takes effect at once, and ROLLBACK undoes no write. After ``BEGIN`` and an INSERT into ``t``,
+``describe_changes`` returns "there are no transactions: the changes to doc.t stay".
+
 Tools such as dbt and Flyway show the error of a failed statement, but not the warning of the ROLLBACK that follows it.
 The error therefore says which changes stay.
 """
