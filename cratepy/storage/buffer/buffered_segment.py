@@ -3,6 +3,9 @@
 Creating such a segment copies nothing. A column is gathered, shredded and encoded when it is first read, in memory and
 without compression. From then on it is read by the code that reads a stored block, so that statistics, dictionaries and
 column indexes work on buffered rows too. Lookups by id and merges never see these segments.
+
+A *source* is the stored name of a column or sub-column, such as ``c5['host']``. To *shred* is to extract sub-columns
+from the JSON of an object. Start at ``BufferedBlock._read``.
 """
 
 from __future__ import annotations

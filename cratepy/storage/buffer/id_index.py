@@ -3,8 +3,9 @@
 Rows are only ever added, and only the upper 36 bits of a hash are kept. The caller must check that a returned row has
 the wanted id and is alive.
 
-  runs    sorted arrays of u64: the upper bits of a hash, then a row. Each batch is a run, and joins the runs before it
-          until the next one is several times as long.
+  runs    sorted arrays of u64: 36 bits of a hash, then a row number of 28 bits. Each batch becomes a run, and absorbs
+          the older runs that are at most three times as long. Adding 100 rows to runs of 200 and 5,000 gives runs of
+          300 and 5,000.
   filter  a bit for each value of the uppermost bits, which rules out most unknown ids without a search
 
 A hash table took twice as long, because each round of probing is a dozen calls of NumPy, and four times the memory.
@@ -101,6 +102,7 @@ class IdIndex:
         known = self._filter
         if known is None:
             return
+        # "last" is the greatest possible entry for this hash, so the nearest entry at or below it is the newest row.
         bit, last = id_hash >> known.shift, id_hash | _ROW_MASK
         if known.view[bit >> 3] >> (bit & 7) & 1:
             for _, run in self._runs:

@@ -377,7 +377,7 @@ class WriteBuffer:
         # Store the row before its id becomes visible to readers.
         if type(last) is TupleBlock and last.schema is row.schema:
             last.rows.append(values)
-            chunks.ids[-1].append(id)  # type: ignore[union-attr]  # of a PlainBlock they are a list
+            chunks.ids[-1].append(id)  # type: ignore[union-attr]  # the ids of a TupleBlock are a list
             chunks.row_versions[-1].append(version_info)
         else:
             last = TupleBlock(row.schema)
@@ -506,8 +506,8 @@ class WriteBuffer:
         dead, texts = self.dead, ids.texts
         stored = self.read_system_column(ID, rows)
         found[positions] = rows
-        for position, row, there in zip(positions.tolist(), rows.tolist(), stored, strict=True):
-            if there != texts[position] or row in dead:
+        for position, row, stored_id in zip(positions.tolist(), rows.tolist(), stored, strict=True):
+            if stored_id != texts[position] or row in dead:
                 # The row was replaced or deleted, possibly just now, or this is a hash collision.
                 other = self.find(texts[position])
                 found[position] = UNKNOWN if other is None else other
@@ -548,9 +548,9 @@ class WriteBuffer:
             rows = np.array([row - FIRST_HEAD_ROW])
             return int(self.head.read_seq_nos(rows)[0]), int(self.head.read_primary_terms(rows)[0]), 1
         chunks = self._chunks
-        at = bisect.bisect_right(chunks.starts, row) - 1
-        heads, position = chunks.row_versions[at], row - chunks.starts[at]
-        return int(heads.seq_nos[position]), int(heads.primary_terms[position]), int(heads.versions[position])
+        chunk_index = bisect.bisect_right(chunks.starts, row) - 1
+        numbers, position = chunks.row_versions[chunk_index], row - chunks.starts[chunk_index]
+        return int(numbers.seq_nos[position]), int(numbers.primary_terms[position]), int(numbers.versions[position])
 
     def delete(self, id: str, seq_no: int) -> None:
         """Record a tombstone for an id. The caller marks its previous row dead afterwards."""
@@ -649,12 +649,12 @@ class WriteBuffer:
         else:
             batches = [block.take(positions) for block, positions in self._group_ordinary_rows(live)]
         rows = pa.Table.from_batches([conform_to_schema(batch, columns) for batch in batches], columns)
-        heads = RowVersions.concat(self._chunks.row_versions)
+        row_versions = RowVersions.concat(self._chunks.row_versions)
         system = [
             pa.chunked_array([IdArray.of(ids).array for ids in self._chunks.ids], pa.string()),
-            pa.array(heads.seq_nos),
-            pa.array(heads.primary_terms),
-            pa.array(heads.versions),
+            pa.array(row_versions.seq_nos),
+            pa.array(row_versions.primary_terms),
+            pa.array(row_versions.versions),
         ]
         if not is_all:
             system = [column.take(pa.array(live)) for column in system]
