@@ -210,3 +210,48 @@ def test_a_rewrite_does_not_wait_for_an_automatic_resize(partitioning: str) -> N
         assert await cluster.sql("SELECT id, count(*) FROM t GROUP BY 1") == [["1", count]]
 
     run(script)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", effort.seeds(short=1, long=3))
+def test_a_backfill_and_its_rollup_count_each_row_once_while_partitions_grow_and_nodes_restart(seed: int) -> None:
+    async def script(cluster: Cluster) -> None:
+        world = cluster.world
+        await cluster.sql("CREATE TABLE t (n INT, day TIMESTAMP) PARTITIONED BY (day) WITH (auto_shards = true)")
+        hourly = "SELECT date_trunc('hour', day) AS hour, count(*) AS total FROM t GROUP BY 1"
+        await cluster.sql(f"CREATE MATERIALIZED VIEW v CLUSTERED INTO 1 SHARDS AS {hourly}")
+        await cluster.sql(GROW_QUICKLY)
+        acknowledged = set()
+        counter = itertools.count()
+        end = world.now() + 16
+
+        async def keep_writing() -> None:
+            while world.now() < end:
+                await trio.sleep(0.25)
+                if not all(process.is_ready for process in cluster.processes):
+                    continue
+                numbers = list(itertools.islice(counter, cluster.chance.choice([1, 5, 30])))
+                days = (int(world.now() / 3), 1000)
+                rows = ", ".join(f"({number}, {cluster.chance.choice(days) * DAY_MS})" for number in numbers)
+                with suppress(Refused, ConnectionLost):
+                    if (await cluster.ask(f"INSERT INTO t VALUES {rows}"))["rowcount"] == len(numbers):
+                        acknowledged.update(numbers)
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keep_writing)
+            nursery.start_soon(keep_writing)
+            for count in (1, 3, 1):
+                await trio.sleep(cluster.chance.uniform(3, 5))
+                for name in cluster.chance.sample(world.names, count):
+                    world.crash(name, is_power_cut=True)
+                    world.start(name)
+        await cluster.wait_until_settled()
+        await cluster.sql("REFRESH TABLE t")
+        stored = [number for (number,) in await cluster.sql("SELECT n FROM t")]
+        assert len(stored) == len(set(stored))
+        assert acknowledged <= set(stored)
+        assert await cluster.sql("SELECT sum(total) FROM v") == [[len(stored)]]
+        assert (await list_shards(cluster, "t")).count(3) > 2
+
+    with mock.patch.object(limits, "BACKFILL_PARTITIONS", 1):
+        run(script, seed=seed)
