@@ -2,6 +2,9 @@
 
 Partition pruning uses this to turn a condition on that column into one on the partition values, and a write to
 see from the least and the greatest value that all its rows belong to one partition.
+
+For example, ``ts >= '2024-03-05 10:00'`` can only match the partitions from March 5 on. ``GeneratedPartition.bound``
+computes that day. This needs a *monotone* expression: one that never decreases when the column increases.
 """
 
 from __future__ import annotations

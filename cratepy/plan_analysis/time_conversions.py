@@ -2,6 +2,9 @@
 
 ``date_trunc('day', ts AT TIME ZONE 'Asia/Tokyo')`` is a local time, so it cannot be compared with ``ts``. A
 :class:`TimeScale` says how such a value relates to the ticks of its column, and converts in both directions.
+
+*Ticks* are the milliseconds or microseconds that a column stores. A *moment* is a timestamp with time zone, and a
+*shift* converts between moments and local times. If ``ts`` has moments, the scale above has one shift, to Tokyo.
 """
 
 from __future__ import annotations
@@ -56,7 +59,7 @@ class ZoneShift:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TimeScale:
-    """The values of the type ``type`` that the shifts make of a column's times. No shift undoes the one before it."""
+    """Converts a column's times by the ``shifts`` and then a cast to ``type``. No shift undoes the one before it."""
 
     column_type: DataType
     type: DataType
@@ -129,8 +132,8 @@ def list_shifts(conversion: Call | Cast) -> Iterator[ZoneShift | None]:
 def add_shift(shifts: tuple[ZoneShift, ...], shift: ZoneShift) -> tuple[ZoneShift, ...] | None:
     """Return the shifts with one more, which may undo the last.
 
-    Return None unless they lead from local times over moments to other local times, or a part of that way. Each zone
-    then sees a time that is less than a day from the column's.
+    At most two shifts may remain: from local times to moments, and then to another zone's local times. Otherwise,
+    return None. The limit ensures that each zone sees a time that is less than a day from the column's.
     """
     if not shifts:
         return (shift,)

@@ -1,5 +1,8 @@
 """Parses and checks the table setting ``sort_key``, and says by which columns a table's merged segments are sorted.
 
+``parse_sort_key`` turns ``tags['host'], TS`` into the *paths* ``tags['host']`` and ``ts``. ``find_sort_sources`` gives
+the names under which those are stored, such as ``c3['host']`` and ``c1``.
+
 A sort key changes no result. A part of it that cannot be used, such as a key that no object has had yet, is left out.
 """
 
@@ -53,7 +56,7 @@ def parse_sort_key(table: TableDefinition, value: object) -> tuple[str, ...] | N
 
 
 def _find_obstacle(table: TableDefinition, path: str) -> str | None:
-    """Return why a sort key cannot have the path, or None for a scalar, or a key that a write may still make one."""
+    """Return why a sort key cannot have the path, or None if it is a scalar or an object key without a type yet."""
     name, keys = split_path(path)
     column = next((column for column in table.visible_columns if column.name == name), None)
     kind: DataType | None = None if column is None else column.type

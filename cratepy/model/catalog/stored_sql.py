@@ -5,6 +5,8 @@ Stored SQL is the text that its author wrote, and psql would read some of it dif
 parsed into a tree of tokens and brackets, and each token is printed in a form that has one reading
 (docs/architecture/dumps.md#text-that-psql-can-read). The author's spelling and line breaks are kept, because the names
 of output columns depend on the spelling.
+
+For example, ``print_stored_sql`` prints ``SELECT $$it's$$ -- note`` as ``SELECT 'it''s'``.
 """
 
 from __future__ import annotations
@@ -115,6 +117,7 @@ def _parse(sql: str) -> list[_Node]:
         if kind == "comment" and _PLAIN_COMMENT.fullmatch(text):
             space += text
             continue
+        # A comment such as /* compatibility=postgres */ ends at mark_end. It is kept, like a token.
         if kind == "comment" and token.end() > mark_end:
             has_comment = True
             continue

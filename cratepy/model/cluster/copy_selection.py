@@ -2,8 +2,8 @@
 
 Any started copy is valid, because each has all acknowledged rows and all are refreshed together. A small table is read
 on the handler node where possible, and otherwise on few other nodes. A large table is spread evenly over the nodes. A
-node that is much busier than the others is used only if it has the only copy, or if it is itself reading a small table,
-where a message would cost it more.
+node that is much busier than the others is used only if it has the only copy, or if it is the handler node of a query
+on a small table: asking another node would cost it more than reading its own copy.
 
 The choice is the same for every statement of a node until the cluster or the set of busy nodes changes, so a repeated
 query reads the same copies.
@@ -59,7 +59,7 @@ def choose_copies_to_read(
 
 
 def _choose_few_nodes(choices: Mapping[int, list[str]], near: str) -> dict[str, list[int]]:
-    """Cover the shards with the nodes that cannot be avoided, and then always with the one that adds the most.
+    """Choose a greedy set cover: first the nodes that are a shard's only choice, then whichever adds most shards.
 
     Of equal nodes, the one whose id follows ``near`` is taken. One handler node thus prefers the same nodes for all
     tables and partitions, and different handler nodes prefer different ones.
@@ -102,14 +102,15 @@ def _spread_evenly(choices: Mapping[int, list[str]], ranks: Mapping[str, int]) -
 def _pass_on_shard(start: str, chosen: dict[str, list[int]], choices: Mapping[int, list[str]], share: int) -> Set[str]:
     """Relieve a node of one shard, along the shortest chain of nodes that ends at one with less than its share.
 
-    If there is no such chain, return the nodes that were searched, which have none either.
+    For example, A passes a shard to B, which is full and so passes another one to C. The result is then empty. If there
+    is no such chain, return the nodes that were searched, so that the caller does not search from them again.
     """
-    given: dict[str, tuple[str, int] | None] = {start: None}
+    reached_by: dict[str, tuple[str, int] | None] = {start: None}
     waiting = deque([start])
     while waiting:
         node_id = waiting.popleft()
         if len(chosen[node_id]) < share:
-            while (step := given[node_id]) is not None:
+            while (step := reached_by[node_id]) is not None:
                 giver, shard = step
                 chosen[giver].remove(shard)
                 chosen[node_id].append(shard)
@@ -117,10 +118,10 @@ def _pass_on_shard(start: str, chosen: dict[str, list[int]], choices: Mapping[in
             return frozenset()
         for shard in chosen[node_id]:
             for holder in choices[shard]:
-                if holder not in given:
-                    given[holder] = node_id, shard
+                if holder not in reached_by:
+                    reached_by[holder] = node_id, shard
                     waiting.append(holder)
-    return set(given)
+    return set(reached_by)
 
 
 def _nodes_with_copy(routing: ShardRouting, *, primaries_only: bool) -> list[str]:

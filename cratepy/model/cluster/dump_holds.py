@@ -1,5 +1,9 @@
 """Decides whether a running dump holds back the retention of a relation.
 
+pg_dump reads a table and its rollup at different moments. A row that retention moved into the rollup in between would
+be dumped twice or not at all. A dump therefore puts a *hold* into the cluster state, and retention waits while
+``is_held_by_dump`` is true: by default for up to six hours, but not while a full disk blocks the table's writes.
+
 See docs/architecture/dumps.md#dumps-and-retention.
 """
 
@@ -46,7 +50,8 @@ def list_dumped_rollups(state: ClusterState, user: str) -> Iterator[tuple[TableD
 def is_held_by_dump(state: ClusterState, source: TableDefinition, now_ms: int) -> bool:
     """Return True if the rows of a relation must not move into its rollups now, because a dump reads both.
 
-    Each hold has a time limit. Those of users without AL also share it, so that a chain of them ends too.
+    Each hold has a time limit. For users without the privilege AL, that limit also applies to retention's total wait,
+    so that overlapping dumps cannot delay it for ever.
     """
     living = {node.ephemeral_id for node in state.nodes.values()}
     holds = [

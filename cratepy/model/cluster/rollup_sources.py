@@ -1,4 +1,10 @@
-"""Finds the rollups that take over the expiring rows of a relation, and the rows of a table that they skip."""
+"""Finds the rollups that take over the expiring rows of a relation, and the rows of a table that they skip.
+
+Before retention removes January from a table, a rollup by hour stores January's aggregates as *expired rows*. If
+January's rows came back, for example from a snapshot, they would be counted twice. A rollup therefore records two
+*boundaries* in time: all rows that it has taken over were before ``expired``, and it ignores the table's rows before
+``skipped``. A rollup is *above* the relation that it reads. See docs/architecture/rollups.md#expiry.
+"""
 
 from __future__ import annotations
 
@@ -62,6 +68,7 @@ def may_bring_counted_rows(state: ClusterState, restored: RestoredTable) -> bool
 
 
 def _has_expired_since(state: ClusterState, copy: TableDefinition, name: RelationName) -> bool:
+    """Return True if rows of the table ``name`` that ``copy`` still has may have expired into a rollup."""
     clean_ms = copy.expiry.clean_ms if copy.expiry else 0
     progresses = (view.rollup for view in find_direct_rollups(state, name) if view.rollup)
     return any(progress.expired_partitions or progress.expired_ms > clean_ms for progress in progresses)

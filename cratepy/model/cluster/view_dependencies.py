@@ -1,4 +1,10 @@
-"""Finds the materialized views of a cluster state, and those that depend on a relation or on its columns."""
+"""Finds the materialized views of a cluster state, and those that depend on a relation or on its columns.
+
+What a view can block depends on its owner's privileges on the source. With DDL, the view blocks a plain DROP of the
+source (it is *protected*), and retention waits for it if it is a rollup (it is *awaited*). The view of an owner who may
+only read does neither. An owner who may not even read is *locked out*, and retention waits for that rollup too. Start
+at ``find_dependent_views``.
+"""
 
 from __future__ import annotations
 

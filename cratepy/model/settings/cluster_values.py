@@ -49,7 +49,7 @@ def read_cluster_value(name: str, stored: SettingValue) -> SettingValue:
 
 @functools.lru_cache(maxsize=limits.PARSED_SETTINGS_MAX, typed=True)
 def parse_stored_cluster_value(name: str, stored: SettingValue) -> SettingValue:
-    """Return a stored value in canonical form, or None if it is invalid. A name of a later version has any value."""
+    """Return a stored value in canonical form, or None if it is invalid. That of an unknown setting is kept as is."""
     try:
         return parse_cluster_value(name, stored) if _find_declaration(name) else stored
     except SQLParseError:
