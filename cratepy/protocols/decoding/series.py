@@ -26,7 +26,7 @@ class SeriesIdentity(msgspec.Struct, frozen=True, gc=False):
     """One series. For ``up{job="node"}``, the metric is "up", and the labels are ``b'{"job":"node"}'``."""
 
     id: int
-    #: See :func:`fingerprint_text`.
+    #: A second hash, of all values that describe the series. Two series count as equal if both hashes agree.
     fingerprint: int
     metric: str | None
     label_names: frozenset[str]

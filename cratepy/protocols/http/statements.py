@@ -1,5 +1,8 @@
 """Parses the JSON body of ``POST /_sql`` into a statement and its arguments, and infers the arguments' types.
 
+For ``{"stmt": "SELECT ?, ?", "args": [1, null]}``, ``parse_body`` returns the text and the arguments. ``value_type``
+then gives INTEGER for the first, and None for the second, whose type the analyzer has to infer.
+
 Errors use CrateDB's messages, but an unreadable body gives status 400 where CrateDB returns 500. Unlike CrateDB, this
 parser accepts neither comments nor trailing data.
 """
@@ -109,9 +112,9 @@ def parse_body(body: bytes) -> SqlRequest:
 
 
 def restore_key_digits(request: SqlRequest, types: Mapping[int, DataType]) -> SqlRequest:
-    """Return the request with all digits under the numeric keys of the arguments that have these object types.
+    """Return the request with exact numbers for the NUMERIC keys of objects, which parsing has rounded to doubles.
 
-    That is the same request unless it has a long number.
+    ``types`` has the object types by the position of their argument. A request without long numbers is unchanged.
     """
     if LONG_NUMBER.search(request.body) is None or (exact := decode_exactly(request.body)) is None:
         return request

@@ -1,6 +1,9 @@
 """Lists the names under which shippers and logging libraries send the parts of a log record, and reads their values.
 
 Of several names in one record, the first in its list counts. Nested objects have been flattened to dotted names.
+
+For example, ``{"msg": "slow", "level": 40, "app": "shop"}`` has the message "slow", the severity "warn" and the service
+"shop". As in OpenTelemetry, a record's *resource* describes its origin, and its other fields are *attributes*.
 """
 
 from __future__ import annotations
@@ -25,6 +28,7 @@ DOUBTFUL_TIME_FIELDS: Final = ("datetime", "date", "t")
 TIME_FIELDS: Final = (*SENT_TIME_FIELDS, *KEPT_TIME_FIELDS, *DOUBTFUL_TIME_FIELDS)
 #: A field that is the time only beside another one of the same logger: of Python, log4js, and zap in development.
 ACCOMPANIED_TIME_FIELDS: Final = {"created": "levelname", "startTime": "level.levelStr", "T": "L"}
+#: Unlike a ``KEPT_`` field, a ``MOVED_`` field that fills a column is no longer an attribute, unless it is a number.
 MOVED_MESSAGE_FIELDS: Final = (
     *("message", "msg", "log", "body", "_msg", "MESSAGE", "short_message", "@m", "@message", "event"),
 )

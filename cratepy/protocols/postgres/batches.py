@@ -87,10 +87,12 @@ def _gather_rows(encoder: RowEncoder, batch: pa.RecordBatch, kind: bytes) -> mem
     prefixes = fixed_array(lengths.astype(">i4").tobytes(), len(lengths), 4)
     pieces = pa.concat_arrays([*encoded, prefixes, fixed_array(headers.tobytes(), count, _HEADER.itemsize)])
     del encoded  # Long values are held only twice.
-    firsts = [2 * len(lengths)] * (1 + 2 * width)
+    # A message is a header, then a length and a value for each column. These are the indexes of the first row's parts
+    # in ``pieces``, which has all values, then all lengths, then all headers. Row r adds r to each index.
+    first_row = [2 * len(lengths)] * (1 + 2 * width)
     for place, position in enumerate(position for group in groups.values() for position in group):
-        firsts[1 + 2 * position : 3 + 2 * position] = len(lengths) + place * count, place * count
-    order = np.add.outer(np.arange(count, dtype=np.int32), np.array(firsts, np.int32))
+        first_row[1 + 2 * position : 3 + 2 * position] = len(lengths) + place * count, place * count
+    order = np.add.outer(np.arange(count, dtype=np.int32), np.array(first_row, np.int32))
     return _view_data(take_strings(pieces, order.ravel()))
 
 

@@ -6,6 +6,9 @@ trusted after that, so the caller replies 08P01 and closes it. Sources: PostgreS
 
 :meth:`FrontendDecoder.take_repeats` is the fast path for executemany. It consumes Bind/Execute pairs that differ only
 in their parameter values, without building messages.
+
+A Bind's *head* is its payload before the parameter values: the names, the parameters' formats and their number. Its
+*tail* is what follows the values: the formats of the result.
 """
 
 from __future__ import annotations
@@ -178,12 +181,12 @@ class FrontendDecoder:
                 self._drop_decoded()
             return None
         self._position = end
-        if kind == 69 and length == 9 and buffer.startswith(_EXECUTE_ALL, position + 5):
+        if kind == 69 and length == 9 and buffer.startswith(_EXECUTE_ALL, position + 5):  # E
             return _EXECUTE
         try:
             if self._encoding is not None and kind in _STRING_COUNTS:
                 return _decode_converted(kind, buffer[position + 5 : end], self._encoding)
-            if kind == 66:
+            if kind == 66:  # B
                 self._last_bind = bind = self._repeated_bind(buffer, position + 5, end) or _decode_bind(
                     buffer, position + 5, end
                 )

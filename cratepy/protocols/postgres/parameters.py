@@ -1,5 +1,8 @@
 """Decodes parameter bytes, in text or binary format, into SQL values. Bulk writes decode whole columns at once.
 
+Start at ``parameter_decoder``, which returns a function for one value: for ``integer[]`` in text format, it turns
+``b"{1,NULL}"`` into ``[1, None]``. ``column_decoder`` does the same for one parameter of many Bind messages.
+
 A scalar type has its codec in :mod:`cratepy.types.registry`. This module takes arrays, composites and ranges apart.
 An invalid value raises ConversionError. A binary value of the wrong length raises ProtocolViolation, as in PostgreSQL
 (``insufficient data left in message``).
@@ -66,10 +69,10 @@ _BARE_ITEMS: Final = re.compile(rb"\{%s(?>,%s)*+\}" % (_BARE_ITEM, _BARE_ITEM))
 _QUOTED_ITEMS: Final = re.compile(rb'\{"[^"\\]*+"(?>,"[^"\\]*+")*+\}')
 _decode_json: Final = msgspec.json.Decoder().decode
 _SIZE_AT: Final = struct.Struct(">i").unpack_from
-#: The kinds whose values are themselves objects or lists.
 _NON_FINITE: Final = re.compile(rb"nan|inf", re.IGNORECASE)
 #: The values of a binary numeric's sign that stand for no number.
 _NON_FINITE_SIGNS: Final = {b"\xc0\x00": math.nan, b"\xd0\x00": math.inf, b"\xf0\x00": -math.inf}
+#: The kinds whose values are themselves objects or lists.
 _JSON_LIKE: Final = frozenset({TypeKind.OBJECT, TypeKind.GEO_SHAPE, TypeKind.GEO_POINT, TypeKind.FLOAT_VECTOR})
 
 
@@ -144,7 +147,7 @@ def decode_non_finite_numeric(data: bytes) -> float:
 
 
 def decode_spelled(decode: Decoder, data_type: DataType, data: bytes) -> Any:
-    """Decode the text of a parameter with times, in which a string of digits has PostgreSQL's meaning."""
+    """Decode a text parameter with times as PostgreSQL does: ``20240305`` is a date, not epoch milliseconds."""
     return decode(_spell_digits(data, data_type))
 
 

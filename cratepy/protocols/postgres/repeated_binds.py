@@ -3,6 +3,10 @@
 Each parameter becomes a :class:`RepeatedColumn`, whose fixed-width values are converted to numbers in one step.
 executemany spends its time here, and creating a bytes object per value took two fifths of it. Source: PostgreSQL docs,
 "Message Formats", Bind.
+
+The bytes repeat the pattern ``'B' length head values tail after``, in which only the length and the values vary. *head*
+has the names and the parameters' formats and number, *tail* the result's formats, and *after* is the Execute, perhaps
+preceded by a Describe. ``find_repeated_binds`` finds the messages, and ``locate_parameters`` their values.
 """
 
 from __future__ import annotations
@@ -152,6 +156,7 @@ def locate_parameters(
     lengths = _unaligned_view(buffer, ">i4")
     positions: np.ndarray = np.empty((parameter_count, len(starts)), dtype=np.int64)
     sizes: np.ndarray = np.empty_like(positions)
+    # Each round steps over one parameter in all Binds at once.
     for position, size in zip(positions, sizes, strict=True):
         size[:] = lengths[np.minimum(at, len(lengths) - 1)]
         np.add(at, 4, out=position)
