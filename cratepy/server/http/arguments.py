@@ -3,6 +3,9 @@
 JSON does not specify SQL types. If a value suggests a type, the compiler is given that type and implicit casts do the
 rest. If the values of a bulk column disagree or are null, the type is inferred from the statement and the values are
 converted here, once for all rows.
+
+For example, ``1`` *suggests* INTEGER, and ``null`` suggests nothing. Start at ``bind_arguments`` for ``args``, and at
+``BulkArguments`` for ``bulk_args``.
 """
 
 from __future__ import annotations
@@ -47,7 +50,7 @@ _ARRAY_ROWS_MIN: Final = 4
 _DOUBLE_MARKER: Final = b"\xcb"
 _PACKED_DOUBLE_BYTES: Final = 9
 _OBJECT_START, _NULL_START = b"{n"
-#: The identities of the suggested types whose values are parameters as they are.
+#: The ``id()`` of each suggested type whose JSON values need no conversion.
 _UNCONVERTED: Final = frozenset(map(id, (BIGINT, BOOLEAN, DOUBLE, INTEGER, TEXT)))
 
 
@@ -114,7 +117,7 @@ def convert_arguments(
 
 
 def find_cut_keys(compiled: CompiledStatement, columns: Sequence[ParameterColumn]) -> tuple[str, ...]:
-    """Return a warning for each key column with milliseconds that cuts digits off the arguments, given by column."""
+    """Return a warning for each key column that stores milliseconds, but is given times with finer digits."""
     warnings = []
     for index, warning in compiled.key_parameters.items():
         column = columns[index]
@@ -152,7 +155,7 @@ class BulkArguments:
         return self._count * len(self.columns)
 
     def spell_digit_times(self, types: Sequence[DataType]) -> None:
-        """Give PostgreSQL's meaning to the strings of digits for parameters of these types."""
+        """Read strings for times as PostgreSQL does: ``"20240305"`` is a date, not epoch milliseconds."""
         for index, (column, kind) in enumerate(zip(self.columns, types, strict=False)):
             if holds_times(kind) and not isinstance(column, np.ndarray):
                 self.columns[index] = [spell_digit_times(value, kind) for value in values_of_column(column)]

@@ -1,6 +1,10 @@
 """Serves ``POST /_upload/<table>``, which creates a table from the file in the request body or appends the file to it.
 
 The query string holds options for ``read_file``.
+
+An upload runs as ordinary SQL, which ``_load`` builds. The body is registered under a temporary address, so ``POST
+/_upload/sales.csv`` becomes ``CREATE TABLE "sales" AS SELECT * FROM read_file('upload://<id>', …)``. If the table
+exists, it becomes an INSERT, and the file's columns are matched to the table's by name.
 """
 
 from __future__ import annotations
@@ -97,29 +101,29 @@ async def _load(session: Session, request: Request, parts: tuple[str, ...], warn
         services.uploads[uri] = request.body
         stack.callback(services.uploads.pop, uri)
         table = None if catalog.find(parts) is None else catalog.table(parts, "INSERT")
-        holds = partial(
+        detect_logs = partial(
             _holds_log_records, request.body, options, table or catalog.new_name(parts), has_types=bool(types)
         )
-        if await trio.to_thread.run_sync(holds):
+        if await trio.to_thread.run_sync(detect_logs):
             options["log_records"] = "true"
             if table is None and not is_preview:
                 await session.compile(_build_read_query(uri, options, types))  # A bad file creates no table.
                 table = await create_table(session, catalog.new_name(parts), LOGS.build_template())
         if table is None:
             query = _build_read_query(uri, options, types)
-            head, stand_in = f"CREATE TABLE {quoted_name(*parts)} AS", "SELECT 1 AS a"
+            head, dummy_source = f"CREATE TABLE {quoted_name(*parts)} AS", "SELECT 1 AS a"
         else:
             early = EarlyColumns(services.execution.cluster, table.uuid, table.name, session.author)
             stack.enter_context(early.writing())
-            query, targets, doubts = await _match_columns(
+            query, targets, column_warnings = await _match_columns(
                 session, table, uri, options, types, None if is_preview else early
             )
-            warnings += tuple(doubts)
+            warnings += tuple(column_warnings)
             into = f"{quoted_name(table.name.schema, table.name.name)} ({', '.join(map(quoted_name, targets))})"
-            head, stand_in = f"INSERT INTO {into}", f"VALUES ({', '.join('?' * len(targets))})"
+            head, dummy_source = f"INSERT INTO {into}", f"VALUES ({', '.join('?' * len(targets))})"
         if is_preview:
             # This reports a bad table name, unknown columns and missing privileges without reading the file again.
-            await session.compile(f"{head} {stand_in}")
+            await session.compile(f"{head} {dummy_source}")
             result = await run_text(session, f"{query} LIMIT {UPLOAD_PREVIEW_ROWS}")
             rows = await collect_rows(result)
             return Result(columns=result.columns, rows=rows, warnings=(*warnings, *result.notices, *result.warnings))
@@ -217,7 +221,10 @@ async def _describe_file(session: Session, uri: str, options: dict[str, str]) ->
 async def _match_keys(
     session: Session, table: TableDefinition, files: FileTable, early: EarlyColumns | None
 ) -> tuple[dict[str, str], list[str]]:
-    """Return the table's column for each column of the file, and warnings. A preview has no ``early`` columns."""
+    """Return the table's column for each column of the file, and warnings.
+
+    ``early`` adds or plans new columns before the rows are written. It is None for a preview, which changes nothing.
+    """
     from cratepy.execution.external.files.formats.csv_header import match_table_columns
 
     columns = {column.source: column for column in files.columns if not column.is_hidden}

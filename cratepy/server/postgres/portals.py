@@ -2,6 +2,9 @@
 
 A prepared statement keeps its plan until the cluster state or the session's view changes. It also caches its parameter
 decoders and row encoders, so that a repeated Bind/Execute does not select them again.
+
+Start at ``PreparedStatement.prepare``. A client relies on the types that were *described* to it, even after the plan
+has changed. If a column is added to ``t``, a prepared ``SELECT * FROM t`` therefore fails, as in PostgreSQL.
 """
 
 from __future__ import annotations
@@ -70,6 +73,7 @@ from cratepy.types.digit_times import holds_times
 from cratepy.types.numeric_keys import quote_long_numbers, restore_from_text
 from cratepy.types.registry import type_oid
 
+#: A parameter that is declared with one of these types is decoded as the type that the statement needs instead.
 _READ_AS_USED: Final = (OBJECT, BYTEA, array_of(BYTEA))
 #: The kinds whose normal decoders would alter a string by dropping leading zeros, trailing digits, or a time or offset.
 _READ_RAW: Final = NUMERIC_KINDS | TIMESTAMP_KINDS | {TypeKind.DATE, TypeKind.BOOLEAN}
@@ -309,6 +313,7 @@ class PreparedStatement:
                 or parameter_decoder(data_type, self._declared_oid(i), is_binary=is_binary)
                 for i, (data_type, is_binary) in enumerate(self._wire_forms(formats))
             ]
+            # Each step wraps the decoders so far, so the last one, the conversion to UTF-8, sees the bytes first.
             found = self._in_zone(found, formats, decode_in_zone)
             self._spell_digits(found, formats, decode_spelled)
             self._watch_keys(found, formats)
@@ -329,7 +334,7 @@ class PreparedStatement:
         self._declined = None
 
     def release_plan(self) -> None:
-        """Drop the plan if it has been executed. The next one is still held to what the client was told."""
+        """Drop the plan if it has been executed. The next plan must still have the described types."""
         if self._is_used and self.compiled is not None:
             self.compiled = self.extended_query = None
             self._decoders.clear()

@@ -3,6 +3,9 @@
 Each group records its origin in the option ``file``: an absolute path, or the name of a set and a relative path. A run
 replaces and removes only the groups that its own user has loaded from its own paths or set. The node checks every
 statement before the first is executed, and groups are removed last.
+
+For example, with ``--set shop`` a group of ``disk.yml`` has the origin ``shop:disk.yml``. If that file is deleted, the
+next run with the same set drops the group, from whichever directory it runs. Start at ``load_rules``.
 """
 
 from __future__ import annotations
@@ -53,7 +56,7 @@ class RuleSource:
     def assign_names(self, loaded: Mapping[str, str]) -> dict[str, RuleGroup]:
         """Return the groups by their names in the schema, given the origins of those that were loaded before.
 
-        Several files may use one name, which a schema cannot. The further groups get their file's name appended. A
+        Names must be unique in a schema, but not across files, so a second group ``cpu`` becomes ``cpu (b.yml)``. A
         group keeps the name that it has, because its alerts would otherwise start again.
         """
         named: dict[str, RuleGroup] = {}

@@ -1,4 +1,9 @@
-"""Reads the definitions of a PostgreSQL database, in the form in which cratepy will create them."""
+"""Reads the definitions of a PostgreSQL database, in the form in which cratepy will create them.
+
+``read_database`` queries PostgreSQL's catalogs and returns a ``Database``, which the module ``importing`` creates. A
+domain becomes its base type with checks, and a partitioned table becomes one table. A type that cratepy lacks gets text
+as a *substitute*. Such losses are listed in ``Database.omissions``, for the user to read.
+"""
 
 from __future__ import annotations
 
@@ -35,6 +40,7 @@ _RELATIONS: Final = """
     WHERE nspname = ANY ($1::text[]) AND relkind IN ('r', 'p', 'v', 'm', 'S', 'f')
     AND (c.tableoid, c.oid) NOT IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'e') ORDER BY 2, 3
 """
+#: ``index_rank`` is 2 for the first column of a unique B-tree index (access method 403), and 1 for that of another.
 _COLUMNS: Final = """
     SELECT attname, atttypid, atttypmod, attnotnull, attidentity::text, attgenerated <> '' AS is_generated,
         format_type(atttypid, atttypmod) AS type_name, pg_get_expr(adbin, adrelid) AS expression,
@@ -90,7 +96,7 @@ class Counter:
     increment: int
     last_value: int
     is_called: bool
-    #: The default that draws from it, or None if it has several users.
+    #: Its ``nextval`` call as PostgreSQL prints it in a default, or None if several objects use the sequence.
     only_use: str | None
 
 
@@ -288,7 +294,7 @@ class _CatalogReader:
     def _take_identity(self, table: RelationName, row: Any) -> tuple[str, Counter] | None:
         """Move the sequence of an identity or serial column from the database to that column.
 
-        Here such a sequence always has the usual name, so one with another name or other users stays on its own.
+        cratepy always names it ``<table>_<column>_seq``, so a renamed or shared serial sequence stays separate.
         """
         counter = self._database.counters.get(row["sequence_oid"])
         if counter is None:

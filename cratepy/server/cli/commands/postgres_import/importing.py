@@ -1,7 +1,8 @@
-"""Creates the types, sequences, tables and views of a PostgreSQL database in a cluster.
+"""Creates the types, sequences, tables and views of a PostgreSQL database in a cluster. Start at ``_Import.run``.
 
-A table is filled under a temporary name, and gets its own only when its rows are equal. So an interrupted import
-needs no record of its progress, and a table that has its own name is never written to.
+The table ``orders`` is created as ``importing_…``, and filled through a foreign table. It is renamed to ``orders`` only
+when its rows equal PostgreSQL's. So an interrupted import needs no record of its progress, and a table that has its
+final name is only compared, never written to.
 """
 
 from __future__ import annotations
