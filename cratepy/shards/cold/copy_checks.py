@@ -1,6 +1,10 @@
 """Keeps a cluster that was started from a copy of another's data directories from deleting that one's cold files.
 
-Both would use the same holders, so a release by one would free the files of the other. A cluster that may be a copy
+A *holder* is the name under which a partition uses cold files. The files are deleted once all their holders have
+*released* them. A cluster is known to the repository by an *owner id*, under which it stores its *roster*: the list of
+its holders. Start at ``CopyChecks._check``.
+
+A copy has the original's holders, so its DROP TABLE would free the original's files. A cluster that may be a copy
 therefore *parts* from its past: it takes a new owner id and new holders, as if it had restored its partitions, and
 leaves the old ones to its *predecessor*. Files then stay until both have dropped them, or until an operator says that
 the predecessor is gone (:mod:`cratepy.shards.cold.lost_clusters`). Two things make a cluster part:
@@ -109,6 +113,7 @@ class CopyChecks:
         if self._inherited is None:
             self._inherited = set(present)
             self._last_move_ms = max((cold.since_ms for cold in self._list_tiers(state)), default=0)
+        # An id that leaves the state while it is in doubt may still be in use by another cluster.
         self._foreign |= self._inherited - present
         self._inherited &= present
         for key, owner in state.cold_owners.items():
@@ -159,24 +164,24 @@ class CopyChecks:
         confirmations, progress.confirmations = progress.confirmations, 0
         try:
             owner = self._cluster.state.cold_owners.get(key) or await self._add_owner(key)
-            found = await self._ask(key, partial(owners.read_stamp, owner_id=owner.id))
+            stored_stamp = await self._ask(key, partial(owners.read_stamp, owner_id=owner.id))
             likeness = "same boot" if self._is_known(key) else self._compare_locations(owner)
-            if found is not None and found.number > owner.stamps.get(found.writer, 0):
+            if stored_stamp is not None and stored_stamp.number > owner.stamps.get(stored_stamp.writer, 0):
                 owner = await self._part(key, owner, "another cluster with the same data directories has used it")
             elif likeness == "elsewhere":
                 owner = await self._part(key, owner, "this cluster's data directories were moved or copied")
             if owner.has_new_holders:
                 await self._add_holders(key)
-            last = Stamp(progress.writer, owner.stamps.get(progress.writer, 0))
-            confirmations = confirmations + 1 if found == last else 0
+            last_stamp = Stamp(progress.writer, owner.stamps.get(progress.writer, 0))
+            confirmations = confirmations + 1 if stored_stamp == last_stamp else 0
             if not confirmations:
                 progress.unbroken_since = trio.current_time()
             # A clone that shortens its interval must still give the original the time to answer.
             needed_s = 0 if likeness == "same boot" else limits.COLD_COPY_CHECKS * owner.interval_ms / 1000
             has_waited = trio.current_time() - progress.unbroken_since >= needed_s
             is_known = self._is_known(key) or (confirmations >= limits.COLD_COPY_CHECKS and has_waited)
-            stamp = Stamp(progress.writer, last.number + 1)
-            writers = {*list(owner.stamps)[-COLD_STAMP_WRITERS_MAX:], (found or last).writer}
+            stamp = Stamp(progress.writer, last_stamp.number + 1)
+            writers = {*list(owner.stamps)[-COLD_STAMP_WRITERS_MAX:], (stored_stamp or last_stamp).writer}
             stamps = {writer: number for writer, number in owner.stamps.items() if writer in writers}
             changed = replace(
                 self._confirm(owner) if is_known else owner,
@@ -187,7 +192,7 @@ class CopyChecks:
             await self._update(key, owner, changed)
             await self._ask(key, partial(owners.write_stamp, owner_id=owner.id, stamp=stamp))
             progress.confirmations = confirmations
-            if is_known and (found is None or not progress.is_roster_written):
+            if is_known and (stored_stamp is None or not progress.is_roster_written):
                 await self._write_roster(key)
         finally:
             progress.checked_at = trio.current_time()

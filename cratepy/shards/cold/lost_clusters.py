@@ -1,5 +1,8 @@
 """Executes ALTER REPOSITORY … RELEASE LOST CLUSTER, which lets go of the cold files of a cluster that is gone for good.
 
+A *holder* is the name under which a partition uses cold files, and a cluster's *roster* in the repository lists its
+holders. A cluster's *predecessors* are the owner ids that it had before it was moved or copied (see ``copy_checks``).
+
 Only a holder's own cluster releases it, so after a disaster the lost cluster would keep its files for ever. Here an
 operator vouches for the loss, and this cluster releases the holders of the lost one's roster. The usual cleanup then
 deletes what no other partition and no snapshot uses. That can be the only copy of a partition, so the result names
@@ -117,7 +120,7 @@ async def release_lost_cluster(
         return ReleaseResult(len(released), deleted, tuple(warnings))
     for holder, cold_id in released.items():
         await write(cold_files.release, store, cold_id, holder)
-    await snapshots.identities.open(name)
+    await snapshots.identities.open(name)  # This raises if the share was unmounted during the writes.
     for other in lost:  # This comes last, so a statement that was interrupted can be repeated.
         await write(owners.remove_owner, store, other.owner_id)
     await _forget_predecessors(name, {other.owner_id for other in lost}, cluster)
@@ -129,7 +132,7 @@ async def release_lost_cluster(
 def _choose_lost(
     name: str, others: list[_OtherCluster], owner_ids: Collection[str], predecessors: Collection[str]
 ) -> list[_OtherCluster]:
-    """Return the clusters that the statement means. Without ids, that is this cluster's past if it has moved.
+    """Return the clusters that the statement means. Without ids, that is the predecessor, or else the only other.
 
     Two ids are never taken for one cluster, because a copy has the name and the uuid of its original.
     """

@@ -3,6 +3,9 @@ last refresh.
 
 Rows are distributed by hash, so this node's shards are a sample of the table. Idle shards are left out of the sample
 as long as another one has rows.
+
+The distinct count comes from the blocks' *sketches* (HyperLogLog), or else from the size of a dictionary. For integers
+their range limits it: a column between 1 and 5 has at most five values. Start at ``estimate_column_statistics``.
 """
 
 from __future__ import annotations
@@ -129,6 +132,7 @@ def _estimate_distinct_from_sketches(
         return None
     seen = distinct_count([piece.sketch for piece, _ in pieces])
     share = seen / (rows - sum(piece.null_count for piece, _ in pieces))
+    # If half of the sampled values are distinct, 100 times as many rows are taken to have 10 times as many values.
     return math.inf if share > _SATURATION_RATIO else round(seen * max(1, table_rows / rows) ** share)
 
 

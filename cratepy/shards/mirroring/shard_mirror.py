@@ -1,7 +1,10 @@
 """Keeps one shard of a mirror table up to date. Its primary pulls pages of changes from the source and applies them as
 ordinary writes.
 
-The changes therefore reach the replicas like any write, and a former primary is fenced in the usual way. A new primary
+A *mirror* is the target of a resize, a rewrite or a subscription. A resize goes through numbered *steps*, and in the
+odd ones writes to the source wait, so that the mirror can catch up and replace it. Start at ``ShardMirror._pull``.
+
+The changes reach the replicas like any write, and a former primary is fenced in the usual way. A new primary
 resumes from the checkpoint in the cluster state. If there is no checkpoint, or the source cannot resume from it, all
 rows are copied again over the existing ones. Rows that this pass did not overwrite no longer exist at the source and
 are deleted. A subscribed shard that was complete stops instead, because a failover would find a mix of old and new
@@ -266,6 +269,7 @@ class ShardMirror:
                 ids, versions = IdArray(rows.column(ID)), rows.column(VERSION).to_numpy().tolist()
                 await self._write(self._make_batch("index", ids, rows.drop_columns([ID, VERSION]), versions))
         cursors = {**self.checkpoint.cursors, shard: replace(self.checkpoint.cursors[shard], rows=page.cursor.rows)}
+        # Both sequence numbers can be -1, so 2 is added to keep them positive.
         done = sum((c.rows + 2) / (c.seen.seq_no + 2) for c in cursors.values()) / len(self._source_shards)
         self.checkpoint = replace(self.checkpoint, cursors=cursors, percent=round(100 * done, 1))
         if not page.is_last:

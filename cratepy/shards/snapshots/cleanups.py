@@ -1,5 +1,8 @@
 """Drops snapshots, and runs the cleanups of repositories until they succeed.
 
+Snapshots share files, so a drop deletes no data itself. A *cleanup* then deletes the files that nothing uses any more.
+It must not run beside a snapshot, so each announces itself with a *claim*, a lease object in the repository.
+
 The node that drops a snapshot cleans up at once. If that is postponed or fails, the node tries again at growing
 intervals, and whenever a snapshot ends. The repository itself records that a cleanup is due, in case that node stops.
 The master looks for this record when it is elected, when nodes, repositories or snapshots change, and regularly.
@@ -203,15 +206,15 @@ class RepositoryCleaner:
 
     async def _try_clean(self, name: str, schedule: _Schedule) -> CleanupResult:
         """Make one attempt, and return its result. Raises CrateError."""
-        ask, read = self._repositories.run_in_thread, self._repositories.run_read
+        write, read = self._repositories.run_in_thread, self._repositories.run_read
         library = await read(self._repositories.get_library, name)
         while schedule.claims:
             claim = schedule.claims[0]
-            await ask(claim.release)
+            await write(claim.release)
             if claim in schedule.claims:
                 schedule.claims.remove(claim)
         if aborted := sorted(schedule.aborted):
-            await ask((await self._identities.open(name)).drop, aborted)
+            await write((await self._identities.open(name)).drop, aborted)
             schedule.aborted.difference_update(aborted)
         if not await read(is_cleanup_due, library):
             return CleanupResult(0, 0)
@@ -222,7 +225,7 @@ class RepositoryCleaner:
         library = await self._identities.open(name)
         claim = Claim(library.store, "cleaning", id=self._clock.new_id(), clock=self._clock)
         try:
-            result = await ask(clean, library, claim)
+            result = await write(clean, library, claim)
         finally:
             await self.release(name, claim)
         if result.objects:

@@ -1,7 +1,8 @@
 """Makes sure that a repository's location still is that repository, before anything is written to it or deleted.
 
-A share that is not mounted looks like an empty directory, takes every upload, and returns it intact. Only the missing
-mark (:mod:`cratepy.storage.repository.identity`) shows that the files would vanish when the share comes back.
+A network share that is not mounted looks like an empty directory and accepts uploads, which vanish when the share comes
+back. So a repository has an *identity*, a uuid in the cluster state, and its location has a *mark*, the object
+``identity/<uuid>``. Start at ``RepositoryIdentities.open``, which fails if the mark is missing.
 
 A repository that version 0.3.0 or earlier has registered has no mark. It is *adopted*: it gets one as soon as its
 location shows what the cluster state expects there, such as the files of a cold partition.
@@ -43,8 +44,7 @@ from cratepy.storage.repository.object_store import ObjectDamaged, ObjectStore
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
-#: The cold shards of which one must be in a repository of an earlier version before it gets its identity, and the pause
-#: before that is tried again.
+#: How many cold shards an adoption looks for, of which it must find one, and the pause before it is tried again.
 REPOSITORY_ADOPTION_SHARDS_MAX: Final = 8
 REPOSITORY_ADOPTION_RETRY_S: Final = 10.0
 
@@ -167,7 +167,7 @@ class RepositoryIdentities:
         return identity
 
     async def _choose_mark(self, store: ObjectStore) -> str:
-        """Return the identity that a location has, or "". Pending deletions decide among several."""
+        """Return the identity that a location has, or "". Of several, prefer one that the cluster state knows."""
         state = self._cluster.state
         known = {former.identity for former in state.former_repositories.values()}
         known.update(repository.identity for repository in state.repositories.values())
@@ -176,6 +176,7 @@ class RepositoryIdentities:
         return ""
 
     async def _recognizes(self, repository: Repository, library: SnapshotLibrary) -> bool:
+        """Return True if the library's location is this repository, judging by its mark or else by its files."""
         if repository.is_read_only and await self._repositories.run_read(_has_unmarked_contents, library.store):
             return True
         if repository.identity:

@@ -2,6 +2,9 @@
 Does no I/O.
 
 The restored tables get new uuids and, if requested, new names. The master checks whether the names are free.
+
+For example, ``RESTORE SNAPSHOT r.s TABLE t PARTITION (day = 1)`` gives a command with two definitions: the table's and
+the partition's. Because the partition was named, it may join an existing ``t``. Start at ``build_restore_command``.
 """
 
 from __future__ import annotations
@@ -82,11 +85,11 @@ def build_restore_command(
     restore_id = new_id()
     terms = _index_primary_terms(contents)
     repository = state.repositories.get(plan.repository)
-    is_upgraded = state.all_nodes_have(Capability.COLD_PARTITIONS)
+    allows_cold = state.all_nodes_have(Capability.COLD_PARTITIONS)
     takes_sequences = state.all_nodes_have(Capability.COMPLETE_RESTORES)
     # A read-only repository cannot record a further user of cold files, so they are downloaded like the others.
     cold_shards: dict[str, list[Manifest]] = {}
-    for manifest in contents.shards if is_upgraded and repository is not None and not repository.is_read_only else ():
+    for manifest in contents.shards if allows_cold and repository is not None and not repository.is_read_only else ():
         if manifest.cold_id:
             cold_shards.setdefault(manifest.table_uuid, []).append(manifest)
     tables: list[RestoredTable] = []

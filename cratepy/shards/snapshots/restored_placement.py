@@ -1,8 +1,11 @@
-"""Leaves those settings out of a restore that were made for other nodes, such as an awareness of zones that none has.
+"""Leaves those settings out of a restore under which this cluster's nodes could not take the restored shards.
 
-The settings are tried one at a time with the deciders of allocation, first the cluster's and then each table's. One is
-left out if it would cost a new shard its primary. In a snapshot of another cluster, it must not cost a replica either.
-See docs/architecture/repositories.md#restores.
+For example, a table with ``routing.allocation.require.zone = 'a'`` would stay unassigned if no node is in that zone.
+Such a setting is a *misfit*: ``fit_to_nodes`` removes it and returns a warning.
+
+The settings are tried one at a time with the allocation deciders, first the cluster's and then each table's. One is
+left out if a new shard's primary could not be placed under it. For a snapshot of another cluster, losing a replica is
+enough. See docs/architecture/repositories.md#restores.
 """
 
 from __future__ import annotations
@@ -84,7 +87,7 @@ class _Trial:
     """The cluster's nodes under its own settings, and under those of the snapshot that have been adopted so far."""
 
     def __init__(self, state: ClusterState, *, needs_replicas: bool) -> None:
-        # Full disks and a pause of allocation pass. They would make every setting look harmless.
+        # Ignore full disks and paused allocation, which are temporary. With no copy placeable, no setting would matter.
         self._state = replace(state, full_disks={}, settings_transient={})
         self._settings = _without(state.collect_settings(), [_ENABLE, _COPIES_PER_NODE])
         self._deciders = self._build_deciders(self._settings)
