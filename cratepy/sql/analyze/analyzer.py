@@ -3,6 +3,9 @@
 Analysis is pure and synchronous. A parameter without a declared type takes the type that its context requires. If a
 parameter was used before its type was known, the statement is analyzed a second time with the types from the first
 pass. A parameter whose type cannot be inferred is text.
+
+For example, in ``SELECT $1 FROM t WHERE id = $1`` the parameter gets the type of ``id`` in both places. Start at
+``analyze``. ``_analyze_by_kind`` leads to the module for each kind of statement.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """Resolves names to the definitions of tables, views, system tables and other catalog objects.
 
+Start at ``CatalogView.relation``. With the search path ``a, b``, the name ``t`` means the first of ``pg_catalog.t``,
+``a.t`` and ``b.t`` that exists and that the user can see. A hidden relation gives the same message as a missing one.
+
 The index by name is built once per cluster state and shared by all statements that are compiled against that state.
 Unknown names raise CrateDB's errors (``Relation 'x' unknown``, ``Schema 'x' unknown``).
 """
@@ -72,7 +75,7 @@ class _Index(msgspec.Struct, frozen=True):
     rollups: dict[RelationName, list[str]]
 
 
-#: The indexes by the ``id`` of their cluster state. The state is the entry's version, which keeps that id in use.
+#: The indexes by the ``id`` of their cluster state. Each entry holds its state, so Python cannot reuse that id.
 _INDEX_CACHE: Final = Cache[int, _Index](CacheName.CATALOGS, limits.CATALOGS_CACHED_MAX)
 
 

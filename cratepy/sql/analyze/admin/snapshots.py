@@ -59,7 +59,7 @@ from cratepy.types.data_types import BIGINT, OBJECT, TEXT
 #: The longest snapshot name. Together with the snapshot's id it must be a valid file name.
 SNAPSHOT_NAME_BYTES_MAX: Final = 128
 
-#: It is reset like a setting, but cannot be set.
+#: ``ALTER REPOSITORY … RESET identity`` accepts a location that has lost the repository's mark. It cannot be set.
 _IDENTITY = "identity"
 _CREATE_OPTIONS = frozenset({"wait_for_completion", "ignore_unavailable"})
 _DRY_RUN_COLUMNS = (

@@ -18,6 +18,7 @@ from cratepy.sql.analyze.expression.coercion import resolve_type_name
 from cratepy.sql.parse.statement_tree import ForeignNode
 from cratepy.types.data_types import Field
 
+#: The valid options of each wrapper and kind of object. A wrapper's first option is mandatory.
 OPTIONS: Final = {
     "jdbc": ("url",),
     "postgres_fdw": ("host", "port", "dbname", "sslmode"),
@@ -102,6 +103,7 @@ def _apply_option_changes(node: ForeignNode, kind: str, before: Mapping[str, str
     for change, name, value in node.options:
         if name not in OPTIONS[kind]:
             raise SQLParseError(f"Unsupported option `{name}` of {kind}. Valid options are: {', '.join(OPTIONS[kind])}")
+        # ADD needs an option that is absent. SET and DROP need one that is present.
         if (options.pop(name, None) is None) != (change == "add"):
             raise SQLParseError(f"Option `{name}` {'already exists' if change == 'add' else 'does not exist'}")
         if change != "drop":
@@ -124,9 +126,9 @@ def _objects_to_drop(context: Context, node: ForeignNode, name: tuple[str, ...])
         return [found] if isinstance(found, ForeignTable) else []
     if node.is_optional and all(known.name.name != name[-1] for known in state.objects_of_kind(ForeignServer)):
         return []
-    users = [
+    dependents = [
         dependent
         for dependent in state.objects.values()
         if isinstance(dependent, UserMapping | ForeignTable) and dependent.server == name[-1]
     ]
-    return [state.server(name[-1]), *(users if node.cascade else ())]
+    return [state.server(name[-1]), *(dependents if node.cascade else ())]

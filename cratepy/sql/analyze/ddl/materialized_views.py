@@ -1,4 +1,9 @@
-"""Analyzes CREATE, REFRESH and DROP MATERIALIZED VIEW, and the forms of ALTER that treat such a view specially."""
+"""Analyzes CREATE, REFRESH and DROP MATERIALIZED VIEW, and the forms of ALTER that treat such a view specially.
+
+Such a view is a table whose definition also holds the query. Start at ``create_view``. A query such as ``SELECT
+date_trunc('hour', ts) AS h, count(*) AS n FROM t GROUP BY 1`` becomes a *rollup*, whose refreshes are incremental: they
+recompute only the hours that have changed. A view that is no rollup is recomputed as a whole.
+"""
 
 from __future__ import annotations
 
@@ -115,8 +120,8 @@ def _must_keep_rows(context: Context, view: TableDefinition) -> bool:
     source = None if view.rollup is None else context.catalog.state.table(view.materialized.sources[0].name)
     if source is None:
         return False
-    lower = source.definition.materialized
-    return removes_rows(source.definition.settings) if lower is None else lower.is_populated
+    source_view = source.definition.materialized
+    return removes_rows(source.definition.settings) if source_view is None else source_view.is_populated
 
 
 def _settings_of_query(context: Context) -> dict[str, SettingValue]:
@@ -151,6 +156,7 @@ def _choose_maintenance(context: Context, table: TableDefinition) -> TableDefini
     warn_of_inexact_values(context, rollup.table, rollup)
     assert rollup.table.materialized is not None
     view = replace(rollup.table.materialized, rollup=RollupProgress().start_generation(0), is_plain_rollup=is_plain)
+    # Other code expects the relation whose rows are grouped to be the first source.
     view = replace(view, sources=tuple(sorted(view.sources, key=lambda candidate: candidate.name != source.name)))
     return replace(table, columns=complete_columns(rollup), materialized=view)
 

@@ -2,6 +2,8 @@
 
 As in PostgreSQL, they get the column's default, and must then satisfy its constraints. A default that is the same for
 all rows is only recorded in the column (:mod:`cratepy.storage.rows.missing_values`). Any other takes a rewrite.
+
+So ``DEFAULT 0`` changes no stored row, whereas ``DEFAULT random()`` copies them all. Start at ``plan_new_columns``.
 """
 
 from __future__ import annotations
@@ -68,7 +70,7 @@ def plan_new_columns(context: Context, table: TableDefinition, command: AddColum
 
 
 def plan_new_keys(context: Context, table: TableDefinition, target: TableDefinition) -> RewritePlan:
-    """Return the plan of an ADD COLUMN that declares rules for keys. Objects are stored whole, so it is a rewrite."""
+    """Return the plan of an ADD COLUMN with defaults or constraints for object keys, which rewrites the objects."""
     new = target.columns[len(table.columns) :]
     values: list[Item] = []
     for column in new:

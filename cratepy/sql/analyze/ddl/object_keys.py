@@ -1,6 +1,9 @@
 """Analyzes dropping and renaming the keys of object columns.
 
 Stored objects name their keys, so all rows are rewritten.
+
+A *path* is a column's name followed by keys: ``DROP COLUMN o['a']`` has the path ``("o", "a")``. The plan holds a
+``KeyChange`` for the rows, and the new definition, from which ``_change_key`` has removed every mention of the key.
 """
 
 from __future__ import annotations
@@ -88,6 +91,7 @@ def _change_key(table: TableDefinition, path: tuple[str, ...], new_name: str | N
             raise UnsupportedFeature(f"{verb} column: {subcolumn_path(*path)} which is used in {place} is not allowed")
 
     def move(other: tuple[str, ...]) -> list[tuple[str, ...]]:
+        """Return what a path becomes, as a list of one path, or an empty list if it is dropped."""
         if other[: len(path)] != path:
             return [other]
         return [] if new_name is None else [(*path[:-1], new_name, *other[len(path) :])]

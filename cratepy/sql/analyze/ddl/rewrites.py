@@ -2,6 +2,10 @@
 
 The rules and messages follow PostgreSQL's, with one exception: a cast that the statement does not write itself must not
 round or cut a value.
+
+For example, ``ALTER COLUMN x TYPE integer`` fails if a row has 1.5, unless it says ``USING x::integer``. A plan holds
+the *target*, which is the new definition, and the *conversion* of each row. It *moves rows* if their ids or shards may
+change. Start at ``change_type``, ``change_index`` or ``add_primary_key``.
 """
 
 from __future__ import annotations
@@ -76,7 +80,7 @@ def plan_rewrite(
     """
     check_blocks(table, "READ")
     oids = set(used)
-    # The missing value of a converted column is not converted, and no row needs it afterwards.
+    # A missing value stands in for rows that predate its column. The rewrite stores it, converted, in those rows.
     converted = {change.oid for change in (conversion.type_change, *conversion.key_changes) if change is not None}
     columns = (replace(c, missing_value=b"") if c.missing_value and c.oid in converted else c for c in target.columns)
     return RewritePlan(
@@ -327,6 +331,7 @@ def _build_type_change(context: Context, oid: int, value: Expression, new: DataT
         return TypeChange(oid=oid, value=value, cast=build_cast(context, given, TEXT), is_altered=None)
     is_altered = None
     if innermost(new).kind not in JSON_TEXT_KINDS and registry.can_cast(new, value.type, explicit=True):
+        # A value was altered if casting it back does not give the original.
         back = build_cast(context, Column(oid, "value", new), value.type, is_try=True)
         is_altered = Call("op_is_distinct_from", (back, given), BOOLEAN)
     return TypeChange(oid=oid, value=value, cast=build_cast(context, given, new), is_altered=is_altered)

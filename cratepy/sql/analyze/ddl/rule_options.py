@@ -1,4 +1,8 @@
-"""Reads and checks the options of rules, of their groups and of receivers."""
+"""Reads and checks the options of rules, of their groups and of receivers.
+
+Start at ``read_options``, which turns ``interval = '1m30s'`` into ``{"interval_ms": 90000}``. An option has the name of
+the field that it sets, without the suffix ``_ms`` of a duration.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Analyzes the statements for groups of rules and for receivers. A single alert is a group of one rule."""
+"""Analyzes the statements for groups of rules and for receivers. A single alert is a group of one rule.
+
+As in Prometheus, a *rule* is a query that runs at an interval, and either raises alerts or records series. A *receiver*
+is an Alertmanager or webhook that gets the alerts. In a SQL rule such as ``SELECT host, count(*) AS value …``, the
+column ``value`` is the number and the others are labels. Start at ``analyze_rule_statement``.
+"""
 
 from __future__ import annotations
 
@@ -54,6 +59,7 @@ def analyze_rule_statement(context: Context, node: RuleStatement) -> Plan:
     name = context.catalog.new_name(node.name)
     user = context.session.user
     context.catalog.access.require("DDL", name.schema)
+    # An object without contents is enough to find the existing one by its key, or to drop it.
     blank = Receiver(name=name, owner=user) if node.kind == "receiver" else RuleGroup(name=name, owner=user)
     known = context.catalog.state.objects.get(blank.key)
     if known is None and node.action != "create" and not node.is_optional:
@@ -85,20 +91,20 @@ def analyze_rule_statement(context: Context, node: RuleStatement) -> Plan:
 
 
 def list_aggregate_columns(*queries: object) -> tuple[str, ...]:
-    """Return the names that syntax trees give to counts, sums and what is computed from them, apart from the value."""
+    """Return the aliases of the queries' aggregates and of the columns computed from them, except ``value``."""
     names: set[str] = set()
-    users: dict[str, list[str]] = {}
+    aliases_by_input: dict[str, list[str]] = {}
     for item in (node for query in queries for node in walk_syntax(query)):
-        # CASE WHEN count(*) > 100 THEN 'page' … is a class, and is meant to be a label.
+        # CASE WHEN count(*) > 100 THEN 'page' … is a category, and is meant to be a label.
         if isinstance(item, tree.SelectItem) and item.alias and not isinstance(item.expression, tree.CaseNode):
             for part in walk_syntax(item.expression):
                 if isinstance(part, tree.Function) and is_aggregate(part.name[-1]):
                     names.add(item.alias)
                 elif isinstance(part, tree.Name):
-                    users.setdefault(part.parts[-1], []).append(item.alias)
+                    aliases_by_input.setdefault(part.parts[-1], []).append(item.alias)
     unvisited = list(names)
     while unvisited:
-        derived = users.pop(unvisited.pop(), [])
+        derived = aliases_by_input.pop(unvisited.pop(), [])
         names.update(derived)
         unvisited += derived
     return tuple(sorted(names - {VALUE_COLUMN}))

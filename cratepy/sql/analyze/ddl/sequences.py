@@ -1,4 +1,8 @@
-"""Analyzes DDL for sequences, and finds the columns of an INSERT that take their values from a sequence."""
+"""Analyzes DDL for sequences, and finds the columns of an INSERT that take their values from a sequence.
+
+The numbers are drawn only when the statement runs. For ``INSERT INTO t (id) VALUES (nextval('s'))``,
+``extract_sequence_columns`` replaces the call with NULL, and reports that the sequence ``s`` fills the column ``id``.
+"""
 
 from __future__ import annotations
 
@@ -98,17 +102,17 @@ def _plan_owned_by(context: Context, sequence: SequenceDefinition, owner: tuple[
     The dump has just created the sequence, and sets the column's default next. The column gets a sequence of its own,
     with the same name and options, in place of that one.
     """
-    state, of = context.catalog.state, sequence.options
+    state, declared = context.catalog.state, sequence.options
     if context.dump_mode == RESTORE and len(owner) > 1 and sequence.owner is None:
         table = context.catalog.table(owner[:-1], "ALTER")
         column = table.column(owner[-1])
         is_unused = sequence.key not in state.counters and not find_tables_with_default(state, [sequence])
         if is_unused and column is not None and column.type.is_integer and not column.is_nullable:
-            serial = replace(column, identity=Identity("serial", of))
+            serial = replace(column, identity=Identity("serial", declared))
             low, high = INTEGER_RANGES[column.type.kind]
-            if own_sequence(table, serial).name == sequence.name and low <= of.start <= high:
-                options = f"START {of.start} INCREMENT {of.increment}"
-                options += f" MINVALUE {max(of.minimum, low)} MAXVALUE {min(of.maximum, high)}"
+            if own_sequence(table, serial).name == sequence.name and low <= declared.start <= high:
+                options = f"START {declared.start} INCREMENT {declared.increment}"
+                options += f" MINVALUE {max(declared.minimum, low)} MAXVALUE {min(declared.maximum, high)}"
                 drop = f"DROP SEQUENCE {quoted_name(sequence.name.schema, sequence.name.name)}"
                 add = f"ALTER TABLE {quoted_name(*owner[:-1])} ALTER {quoted_name(column.name)} ADD SERIAL ({options})"
                 return ScriptPlan(texts=(drop, add), are_independent=False)

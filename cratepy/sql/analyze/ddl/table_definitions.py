@@ -1,4 +1,9 @@
-"""Analyzes CREATE TABLE into a TableDefinition. CREATE TABLE AS takes its columns from a query."""
+"""Analyzes CREATE TABLE into a TableDefinition. CREATE TABLE AS takes its columns from a query.
+
+``create_table`` builds the definition in steps: columns, generated columns, primary key, indexes, partitions, checks,
+and finally shards and settings. It fills in what the statement omits: on a single node, ``CREATE TABLE t (id int
+PRIMARY KEY)`` gets four shards, and ``id`` becomes NOT NULL and the routing column.
+"""
 
 from __future__ import annotations
 
@@ -92,11 +97,11 @@ def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_b
     columns = tuple(column_definition(context, c, oid) for oid, c in enumerate(node.columns, 1))
     definition = TableDefinition(name=name, uuid=context.new_uuid(), oid=0, columns=columns)
     definition = with_subcolumn_rules(context, definition, node.columns)
-    plain = definition
+    for_keys = definition
     definition = analyze_generated_columns(context, definition, node.columns)
     if any(part.is_generated for part in definition.part_defaults):
-        plain = definition  # A key is a sub-column only once it has a type.
-    key, key_name = _primary_key(node, plain)
+        for_keys = definition  # A key is a sub-column only once it has a type.
+    key, key_name = _primary_key(node, for_keys)
     columns = tuple(
         msgspec.structs.replace(column, is_nullable=False) if column.name in key else column
         for column in definition.columns
@@ -106,7 +111,7 @@ def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_b
         columns=columns,
         primary_key=key,
         primary_key_name=key_name,
-        clustered_by=_clustered_by(node, plain, key),
+        clustered_by=_clustered_by(node, for_keys, key),
     )
     definition = _with_indexes(context, definition, node)
     definition = _with_partitioning(definition, node)

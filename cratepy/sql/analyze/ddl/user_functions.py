@@ -24,8 +24,9 @@ FUNCTION_SOURCE_CHARS_MAX: Final = 64 * KIB
 def analyze_function_ddl(context: Context, node: FunctionNode) -> Command:
     """Return the command for CREATE FUNCTION or DROP FUNCTION."""
     parameters = tuple(resolve_type_name(context, written) for written in node.parameters)
-    if node.result is None:
+    if node.result is None:  # Only DROP has no result type.
         dropped = context.catalog.new_name(node.name)
+        # pg_dump knows no rule groups, so each group is shown to it as a function: the group's "carrier".
         if dropped.name.startswith(CARRIER_PREFIX) and context.catalog.access.may("DDL", dropped.schema):
             for group in context.catalog.state.objects_of_kind(RuleGroup):
                 if name_carrier(group) == dropped:  # A dump that was made with --clean drops the group.

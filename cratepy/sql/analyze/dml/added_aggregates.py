@@ -1,4 +1,9 @@
-"""Analyzes ALTER MATERIALIZED VIEW … ADD COLUMN name AS aggregate, which extends the query of a rollup."""
+"""Analyzes ALTER MATERIALIZED VIEW … ADD COLUMN name AS aggregate, which extends the query of a rollup.
+
+``ADD COLUMN lowest AS min(v)`` inserts ``, min(v) AS "lowest"`` before the FROM of the stored query, which is then
+analyzed again. The rollup's *expired rows* cannot be recomputed, because retention has removed their source rows.
+Unless the new value follows from the aggregates that they store, a hidden column marks it as unknown in them.
+"""
 
 from __future__ import annotations
 
@@ -51,6 +56,7 @@ def add_aggregates(context: Context, node: statement_tree.AlterTableNode, view: 
         if any(known.name == column.name for known in visible):
             raise SQLParseError(f"The table {view.name} already has a column named {column.name}")
         record = _add_output(context, record, column.name, *column.generated)
+        # BOOLEAN is a placeholder until the new query has been analyzed.
         visible.append(ColumnDefinition(oid=oid, name=column.name, type=BOOLEAN))
     table = replace(view, materialized=record, columns=(*visible, *view.columns[len(old.outputs) :]))
     try:
@@ -90,6 +96,7 @@ def _add_output(context: Context, record: MaterializedView, name: str, node: tre
     item = qualify_user_objects(context.catalog, f"SELECT {text}").removeprefix("SELECT ")
     (cursor,) = tokenize_statements(record.sql)
     depth, previous = 0, ""
+    # Find the FROM clause, skipping parentheses and IS DISTINCT FROM.
     while cursor.key and (cursor.key != "from" or depth or previous == "distinct"):
         depth, previous = depth + (cursor.key == "(") - (cursor.key == ")"), cursor.key
         cursor.advance()
@@ -125,7 +132,7 @@ def _check_same_groups(old: Rollup, new: Rollup) -> None:
 def _find_unknown_rows(old: Rollup, new: Rollup, position: int) -> tuple[str, tuple[str, ...]] | None:
     """Return the hidden column that marks the expired rows which lack a new output, or None if all have it.
 
-    It comes with the columns of which one is true in those rows. Without any, all expired rows lack it.
+    The second item lists boolean columns: a row lacks the output if one of them is true, or if the list is empty.
     """
     used = column_ids(new.outputs[position])
     needed = list_needed_values(item.expression for item in new.groups.aggregates if item.id in used)

@@ -2,6 +2,8 @@
 
 The plan holds the row format and the SQL text of a parameterized INSERT or of a query. That text is compiled when the
 plan runs, so privileges, defaults and types work as for any other statement.
+
+For example, ``COPY t (a, b) FROM STDIN`` becomes ``INSERT INTO "doc"."t" ("a", "b") VALUES ($1, $2)``.
 """
 
 from __future__ import annotations

@@ -1,7 +1,13 @@
 """Analyzes the statements that change the expired rows of a rollup: INSERT, DELETE, and the restore of a dump.
 
+An *expired row* holds the aggregates of source rows that retention has removed. Together they are the view's *history*.
+Start at ``analyze_history_change`` or ``analyze_history_restore``.
+
 An inserted row has the view's own columns. It is stored like any expired row, with the keys and with those partial
 results that follow from its values. :mod:`cratepy.sql.plan.rollups.group_parts` reads what is stored beside them.
+
+For example, ``avg(v)`` of doubles is stored as a sum and a count. A row with ``avg(v)`` 2.5 and ``count(v)`` 4 gives
+the sum 10. Without the count, the sum is *unknown*: one hidden column says so, and another keeps the *given* 2.5.
 """
 
 from __future__ import annotations
@@ -99,7 +105,7 @@ def analyze_history_change(
 
 
 def _without_casts_of_keys(column: ColumnDefinition) -> ColumnDefinition:
-    """Return a column whose objects keep the given values of keys with JSON's own types, which may be inferred."""
+    """Mark the object keys that have one of JSON's own types as inferred, so that inserted values are not cast."""
     found = types_by_keys(column.type)
     native = (keys for keys, kind in found if keys and innermost(kind) in JSON_SCALAR_TYPES.values())
     return replace(column, inferred_keys=tuple(native))
@@ -170,12 +176,12 @@ def _find_keys(rollup: Rollup, given: Mapping[int, Expression]) -> dict[int, Exp
 def _list_aggregates(rollup: Rollup, given: Mapping[int, Expression]) -> _Row:
     """Return the hidden columns that an inserted row fills, apart from its keys."""
     aggregates = {item.id: item.expression for item in rollup.groups.aggregates}
-    plain = {
+    aggregate_by_position = {
         position: aggregates[output.id]
         for position, output in enumerate(rollup.outputs)
         if isinstance(output, Column) and output.id in aggregates
     }
-    known = [(aggregate, given[position]) for position, aggregate in plain.items() if position in given]
+    known = [(aggregate, given[position]) for position, aggregate in aggregate_by_position.items() if position in given]
     known += _list_sums_of_means(rollup, given, known)
     derived = {key: _derive(value.expression, known) for key, value in rollup.stored_aggregates.items()}
     row: _Row = {
@@ -188,7 +194,7 @@ def _list_aggregates(rollup: Rollup, given: Mapping[int, Expression]) -> _Row:
             aggregates[column_id] for column_id in column_ids(output) if column_id in aggregates
         )
         is_known = all(derived[canonical_key(needed_aggregate)] is not None for needed_aggregate in needed)
-        aggregate, value = plain.get(position), given.get(position)
+        aggregate, value = aggregate_by_position.get(position), given.get(position)
         function = aggregate.function if isinstance(aggregate, Aggregate) else ""
         is_key = isinstance(output, Column) and aggregate is None
         if not is_known:
@@ -271,7 +277,7 @@ def _derive(stored: Expression, known: list[tuple[Expression, Expression]]) -> E
 
 
 def _without_type(aggregate: Expression, function: str | None) -> Aggregate:
-    """Return an aggregate, with another function if one is given, as it is whatever type it computes in."""
+    """Return an aggregate without its implicit casts and its own type, for comparisons. ``function`` renames it."""
     assert isinstance(aggregate, Aggregate)
     arguments = (
         argument.argument if isinstance(argument, Cast) and argument.is_implicit else argument

@@ -1,4 +1,12 @@
-"""Analyzes INSERT: casts its values or query to the column types, and adds defaults, generated columns and checks."""
+"""Analyzes INSERT: casts its values or query to the column types, and adds defaults, generated columns and checks.
+
+Start at ``analyze_insert``. The rows come in one of three forms: ``node.rows`` has plain literals by column (see
+``literal_columns``), ``node.long_values`` a long VALUES list that is still text (see ``long_inserts``), and
+``node.query`` any other VALUES list or a query.
+
+The *targets* are the columns that get values. A value is cast to a *declared* type, but not to one that was *inferred*
+from earlier data: 1.5 for an inferred bigint widens the column instead of losing its fraction.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +80,7 @@ def analyze_insert(
         targets = targets[: _count_values(node)]
     if node.rows is not None and needs_analysis(context, [_target_type(table, name) for name in targets], node.rows):
         node = msgspec.structs.replace(node, rows=None, query=to_values_query(node.rows))
-    long = None
+    long_columns = None
     if node.long_values is None:
         node, targets = _omit_generated_defaults(table, targets, node)
         node, numbered = extract_sequence_columns(context, table, targets, node)
@@ -80,16 +88,16 @@ def analyze_insert(
         _check_width(table, targets, node.long_values.width, None)
         targets = targets[: node.long_values.width]
         sequences = SequenceTargets(context, table, targets)
-        long = _analyze_long_values(context, table, targets, node.long_values, sequences)
-        targets, numbered = tuple(long), sequences.finish(overrides_identity=node.overrides_identity)
+        long_columns = _analyze_long_values(context, table, targets, node.long_values, sequences)
+        targets, numbered = tuple(long_columns), sequences.finish(overrides_identity=node.overrides_identity)
     types = [_target_type(table, name) for name in targets]
     _check_key_given(table, (*targets, *numbered))
     rows = columns_data = None
     query: AnalyzedQuery | None = None
     computed: list[ComputedValues] = []
-    if long is not None:
-        columns_data = tuple(column.values for column in long.values())
-        for index, (name, column) in enumerate(long.items()):
+    if long_columns is not None:
+        columns_data = tuple(column.values for column in long_columns.values())
+        for index, (name, column) in enumerate(long_columns.items()):
             types[index] = _finish_long_column(context, table, name, column, numbered)
             computed += (ComputedValues(index, *run) for run in column.computed)
     elif node.rows is not None:
@@ -108,11 +116,12 @@ def analyze_insert(
             width = len(values.rows[0])
             _check_width(table, targets, width, None)
             targets, types = targets[:width], types[:width]
-            a = ExpressionAnalyzer(context, Scope(with_names=context.with_names), clause="VALUES")
-            rows = _analyze_rows(a, table, targets, types, values)
-            if a.applies:  # Subqueries need the query path. A query has no DEFAULT, so it takes the analyzed rows.
+            analyzer = ExpressionAnalyzer(context, Scope(with_names=context.with_names), clause="VALUES")
+            rows = _analyze_rows(analyzer, table, targets, types, values)
+            # Subqueries need the query path. A query has no DEFAULT, so it takes the analyzed rows.
+            if analyzer.applies:
                 has_default = any(isinstance(value, tree.DefaultKeyword) for row in values.rows for value in row)
-                source, rows = build_values(context, rows, a.applies) if has_default else None, None
+                source, rows = build_values(context, rows, analyzer.applies) if has_default else None, None
         if rows is None:
             source = source or _analyze_source_query(context, types, node.query)
             query = _cast_source_query(context, table, targets, types, source)
@@ -535,10 +544,11 @@ def _analyze_on_conflict(
         return ConflictAction(), None
     if not written.columns and written.constraint is None:
         raise SQLParseError("ON CONFLICT <conflict_target> is not allowed to be empty for DO UPDATE")
-    roomy = tuple(msgspec.structs.replace(column, type=_type_in_conflict(column)) for column in table.columns)
-    scope, _ = stored_expressions.table_scope(context, msgspec.structs.replace(table, columns=roomy), alias)
+    widened = tuple(msgspec.structs.replace(column, type=_type_in_conflict(column)) for column in table.columns)
+    scope, _ = stored_expressions.table_scope(context, msgspec.structs.replace(table, columns=widened), alias)
+    # The columns of the proposed row, as in excluded.x, have negative ids. Those of the stored row have their oids.
     excluded: tuple[tuple[str, Expression], ...] = tuple(
-        (column.name, Column(-column.oid, column.name, column.type)) for column in roomy
+        (column.name, Column(-column.oid, column.name, column.type)) for column in widened
     )
     scope.excluded = dict(excluded)
     for index, new in enumerate(added):
@@ -550,10 +560,10 @@ def _analyze_on_conflict(
             scope.excluded[new.name] = msgspec.structs.replace(proposed, type=widen(_target_type(table, new.name)))
     a = ExpressionAnalyzer(context, scope, clause="SET")
     items = tuple(analyze_assignment(context, table, a, target, node) for target, node in written.assignments)
-    test = ExpressionAnalyzer(context, scope, clause="SET")
-    where = None if written.where is None else test.analyze_condition(written.where)
-    if a.applies or test.applies:
-        return build_conflict_query(context, items, a.applies, where, test.applies)
+    where_analyzer = ExpressionAnalyzer(context, scope, clause="SET")
+    where = None if written.where is None else where_analyzer.analyze_condition(written.where)
+    if a.applies or where_analyzer.applies:
+        return build_conflict_query(context, items, a.applies, where, where_analyzer.applies)
     condition = None if where is None else Item(context.next_id(), "condition", where)
     return ConflictAction(assignments=items, condition=condition), None
 

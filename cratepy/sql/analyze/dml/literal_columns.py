@@ -2,6 +2,9 @@
 
 The common cases (integers into integer columns, strings into text columns) need no work per value. Other values get the
 same casts as a literal in an expression, in their array form for long columns of strings.
+
+Each column comes with the *kinds* of its literals: "s" for strings, "b" for booleans, "i" for integers, and "n" for
+decimals, which are still text. For a double, ``convert_literal_columns`` turns ``[1, "2.5"]`` into ``[1.0, 2.5]``.
 """
 
 from __future__ import annotations
@@ -46,7 +49,7 @@ _SPECIAL_TIME_CHARS_MAX: Final = 9
 
 
 def needs_analysis(context: Context, types: list[DataType], rows: LiteralRows) -> bool:
-    """Return True if the cast of a literal to its column's type is one that the analyzer adapts."""
+    """Return True if a literal needs the general path, as 1.5 for an integer does under PostgreSQL's rounding."""
     for target, values, kinds in zip(types, rows.columns, rows.kinds, strict=False):
         if "s" in kinds and target.kind in DATETIME_KINDS:
             short = [value for value in values if type(value) is str and len(value) <= _SPECIAL_TIME_CHARS_MAX]
@@ -133,10 +136,7 @@ def _raw_column(values: list[Any], kinds: frozenset[str], inferred: DataType) ->
 
 
 def _convert_column(values: list[Any], kinds: frozenset[str], target: DataType) -> list[Any]:
-    """Convert one column of literals to the target type. The result may be ``values`` itself.
-
-    ``kinds`` says which literals occur: "s" for strings, "b" for booleans, "i" for integers and "n" for decimals.
-    """
+    """Convert one column of literals to the target type. The result may be ``values`` itself."""
     kind = target.kind
     if not kinds or (kinds == {"s"} and target == TEXT) or (kinds == {"b"} and target == BOOLEAN):
         return values

@@ -6,6 +6,8 @@ Each value takes the first of three ways that applies:
    integers or strings is read directly.
 2. Any other value is parsed and analyzed like one of a short statement. If that gives a constant, its value is kept.
 3. Otherwise the expression is kept, and evaluated when the statement runs.
+
+For an integer column, ``1::integer`` takes the first way and ``$1`` the third. Start at ``read_long_values``.
 """
 
 from __future__ import annotations
@@ -140,11 +142,11 @@ class LongColumn:
                 self._is_own_type.clear()
             is_own = self._is_own_type[written] = self._is_declared and self._resolve(written) in self._own_types
         kind = self._kind
-        if not is_own or literal[0] in "nN":
+        if not is_own or literal[0] in "nN":  # NULL
             return is_own
         if literal[0] == "'":
             return kind.kind in _READ_FROM_STRINGS
-        if literal[0] in "tTfF":
+        if literal[0] in "tTfF":  # TRUE or FALSE
             return kind == BOOLEAN
         return kind == DOUBLE or kind.kind == TypeKind.NUMERIC or (kind.is_integer and literal.lstrip("-").isdigit())
 

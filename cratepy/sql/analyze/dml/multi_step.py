@@ -1,6 +1,10 @@
 """Rewrites MERGE and data-modifying WITH clauses as a sequence of simple statements.
 
 Each step may read the rows that the steps before it returned.
+
+For example, a MERGE with ``WHEN MATCHED THEN UPDATE`` and ``WHEN NOT MATCHED THEN INSERT`` has three steps. A query
+left-joins the source to the target, and gives each row the number of its WHEN clause. An UPDATE then reads the rows
+with number 0, and an INSERT those with number 1. Start at ``analyze_multi_step``.
 """
 
 from __future__ import annotations
@@ -40,7 +44,7 @@ def analyze_multi_step(context: Context, node: WithNode | MergeNode, parameters:
     ``parameters`` is the number of parameters in the SQL text. The rows of each step are passed as further parameters.
     """
     node = node if isinstance(node, WithNode) else WithNode((), False, node)
-    built = _StepBuilder(context, parameters)
+    builder = _StepBuilder(context, parameters)
     has_changing_item = not all(isinstance(item, tree.WithItem) for item in node.items)
     readers = WithReaders(node, has_several_steps=has_changing_item or isinstance(node.statement, MergeNode))
     for item in node.items:
@@ -50,27 +54,27 @@ def analyze_multi_step(context: Context, node: WithNode | MergeNode, parameters:
             clause = tree.Query(_NO_QUERY, (item,), node.is_recursive)
             context.with_names = bind_with(clause, context.with_names, None, readers)
         else:
-            built.add(item.change)
-            built.name_rows(item.name, item.columns)
+            builder.add(item.change)
+            builder.name_rows(item.name, item.columns)
             operation = _TAGS[type(item.change)].split()[0]
-            built.changed.add(context.catalog.table(item.change.name, operation).uuid)
+            builder.changed.add(context.catalog.table(item.change.name, operation).uuid)
     last = node.statement
-    deletes = [index for index, step in enumerate(built.steps) if isinstance(step, AnalyzedDelete) and step.returning]
-    if deletes and (deletes[0] < len(built.steps) - 1 or isinstance(last, InsertNode | UpdateNode | MergeNode)):
+    deletes = [index for index, step in enumerate(builder.steps) if isinstance(step, AnalyzedDelete) and step.returning]
+    if deletes and (deletes[0] < len(builder.steps) - 1 or isinstance(last, InsertNode | UpdateNode | MergeNode)):
         context.report_unenforced(
             "Atomicity is not enforced: rows that WITH deletes are lost if writing them elsewhere fails"
         )
     if not isinstance(last, MergeNode):
-        built.add(last)
-        whole = AnalyzedMultiStep(steps=tuple(built.steps), first_parameter=parameters)
-        return built.steps[0] if len(built.steps) == 1 else whole, _TAGS[type(last)]
-    index = len(built.steps)
-    built.add(_build_match_query(context, last))
-    built.name_rows(_MATCHES, ())
+        builder.add(last)
+        whole = AnalyzedMultiStep(steps=tuple(builder.steps), first_parameter=parameters)
+        return builder.steps[0] if len(builder.steps) == 1 else whole, _TAGS[type(last)]
+    index = len(builder.steps)
+    builder.add(_build_match_query(context, last))
+    builder.name_rows(_MATCHES, ())
     for number, branch in enumerate(last.branches):
         if branch.action != "nothing":
-            built.add(_build_branch_statement(context, last, branch, number))
-    return AnalyzedMultiStep(steps=tuple(built.steps), first_parameter=parameters, merge=index), "MERGE"
+            builder.add(_build_branch_statement(context, last, branch, number))
+    return AnalyzedMultiStep(steps=tuple(builder.steps), first_parameter=parameters, merge=index), "MERGE"
 
 
 class _StepBuilder:

@@ -1,5 +1,9 @@
 """Analyzes the targets of writes: column lists, assignments and RETURNING.
 
+The main question is whether to cast a value. ``SET x = 1.5`` casts it if the type of ``x`` was *declared*
+(``cast_declared``). If the type was *inferred* from earlier values, the value stays *raw* (``keep_raw_value``), so that
+the writer can widen the column or refuse the value instead of changing it. Start at ``analyze_assignment``.
+
 In the expressions of a write, the id of a table column is its oid. The ids of system columns are in
 ``SYSTEM_COLUMN_IDS``.
 """

@@ -1,4 +1,8 @@
-"""Analyzes UPDATE and DELETE into a query that finds the rows with their versions, and the change to apply."""
+"""Analyzes UPDATE and DELETE into a query that finds the rows with their versions, and the change to apply.
+
+``UPDATE t SET n = n + 1 WHERE x > 0`` becomes ``SELECT _id, _seq_no, _primary_term, n FROM t WHERE x > 0`` and the
+assignment ``n + 1``. The version lets the write notice that a row has changed since the query read it.
+"""
 
 from __future__ import annotations
 
@@ -53,6 +57,7 @@ def analyze_update(
     )
     needed = [item.expression for item in (*assignments, *generated, *checks, *returning)]
     for item in assignments:
+        # SET o['a'] = 1 needs the rest of o. Looking a column up adds it to the scan.
         if "[" in item.name and table.column(item.name) is None:
             source.find(item.name[: item.name.index("[")])
     find = _build_find_query(context, table, source, join, where, a, needed)
@@ -113,18 +118,20 @@ def _build_find_query(
     source.partition_columns = stored_expressions.partition_columns(context, table)
     for name in _VERSION_COLUMNS:
         source.find_system(name)
-    ids = {i for expression in needed for i in column_ids(expression)}
+    needed_ids = {i for expression in needed for i in column_ids(expression)}
     if table.partitioned_by and not table.primary_key:
         # Without a primary key, the id of a row does not identify its partition or shard.
         placing = {split_path(name)[0] for name in (*table.partitioned_by, table.clustered_by or "")}
-        ids |= {column.oid for column in table.columns if column.name in placing}
+        needed_ids |= {column.oid for column in table.columns if column.name in placing}
     for column in table.columns:
-        if column.oid in ids:
+        if column.oid in needed_ids:
             source.find(column.name)
     read = {scanned.id for scanned in source.used.values()}
-    where_only = column_ids(where[0]) - ids if where is not None else set()
+    where_only = column_ids(where[0]) - needed_ids if where is not None else set()
     relation = source.relation() if join is None else join()
-    others = [] if join is None else [column for column in output_columns(relation) if column.id in ids - read]
+    joined_columns = (
+        [] if join is None else [column for column in output_columns(relation) if column.id in needed_ids - read]
+    )
     if where is not None:
         relation = filter_with_applies(relation, where[1], where[0])
     if join is not None:
@@ -145,7 +152,7 @@ def _build_find_query(
         if scanned.name not in _VERSION_COLUMNS and scanned.id in read and scanned.id not in where_only
     ]
     columns += [OutputColumn(apply.id, apply.name, apply.type) for apply in computed]
-    columns += others
+    columns += joined_columns
     items = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns)
     return AnalyzedQuery(relation=Project(relation, items), columns=tuple(columns), tables=tuple(context.tables))
 

@@ -1,4 +1,8 @@
-"""Decides whether the at sign of ``x@>1`` belongs to the operator or, as in CrateDB, to the name of a column."""
+"""Decides whether the at sign of ``x@>1`` belongs to the operator or, as in CrateDB, to the name of a column.
+
+The parser reads it as ``x @> 1``, PostgreSQL's containment. But a name may end in an at sign, so it can also mean
+``"x@" > 1``. Only the columns in scope tell which. If both exist, containment is tried first.
+"""
 
 from __future__ import annotations
 
@@ -35,6 +39,7 @@ def analyze_with_at_sign(
     try:
         return analyze(a, node)
     except (ColumnUnknown, ConversionError, FunctionUnknown, SQLParseError) as error:
+        # Forget the subqueries and parameter types that the failed attempt has recorded.
         del a.applies[apply_count:]
         a.context.parameter_types[:] = parameter_types + [None] * (
             len(a.context.parameter_types) - len(parameter_types)

@@ -3,6 +3,9 @@
 They follow TimescaleDB, so their optional arguments may be given by position, as ``name => value`` or as
 ``name := value``. The last three become placeholder calls, which :mod:`cratepy.sql.analyze.query.gap_filling` replaces
 once the query is grouped.
+
+Much of the code finds out what an argument means. In ``time_bucket('1 day', ts, x)``, ``x`` is a time zone if it is
+``'Europe/Berlin'``, an origin if it is ``'2024-01-01'``, and an offset if it is ``'2 hours'``.
 """
 
 from __future__ import annotations
@@ -191,9 +194,9 @@ def _analyze_gapfill(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
         name: third if positional and argument is positional[0] else a.analyze(argument)
         for name, argument in named.items()
     }
-    is_open = third.type in (TEXT, UNDEFINED) and not isinstance(third, Literal) and len(positional) == 1
+    is_ambiguous = third.type in (TEXT, UNDEFINED) and not isinstance(third, Literal) and len(positional) == 1
     may_have_zone = not _counts_integers(a, given) and given["ts"].type.kind != TypeKind.DATE
-    if is_open and may_have_zone and "timezone" not in given:
+    if is_ambiguous and may_have_zone and "timezone" not in given:
         given |= _split_zone_from_start(a, cast_to(a.context, third, TEXT), given["ts"], node)
     bucket = _build_bucket(a, given, node)
     bounds = [cast_to(a.context, given[name], bucket.type) if name in given else ABSENT for name in ("start", "finish")]

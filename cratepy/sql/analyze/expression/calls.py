@@ -1,4 +1,11 @@
-"""Analyzes calls of scalar, aggregate, window and set-returning functions."""
+"""Analyzes calls of scalar, aggregate, window and set-returning functions.
+
+``analyze_call`` rewrites special forms and dispatches by the kind of function. Each kind then chooses an overload and
+casts the arguments to it. ``lower(x)`` becomes a ``Call``, ``sum(x)`` an ``Aggregate``, and ``sum(x) OVER ()`` a
+``Window``. ``unnest(x)`` becomes a ``Column``, and its call is noted in ``a.sets``, where ``a`` analyzes the clause.
+
+An *undeclared key* is a subscript such as ``o['k']`` whose type the schema does not know.
+"""
 
 from __future__ import annotations
 
@@ -160,54 +167,54 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
 
 def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Expression:
     """Analyze a call of a scalar function, including special forms such as EXTRACT and TRIM."""
-    plain = node.name[-1]
+    bare_name = node.name[-1]
     if name.removeprefix("pg_catalog.") in BUCKET_CALLS:
-        return analyze_bucket_call(a, plain, node)
+        return analyze_bucket_call(a, bare_name, node)
     if name.removeprefix("pg_catalog.") == HIGHLIGHT:
         return analyze_highlight(a, node)
     if name.removeprefix("pg_catalog.") in (SEARCH, SEARCH_RECORD):
         return analyze_search(a, node)
     if name.removeprefix("pg_catalog.") in SUMMARY_CALLS:
-        return analyze_summary_call(a, plain, node)
+        return analyze_summary_call(a, bare_name, node)
     if name.removeprefix("pg_catalog.") in _CAST_FUNCTIONS and len(node.arguments) == 1:
-        a.context.require_in_definition("The function {}", plain)
-        return a.analyze(tree.CastNode(node.arguments[0], tree.TypeName(plain)))
-    if plain in FUNCTION_HINTS:
-        raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}. {FUNCTION_HINTS[plain]}")
-    if plain in SIZE_FUNCTIONS:
+        a.context.require_in_definition("The function {}", bare_name)
+        return a.analyze(tree.CastNode(node.arguments[0], tree.TypeName(bare_name)))
+    if bare_name in FUNCTION_HINTS:
+        raise FunctionUnknown(f"Unknown function: {format_syntax_node(node)}. {FUNCTION_HINTS[bare_name]}")
+    if bare_name in SIZE_FUNCTIONS:
         return a.analyze(rewrite_size_call(node))
-    if plain in SESSION_CALLS and plain != "set_config":
-        others = ", as a value of an INSERT and as a DEFAULT" if plain == "nextval" else ""
-        raise UnsupportedFeature(f"{plain} is supported only as a whole item of the outermost select list{others}")
-    if plain in _ADVISORY_LOCKS:
+    if bare_name in SESSION_CALLS and bare_name != "set_config":
+        others = ", as a value of an INSERT and as a DEFAULT" if bare_name == "nextval" else ""
+        raise UnsupportedFeature(f"{bare_name} is supported only as a whole item of the outermost select list{others}")
+    if bare_name in _ADVISORY_LOCKS:
         a.context.report_unenforced(
-            f"{plain} is not enforced: there are no locks; a row with a primary key can serve as one"
+            f"{bare_name} is not enforced: there are no locks; a row with a primary key can serve as one"
         )
         for argument in node.arguments:
             cast_to(a.context, a.analyze(argument), BIGINT)
         return Literal(True, BOOLEAN)
-    if plain == "extract" and len(node.arguments) == 2:
+    if bare_name == "extract" and len(node.arguments) == 2:
         field, operand = node.arguments
         if isinstance(field, tree.StringLiteral):
             return analyze_extract(a, field.value, operand, node)
-    written = order_interval_fields(node.arguments) if plain == "make_interval" else node.arguments
-    match plain, written:
+    written = order_interval_fields(node.arguments) if bare_name == "make_interval" else node.arguments
+    match bare_name, written:
         case "normalize", (subject, tree.Name((form,))) if form.upper() in NORMAL_FORMS:
             written = (subject, tree.StringLiteral(form))
     arguments = [a.analyze(argument) for argument in written]
-    if plain in ("trim", "ltrim", "rtrim") and len(arguments) == 2:
-        name = "btrim" if plain == "trim" else plain
-    match plain, arguments:
+    if bare_name in ("trim", "ltrim", "rtrim") and len(arguments) == 2:
+        name = "btrim" if bare_name == "trim" else bare_name
+    match bare_name, arguments:
         case "within", [Literal(str() as text) as inner, _] if _SHAPE_TEXT.match(text):
             arguments[0] = cast_to(a.context, inner, GEO_SHAPE)  # A string would otherwise be taken for a point.
         case "substr" | "substring", [_, start] if start.type.kind == TypeKind.NUMERIC:
             arguments[1] = cast_to(a.context, start, INTEGER)  # It would otherwise be taken for a pattern.
-        case _, [first, second, *_] if plain in COMPARING_FUNCTIONS:
+        case _, [first, second, *_] if bare_name in COMPARING_FUNCTIONS:
             arguments[:2] = align_object_keys(a.context, first, second)
             # The other functions return their first argument, so a constant there has to keep its value.
-            if innermost(first.type) == REAL or plain in ("array_overlap", "array_position"):
+            if innermost(first.type) == REAL or bare_name in ("array_overlap", "array_position"):
                 arguments[:2] = narrow_beside_reals(a.context, *arguments[:2])
-        case "scale", [number] if name.removeprefix("pg_catalog.") == plain:
+        case "scale", [number] if name.removeprefix("pg_catalog.") == bare_name:
             if isinstance(written[0], tree.NumberLiteral):
                 number = decimal_literal(written[0].text)
             if number.type.kind == TypeKind.NUMERIC:
@@ -215,7 +222,7 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
                 return a.call("length", [a.call("split_part", parts, node)], node)
         case "format", _ if a.context.is_postgres:
             name = "_postgres_format"
-    _refuse_unknown_elements(plain, arguments)
+    _refuse_unknown_elements(bare_name, arguments)
     return _refine_result_type(a.call(name, arguments, node))
 
 
@@ -297,7 +304,7 @@ def _sort_distinct(a: ExpressionAnalyzer, call: Aggregate) -> Aggregate:
 
 
 def _may_change_aggregates(a: ExpressionAnalyzer) -> bool:
-    """Return False where an aggregate must be that of 0.2.0: beside its nodes, and in a rollup that stores it so."""
+    """Return False if aggregates must work as in 0.2.0: while such a node is present, or in a rollup of that time."""
     return not a.context.semantics.is_earlier_rollup and a.context.target.has_jsonb_order
 
 
@@ -342,7 +349,7 @@ def _order_key_as_jsonb(a: ExpressionAnalyzer, arguments: list[Expression], node
 
 
 def _restore_key(a: ExpressionAnalyzer, call: Aggregate | Window, value: Expression) -> Expression:
-    """Return the value of an aggregate, as that of an undeclared key if its argument was one."""
+    """Convert an aggregate's result back from ``jsonb`` if ``_order_key_as_jsonb`` has converted its argument."""
     return as_key_value(value) if call.arguments and id(call.arguments[0]) in a.context.ordered_keys else value
 
 

@@ -1,4 +1,9 @@
-"""Analyzes explicit casts: ``CAST(x AS t)``, ``x::t`` and TRY_CAST, including casts of relation names to oids."""
+"""Analyzes explicit casts: ``CAST(x AS t)``, ``x::t`` and TRY_CAST, including casts of relation names to oids.
+
+Start at ``analyze_cast``. Most casts end in the general ``build_cast``, and this module handles the exceptions first.
+For example, ``$1::integer`` only gives an untyped parameter its type, ``'t'::regclass`` becomes the table's oid, and a
+cast of a boolean to an integer becomes a CASE. Implicit casts are in ``coercion``.
+"""
 
 from __future__ import annotations
 
@@ -179,7 +184,7 @@ def _with_dimensions(target: DataType, text: str) -> DataType:
 def _rewrite_cast(
     a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression, target: DataType
 ) -> Expression | None:
-    """Return the expression for a cast that can only be written, and is built from other operations, or else None."""
+    """Return the expression for a cast that is never implicit and is built from other operations, or else None."""
     source = operand.type
     if source == BOOLEAN and target.is_integer:
         digit = share_operands([operand], lambda shared: boolean_to_integer(shared[0]), uses=2)

@@ -2,6 +2,10 @@
 
 A literal is converted immediately, an untyped parameter takes the required type, and any other expression is wrapped in
 a Cast. An impossible cast raises an error with CrateDB's message.
+
+So ``cast_to`` with the target bigint turns ``'1'`` into ``1``, and an integer column into a Cast of it. An *undeclared
+key* is a subscript such as ``o['k']`` whose type the schema does not know. It is read as the type that its context
+requires, or else as ``ANY_JSON``, which holds any JSON value.
 """
 
 from __future__ import annotations
@@ -221,7 +225,7 @@ def deepen_array(target: DataType, depth: int) -> DataType:
 
 
 def is_untyped_string(expression: Expression, target: DataType) -> bool:
-    """Return True for a string constant that stands for an interval or an array, which others must be cast to."""
+    """Return True for a string constant or parameter that may become an interval or array without a written cast."""
     if isinstance(expression, Parameter) and expression.type == TEXT and target.element is not None:
         return True
     is_text = innermost(expression.type) == TEXT
@@ -276,11 +280,11 @@ def resolve_overload(
         if (untyped := _resolve_with_untyped_strings(resolve, known, takes_json=takes_json)) is None:
             raise
         return untyped, known
-    taken = False
+    is_retyped = False
     for index, wanted in enumerate(chosen.argument_types):
         if wanted.kind == TypeKind.UNDEFINED and default_to_any_json(known[index]).type == ANY_JSON:
-            known[index], types[index], taken = default_to_any_json(known[index]), ANY_JSON, True
-    return (resolve(types) if taken else chosen), known
+            known[index], types[index], is_retyped = default_to_any_json(known[index]), ANY_JSON, True
+    return (resolve(types) if is_retyped else chosen), known
 
 
 def _resolve_with_untyped_strings(

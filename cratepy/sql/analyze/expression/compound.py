@@ -168,7 +168,7 @@ def _write_long_fractions(node: tree.Node) -> str | None:
 
 
 def _find_long_fractions(node: tree.Node) -> Any:
-    """Return a constant's objects and arrays with None in place of all but long fractions, or None if that is all."""
+    """Return a constant reduced to the decimals that may be too long for a double, or None if it has none."""
     spend_steps(1)
     match node:
         case tree.ObjectNode(entries):

@@ -3,7 +3,10 @@
 Every name becomes a column, every operator and call becomes one overload from ``functions``, and every implicit cast is
 made explicit. The analyzer collects the operators that an expression depends on: subqueries become Apply operators
 below the operator that uses them, and set-returning calls become a ProjectSet. Aggregates and window functions stay in
-the expression until the SELECT extracts them. Calls are in ``analyze.calls``, and subqueries in ``analyze.subqueries``.
+the expression until the SELECT extracts them. Calls are in ``calls``, and subqueries in ``query.subqueries``.
+
+For example, ``n > '1'`` with an integer column becomes a call of ``op_>`` on that column and the integer 1. Start at
+``ExpressionAnalyzer.analyze``, which picks a function from ``_HANDLERS`` and passes itself as ``a``.
 """
 
 from __future__ import annotations
@@ -213,6 +216,7 @@ class ExpressionAnalyzer:
             )
         except FunctionUnknown as error:
             raise self.unknown_function(error, types, node) from None
+        # Each of these rules may give some arguments another type, and the overload is then chosen again.
         if self.context.has_local_times and (moments := as_moments(self.context, arguments, chosen.argument_types)):
             return self._bind(node, name, moments)
         if self.context.is_postgres and (
