@@ -3,6 +3,8 @@
 For each block, the encoder picks the smallest encoding that can still be read row by row without decoding the block.
 This module knows nothing about files or compression.
 
+For example, the integers 1000, 1003, 1001 become a FRAME: the base 1000 and the bytes 0, 3, 1. Start at ``encode``.
+
   NULL        no bytes: all values are NULL
   FRAME       frame of reference: base + a narrow unsigned integer; with ``step`` 64, one base per 64 rows
   SEQUENCE    no bytes: base + step · row (for sequence numbers)
@@ -229,6 +231,7 @@ def _encode_fixed(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, byte
             if chunk.step:
                 return chunk, b""
         chunk, bases, size = _choose_frame(values, low, high, head)
+    # Try a dictionary if a row still takes four bytes or more, unless samples show mostly distinct values.
     if size >= 4 * rows >= 4 * GROUP_ROWS and not (rows > 2 * _SAMPLE_ROWS and all(map(_is_diverse, _samples(values)))):
         found = _build_dictionary(pa.Array.from_buffers(_integer_type(width), rows, [None, pa.py_buffer(values)]))
         if found is not None and rows * found[2] + found[1].nbytes <= size * _SIZE_RATIO_MAX:
@@ -411,6 +414,7 @@ def _encode_text(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, bytes
     rows = len(array)
     lengths = np.diff(offsets)
     longest = int(lengths.max())
+    # Equal lengths need no offsets. Two-byte offsets count from an anchor: the full offset of every 64th string.
     if bool((lengths == longest).all()):
         width, size = 0, len(data)
     else:

@@ -4,6 +4,9 @@ A thousand keys of a large table hit only a few rows in each block, where even c
 than reading the rows one by one. Packed column chunks do not lie in one buffer, so they need a take for each block.
 The blocks must verify their checksums before anything is read here. See
 :mod:`cratepy.storage.chunks.encoding` for the encodings.
+
+``NumberColumn`` keeps the parameters of each block's encoding in arrays. For SEQUENCE chunks, the values of
+all wanted rows are then ``base[blocks] + step[blocks] * at``. ``_read`` has the formula for each encoding.
 """
 
 from __future__ import annotations
@@ -163,14 +166,14 @@ class NumberColumn:
             return self._read_bits(self._x_at, blocks, at)
         if kind == _VALUES:
             return self._read_words(self._dtype, self._x_at, blocks, at)
-        near: Any = self._read_words(f"u{width}", self._x_at, blocks, at) if width else 0
+        delta_or_index: Any = self._read_words(f"u{width}", self._x_at, blocks, at) if width else 0
         if kind == _FRAME:
-            framed: np.ndarray = self._base[blocks] + near
+            framed: np.ndarray = self._base[blocks] + delta_or_index
             return framed
         if kind == _GROUPS:
-            return self._read_words("i8", self._bases_at, blocks, at // GROUP_ROWS) + near
+            return self._read_words("i8", self._bases_at, blocks, at // GROUP_ROWS) + delta_or_index
         assert kind == _DICTIONARY
-        return self._read_words(self._dtype, self._bases_at, blocks, near)
+        return self._read_words(self._dtype, self._bases_at, blocks, delta_or_index)
 
     def _read_bits(self, offsets: np.ndarray, blocks: np.ndarray, at: np.ndarray) -> np.ndarray:
         """Read bit ``at`` of the bitmaps that start at each block's byte offset, as int64."""

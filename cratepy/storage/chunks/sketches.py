@@ -1,5 +1,8 @@
 """Estimates the number of distinct values across blocks from a 256-byte HyperLogLog sketch of each.
 
+The low byte of a value's hash selects one of 256 *registers*. Each keeps the highest *rank* of its hashes: the number
+of leading zeros plus one, so 4 for ``0001…``. High ranks are rare, and so indicate many distinct values.
+
 The standard error is 6.5 %. The hash is part of the on-disk format. For a string it covers only the length and four
 8-byte words, because numpy is slow at hashing all bytes; long strings that differ only elsewhere count as one. Source:
 Flajolet, Fusy, Gandouet and Meunier, 2007.
@@ -53,6 +56,7 @@ def build_sketch(array: pa.Array, chunk: ColumnChunk, data: bytes) -> bytes:
     least = _register_minimums(hashes[hashes < 1 << (64 - _RARE_BITS)])
     if int(least.max()) == _NONE:
         least = _register_minimums(hashes)
+    # The smallest hash has the highest rank. The exponent from ``frexp`` is its length in bits.
     return (_RANK_BITS + 1 - np.frexp(least.astype(float))[1]).astype(np.uint8).tobytes()
 
 
@@ -95,9 +99,9 @@ def _text_words(values: pa.Array) -> np.ndarray:
     if not lengths.any():
         return words
     characters = characters if characters.size >= _WORD else characters.to_pybytes() + bytes(_WORD)
-    at = np.ndarray(len(characters) - _WORD + 1, "<u8", characters, strides=(1,))
-    inside = np.minimum(starts, len(at) - 1)
-    first = at[inside]
+    word_at = np.ndarray(len(characters) - _WORD + 1, "<u8", characters, strides=(1,))
+    inside = np.minimum(starts, len(word_at) - 1)
+    first = word_at[inside]
     longer: slice | np.ndarray = slice(None)
     if lengths.min() <= _WORD:
         # Shift out the bytes of adjacent strings: a short string's word overlaps the next one or, at the end of the
@@ -111,6 +115,6 @@ def _text_words(values: pa.Array) -> np.ndarray:
     for places in (starts + rest // 3, starts + 2 * rest // 3, starts + rest):
         mixed *= _ODD
         mixed ^= mixed >> 32
-        mixed += at[places]
+        mixed += word_at[places]
     words[longer] = mixed
     return words

@@ -1,9 +1,12 @@
 """Fetches ranges and whole files of cold partitions, checks them against their checksums, and caches them.
 
+A cold partition keeps its segment files in a repository, such as S3. Start at ``ColdReader.read``: a scan asks for one
+column chunk (an ``Extent``) and lists those it needs next. On a cache miss, neighbouring extents share a request.
+
 No byte reaches a caller unchecked, whether it comes from the repository or from the cache. Whatever goes wrong, the
 error is ColdUnavailable, which says nothing about the data: the next attempt asks the repository again.
 
-A read that has to wait for the repository ends an attempt on the event loop (:mod:`cratepy.resources.work_budget`).
+Work that was tried on the event loop leaves it before waiting for a repository (:mod:`cratepy.resources.work_budget`).
 """
 
 from __future__ import annotations
@@ -141,7 +144,7 @@ class ColdReader:
         return data
 
     def read_head(self, file: ColdFile, measure: Callable[[pa.Buffer], tuple[int, bool]]) -> pa.Buffer:
-        """Return the start of a file. ``measure`` tells from some of it how long it is, and whether it is intact."""
+        """Return a file's header. Given its first bytes, ``measure`` returns its length and whether it is intact."""
         key = file.cache_key[0], f"{file.cache_key[1]}-head"
         if (data := self._read_cached(key, _HEAD_BYTES, lambda head: measure(head)[1])) is not None:
             return data
@@ -349,7 +352,7 @@ class ColdReader:
         return self.read_range(file.repository, file.object_name, start, size)
 
     def _wait(self, file: ColdFile, future: Future[_T]) -> _T:
-        """Return the result of a request, for which it waits as long as the repository answers any."""
+        """Wait for the result of a request. Give up if no request to its repository succeeds for a while."""
         pool = self._get_pool(file)
         with contextlib.nullcontext() if future.done() or _IS_AHEAD.get() else self.while_waiting():
             while not future.done():
@@ -396,13 +399,13 @@ def _join_extents(extents: Sequence[Extent]) -> list[list[Extent]]:
         by_file.setdefault(extent.file.cache_key, []).append(extent)
     groups: list[list[Extent]] = []
     for file_extents in by_file.values():
-        start = end = wanted = 0
+        start = end = useful_bytes = 0
         for extent in sorted(file_extents, key=lambda candidate: candidate.offset):
-            size, gaps = extent.offset + extent.size - start, extent.offset - start - wanted
-            is_near = extent.offset - end <= _FREE_GAP_BYTES or gaps * COLD_GAP_PARTS <= wanted + extent.size
-            if not wanted or not is_near or size > COLD_REQUEST_BYTES_MAX:
+            size, gaps = extent.offset + extent.size - start, extent.offset - start - useful_bytes
+            is_near = extent.offset - end <= _FREE_GAP_BYTES or gaps * COLD_GAP_PARTS <= useful_bytes + extent.size
+            if not useful_bytes or not is_near or size > COLD_REQUEST_BYTES_MAX:
                 groups.append([])
-                start, wanted = extent.offset, 0
+                start, useful_bytes = extent.offset, 0
             groups[-1].append(extent)
-            end, wanted = extent.offset + extent.size, wanted + extent.size
+            end, useful_bytes = extent.offset + extent.size, useful_bytes + extent.size
     return groups

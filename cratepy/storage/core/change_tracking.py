@@ -1,10 +1,14 @@
 """Finds the times at which the rows of a shard copy have changed since a mark, and lets scans read exactly those rows.
 
+A *mark* records the shard's sequence number and row count at an earlier moment. *Times* are the values of a timestamp
+column, not the moments of writing: deleting yesterday's row today is a change at yesterday's time. They are reported as
+*spans*, ranges that may also include unchanged times. ``Shard.find_changes`` puts these parts together.
+
 Rollups use this (``docs/architecture/rollups.md``). Nothing here is on disk, and writes do not call it.
 
 - A new row has a higher sequence number than the mark, so block statistics find it.
 - If every operation since the mark has added a row, nothing was removed. The row counts prove that.
-- The times of removed rows are logged by each refresh, from the first question about a column on.
+- The times of removed rows are logged by each refresh, once ``pin`` has been called for their column.
 - In any other case, everything that the shard held then or holds now has changed.
 """
 
@@ -109,7 +113,7 @@ class ChangeTracker:
     def find_snapshot(self, seq_no: int) -> Snapshot | None:
         """Return the current or a pinned snapshot by its sequence number, or None if it is not kept."""
         with self.lock:
-            return next((log for log in (self._current, *self._pinned) if log.seq_no == seq_no), None)
+            return next((snapshot for snapshot in (self._current, *self._pinned) if snapshot.seq_no == seq_no), None)
 
     def release_snapshots(self) -> None:
         """Stop keeping the segments of earlier snapshots."""

@@ -1,5 +1,8 @@
 """Produces the blocks of the segment that replaces a write buffer with a head.
 
+A *head* is the part of a write buffer that stores the labels of each series only once. The buffer's other rows are
+called *ordinary*. Rows written as (a, 10:00), (b, 10:00), (a, 10:01), (b, 10:01) come out with both rows of a first.
+
 The rows become one run in the order of the table's sort key, as a merge would have made it. Only the series are
 compared by their columns. A row is then sorted by the rank of its series and by its time. The buffer's ordinary rows,
 such as those that an UPDATE has written, are sorted in among the others, each as if it were a series.
@@ -36,7 +39,7 @@ from cratepy.storage.segment.runs import RunMeta
 from cratepy.storage.segment.shredding import shred
 from cratepy.types.fixed_width import view_numbers
 
-#: The rows times the columns of a block that is written from a head. This shortens those with more than 128 columns.
+#: The most cells (rows times columns) in a block. Blocks with more than 128 columns therefore get fewer rows.
 HEAD_BLOCK_CELLS_MAX: Final = 8_388_608
 #: Sorting and packing pay if the series have this many rows on average.
 _ROWS_PER_SERIES_MIN: Final = 2
@@ -72,7 +75,7 @@ class HeadContents:
         self._blocks = self._cut_blocks()
 
     def _cut_blocks(self) -> list[np.ndarray]:
-        """Return the indexes of the rows of each block. They are equally many, unless long rows need shorter blocks."""
+        """Return the row indexes of each block. Blocks are equally long, unless large rows need shorter ones."""
         if not self.row_count:
             return []
         # A column that one row of a block has takes memory in all of them, although the head stores no such NULLs.

@@ -3,6 +3,9 @@
 Only adjacent segments are merged, so each holds a contiguous range of sequence numbers. The policy follows Lucene's
 LogByteSizeMergePolicy (levels by the logarithm of size), which does the same. Sizes count live bytes only, so deleted
 rows make a segment smaller and its next merge cheaper. :mod:`cratepy.storage.maintenance.merger` runs the merges.
+
+Start at ``choose_merge``, the policy for a shard that is being written. A result of (2, 10) means that
+``segments[2:10]`` become one segment. ``SegmentSize`` defines the terms *busy*, *converted* and *short*.
 """
 
 from __future__ import annotations
@@ -126,10 +129,11 @@ def choose_leftovers(segments: Sequence[SegmentSize], *, bytes_max: int) -> list
     ranges, first = [], 0
     while first < len(segments):
         head = segments[first]
+        # ``is_done`` stands in for the levels: True counts as level 1, and so ends the range.
         end = max(_mergeable_end(segments, is_done, first, 0, bytes_max), first + 1)
-        later = sum(segment.live_rows for segment in segments[first + 1 : end])
-        is_left = end - first == 1 or (not is_small[first] and head.live_rows > _OUTWEIGHS * later)
-        if head.is_busy or (head.is_converted and is_left):
+        later_rows = sum(segment.live_rows for segment in segments[first + 1 : end])
+        gains_little = end - first == 1 or (not is_small[first] and head.live_rows > _OUTWEIGHS * later_rows)
+        if head.is_busy or (head.is_converted and gains_little):
             first += 1
         else:
             ranges.append((first, end))
@@ -225,6 +229,7 @@ def choose_optimize(segments: Sequence[SegmentSize], segments_max: int) -> list[
     This implements ``OPTIMIZE … max_num_segments``. Every segment is converted. If one segment is to remain, its
     deleted rows are removed too.
     """
+    # Each group is [first, end, live bytes].
     groups = [[index, index + 1, segment.live_bytes] for index, segment in enumerate(segments)]
     while len(groups) > max(segments_max, 1):
         at = min(range(len(groups) - 1), key=lambda index: groups[index][2] + groups[index + 1][2])

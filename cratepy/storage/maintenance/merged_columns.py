@@ -1,7 +1,11 @@
-"""Reads the columns of a merge's source blocks in the form in which they travel to the new segment.
+"""Reads the columns of a merge's source blocks, decoding them as little as possible.
 
 Dictionaries stay dictionary arrays, and objects that are stored as shapes and sub-columns stay in that form, so that a
 merge neither hashes every row's value nor rebuilds and parses JSON.
+
+A *shape* is an object's JSON with ``null`` in place of the values that are stored in sub-columns: ``{"host":"a"}`` is
+the shape ``{"host":null}`` and the value ``a``. ``carried_schema`` chooses the columns, and ``read_columns`` reads
+them.
 """
 
 from __future__ import annotations
@@ -23,7 +27,7 @@ from cratepy.types.arrow import stored_type
 
 
 def carried_schema(blocks: Sequence[StoredBlock], schema: pa.Schema, layout: Layout) -> pa.Schema:
-    """Return the columns in which the rows of the blocks travel to a segment with ``schema``.
+    """Return the columns that a merge reads from the blocks in order to write a segment with ``schema``.
 
     An object column that most rows have as shapes is replaced by its shapes and its frequent sub-columns.
     """
@@ -33,15 +37,15 @@ def carried_schema(blocks: Sequence[StoredBlock], schema: pa.Schema, layout: Lay
         rows = sum(block.row_count for block in split)
         if base not in fields or 2 * rows <= sum(block.row_count for block in blocks):
             continue
-        values = Counter[str]()
+        value_counts = Counter[str]()
         for block in split:
-            values.update(
+            value_counts.update(
                 {
                     subcolumn: block.row_count - _null_count(block, subcolumn)
                     for subcolumn in stored_subcolumns(block, base)
                 }
             )
-        chosen = choose_subcolumns(subcolumns, {source: count / rows for source, count in values.items()}, shared)
+        chosen = choose_subcolumns(subcolumns, {source: count / rows for source, count in value_counts.items()}, shared)
         del fields[base]
         fields[base + SHAPES_SUFFIX] = pa.field(base + SHAPES_SUFFIX, pa.string())
         fields.update(
@@ -108,7 +112,7 @@ def _read_split(block: StoredBlock, base: str, wanted: Sequence[Subcolumn], layo
     if block.has(name) and all(types.get(source) == block.schema.field(source).type for source in stored):
         columns = dict(zip([name, *stored], block.batch_with_dictionaries([name, *stored]).columns, strict=True))
     else:
-        # The shapes lack values that would not travel, or that a widened type would write differently.
+        # Start from whole objects: the block has no shapes, or a sub-column that is unwanted or has another type.
         columns = {name: _read_objects(block, base, layout)}
     if lacking := [subcolumn for subcolumn in wanted if subcolumn.source not in columns]:
         columns[name], arrays = split_objects(columns[name], lacking)

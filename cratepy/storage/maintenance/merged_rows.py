@@ -3,6 +3,9 @@
 :mod:`cratepy.storage.maintenance.run_planning` decides which rows form a run. Rows are sorted in memory, unless they
 are in sorted runs already (:mod:`cratepy.storage.maintenance.run_merging`). Where rows keep their order, full blocks
 are copied as they are stored. Dictionaries are not expanded (:mod:`cratepy.storage.chunks.dictionary_arrays`).
+
+Start at ``merged_batches``. ``_sort_runs`` chooses the method for each *part*: a sorted run, or one unsorted block. The
+plan records where rows move: sorting the rows c, a, b gives the ``places`` 2, 0, 1.
 """
 
 from __future__ import annotations
@@ -159,6 +162,7 @@ class _Merge:
                 yield from self._sort_runs(list(alike), keeps_runs=True)
 
     def _sort_runs(self, parts: Sequence[RunPart], *, keeps_runs: bool = False) -> _Blocks:
+        """Yield the parts as runs. Each step merges sorted parts, copies one, or sorts rows in memory."""
         planner, first = RunPlanner(parts, self._schema, self._layout, self._read), 0
         while first < len(parts):
             part, count = parts[first], 1
@@ -176,9 +180,9 @@ class _Merge:
                 blocks = self._keep_order(part.blocks)
                 yield from self._note_run(blocks, is_sorted=part.run.is_sorted, is_full=choice.is_full)
             elif is_large:
-                each = replace(choice, runs=max(choice.runs // _count_windows(part), 1))
+                window_choice = replace(choice, runs=max(choice.runs // _count_windows(part), 1))
                 for rows, sources in self._gather_in_written_order(part):
-                    yield from self._sort(rows, each, sources, is_full=True)
+                    yield from self._sort(rows, window_choice, sources, is_full=True)
             else:
                 rows, count = self._gather(chosen)
                 # Rows that were cut off by memory can be merged later, if they form series.
@@ -243,7 +247,7 @@ class _Merge:
         def read_seq_nos(block: SourceBlock) -> np.ndarray:
             return view_numbers(self._read(block, only_seq_nos).column(0))
 
-        # A fixed step could fall in with the length of the series.
+        # Sample at random: a fixed step could hit the same position in every series.
         choose = np.random.default_rng(0).choice
         sizes = (block.row_count // _ROWS_PER_SEQ_NO + _SAMPLE_ROWS // 8 for block in part.blocks)
         sample = list(map(choose, map(read_seq_nos, part.blocks), sizes))
@@ -269,6 +273,7 @@ class _Merge:
         if not is_sorted:
             columns = [rows.column(SEQ_NO)]
         elif count > 1:
+            # Divide the rows into runs by their order of writing, and sort by the run's number first.
             seq_nos = view_numbers(expand(rows.column(SEQ_NO)))
             firsts = np.partition(seq_nos, ends[:-1])[ends[:-1]]
             columns.insert(0, from_numpy(firsts.searchsorted(seq_nos, side="right").astype(np.int32), pa.int32()))
@@ -278,7 +283,7 @@ class _Merge:
             yield from self._note_run(_take_blocks(rows, run_rows), is_sorted=is_sorted, is_full=is_full)
 
     def _note_places(self, sources: np.ndarray) -> None:
-        """Note in the plan where the next rows come from, counted from where they would be if no row had moved."""
+        """Record the old positions of the next output rows. ``sources`` has them minus the rows produced so far."""
         first, plan = self._rows_done, self._plan
         self._rows_done += len(sources)
         if sources[0] == 0 and (np.diff(sources) == 1).all():

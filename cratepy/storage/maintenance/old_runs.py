@@ -1,5 +1,8 @@
 """Chooses the sorted runs of old data that a merge joins into one long run.
 
+A *run* is a range of blocks whose rows are sorted together, here by series and time. Short runs let a query for recent
+rows skip most blocks, while long ones compress better. Start at ``list_joins``.
+
 A run is *old* when its time is ``RUN_OLD_MS`` behind the table's newest rows. Ages come from the data and not from a
 clock, so a table that is no longer written keeps its last hours in short runs, and all copies choose alike.
 
@@ -72,7 +75,7 @@ def find_newest_ms(segments: Sequence[LiveSegment], layout: Layout) -> int | Non
 
 
 def _find_times_ms(blocks: Iterable[StoredBlock], time: str, *, ignored: float) -> tuple[int, int] | None:
-    """Return the first and the last time of blocks, each without a share of the blocks, or None if there are none."""
+    """Return the first and last time of the blocks, or None. The ``ignored`` share at each end counts as outliers."""
     bounds = []
     for block in blocks:
         if (chunk := block.chunk_metadata(time)) and type(chunk.minimum) is int and type(chunk.maximum) is int:
@@ -105,7 +108,7 @@ def list_joins(runs: Sequence[RunSize], *, newest_ms: int) -> Iterator[Sequence[
 
 
 def _find_end(runs: Sequence[RunSize], first: int, segment_rows: dict[int, int], *, old_ms: int) -> tuple[int, bool]:
-    """Return the end of the runs from ``first`` that can be joined, and True unless more can be as they grow old."""
+    """Return the end of the joinable runs from ``first``, and True if a limit keeps later runs from ever joining."""
     fitting = count_mergeable(run.block_bytes for run in runs[first : first + limits.MERGED_RUNS_MAX])
     times, rewritten = list[int](), dict[int, int]()
     for end in range(first, first + fitting):

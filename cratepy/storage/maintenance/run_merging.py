@@ -4,6 +4,9 @@ A heap of cursors would put Python into a loop over rows. Instead, each run is c
 by their first rows. That is the order in which the merge needs them. It takes the next pieces as a *window*, sorts
 that, and emits the rows before the first row of the piece that follows. Less than a piece of each run is left for the
 next window.
+
+For example, one run has the pieces [1 4] [6 9], and another [2 7] [8 10]. The window [1 4] [2 7] is followed by the
+piece that starts with 6, so it emits 1, 2, 4 and leaves 7.
 """
 
 from __future__ import annotations
@@ -71,10 +74,10 @@ class _Cursor:
 def merge_runs(parts: Sequence[RunPart], schema: pa.Schema, key: Sequence[str], read: ReadBlock) -> Iterator[Window]:
     """Yield the rows of sorted runs in the order of their key, which is some columns of ``schema``."""
     piece_rows = max(limits.SEGMENT_BLOCK_ROWS // _PIECES_PER_BLOCK, 1)
-    owners, lengths = _order_pieces(parts, pa.schema(map(schema.field, key)), read, piece_rows)
+    piece_runs, lengths = _order_pieces(parts, pa.schema(map(schema.field, key)), read, piece_rows)
     cursors = [_Cursor(part, lambda block: read(block, schema)) for part in parts]
     counts = np.array([part.row_count for part in parts])
-    firsts, totals = counts.cumsum() - counts, lengths.cumsum()
+    run_starts, totals = counts.cumsum() - counts, lengths.cumsum()
     block_bytes = max(block.stored.raw_bytes for part in parts for block in part.blocks)
     blocks = min(max(int(limits.RUN_BYTES_MAX * _WINDOW_SHARE) // max(block_bytes, 1), 1), _WINDOW_BLOCKS_MAX)
     # The rows that are left from the window before must not push the emitted ones into a further block.
@@ -84,22 +87,23 @@ def merge_runs(parts: Sequence[RunPart], schema: pa.Schema, key: Sequence[str], 
     windows = -(-int(totals[-1]) // window_rows)
     window_ends = totals.searchsorted(totals[-1] * np.arange(1, windows + 1) // windows) + 1
     for end in dict.fromkeys(window_ends.tolist()):  # Two windows can end in the same piece.
-        ends = np.bincount(owners[:end], lengths[:end], len(parts)).astype(np.int64)
-        ends[owners[end : end + 1]] += 1
+        ends = np.bincount(piece_runs[:end], lengths[:end], len(parts)).astype(np.int64)
+        # Also read the first row of the next piece. Only the rows that sort before it are safe to emit.
+        ends[piece_runs[end : end + 1]] += 1
         starts, rows = np.array([cursor.position for cursor in cursors]), GatheredRows()
         for cursor, until in zip(cursors, ends.tolist(), strict=True):
             for batch in cursor.read_until(until):
                 rows.add(batch)
-        order, own_ends = _sort(rows, key), (ends - starts).cumsum()
-        if end < len(owners):
-            order = order[: np.flatnonzero(order == own_ends[owners[end]] - 1)[0]]
+        order, ends_in_window = _sort(rows, key), (ends - starts).cumsum()
+        if end < len(piece_runs):
+            order = order[: np.flatnonzero(order == ends_in_window[piece_runs[end]] - 1)[0]]
         runs = np.arange(len(parts)).repeat(ends - starts)[order]
-        positions, emitted = order + (ends - own_ends)[runs], np.bincount(runs, minlength=len(parts))
+        positions, emitted = order + (ends - ends_in_window)[runs], np.bincount(runs, minlength=len(parts))
         assert (positions < (starts + emitted)[runs]).all(), "each run is sorted, so its first rows are emitted"
         for cursor, count in zip(cursors, emitted.tolist(), strict=True):
             cursor.advance(count)
         if len(order):
-            yield Window(rows=rows, order=order, sources=positions + firsts[runs])
+            yield Window(rows=rows, order=order, sources=positions + run_starts[runs])
     assert [cursor.position for cursor in cursors] == counts.tolist()
 
 

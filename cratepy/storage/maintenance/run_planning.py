@@ -1,9 +1,12 @@
 """Decides which rows of a merge are sorted together, as one run (:mod:`cratepy.storage.segment.runs`).
 
-A long run compresses well, but each of its blocks covers its whole time span. A run is therefore as short as gives each
-*series* ``RUN_ROWS_PER_SERIES`` rows, and at least one block. A series is a value of the key's columns before its time.
-This measures time in the data's own sampling interval, so it suits sparse data and backfills alike. With few series a
-run is one block, and sorting leaves the bounds of all blocks as they were.
+A long run compresses well, but each of its blocks covers its whole time span. A run is therefore just long enough to
+give each *series* ``RUN_ROWS_PER_SERIES`` rows, and at least one block. A series is a value of the key's columns before
+its time: with the key (host, ts), each host is one. This measures time in the data's own sampling interval, so it suits
+sparse data and backfills alike. With few series a run is one block, and sorting leaves the bounds of all blocks as they
+were.
+
+Start at ``RunPlanner.choose``. A *full* run is one that ordinary merges need not make longer.
 
 Series are counted from their smallest hashes (Bar-Yossef and others, "Counting Distinct Elements in a Data Stream",
 2002), which is exact for few series and has an error of 3 % for many.
@@ -36,7 +39,7 @@ from cratepy.types.fixed_width import is_fixed_width, view_numbers
 _HASHES_KEPT: Final = 1_024
 #: A run of several blocks must have this many times the rows per series of one block, unless its key is declared.
 _GAIN_MIN: Final = 1.25
-#: A run with this share of the rows per series is not sorted again for the rest.
+#: A run is full once its series have this share of ``RUN_ROWS_PER_SERIES`` rows on average.
 _FULL_SHARE: Final = 0.8
 #: A run that spans more than ``RUN_SPAN_MS`` settles for this share of the rows per series.
 _SPARSE_SHARE: Final = 1 / 4
@@ -152,7 +155,7 @@ class RunPlanner:
         self._gainless_end, self._is_gainless_for_good = 0, False
 
     def choose(self, first: int) -> RunChoice:
-        """Return how the parts from index ``first`` on begin to form runs."""
+        """Choose how many parts from index ``first`` are sorted together, and into how many runs."""
         if self._is_finished(self._parts[first]):
             return RunChoice(parts=1, is_full=True)
         end, rows = self._fill_block(first)
@@ -247,6 +250,7 @@ class RunPlanner:
         if not self._is_declared:
             return key[:-1]
         oldest, newest = (_find_bounds(self._parts[index], key[-1]) if key else None for index in (0, -1))
+        # The last column is taken for a counter if its values rise from the oldest part to the newest.
         return key[:-1] if oldest and newest and oldest[1] <= newest[0] and oldest[0] < newest[1] else key
 
     def _hash_series(self, index: int) -> np.ndarray:

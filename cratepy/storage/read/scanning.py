@@ -1,5 +1,9 @@
 """Scans the live rows of a shard's segments and of its write buffer, as of the last refresh.
 
+Start at ``live_blocks``, which returns a ``LiveBlock`` for each block that may match. Its methods read a column by its
+*source*, the stored name, such as ``c3``. Their *positions* count live rows: if row 1 of four is deleted, the block's
+``selection`` is [0, 2, 3], and position 1 is stored row 2.
+
 Each block gives one batch, with columns named by source and in execution representation. Concurrent writes do not
 affect a scan, because rows are immutable and the refresh fixed which of them exist and which are deleted.
 
@@ -228,7 +232,10 @@ class LiveBlock:
             raise self.fail_as_corrupt(error) from error
 
     def _should_rebuild_few(self, source: str, count: int, count_of_all: int, name: str = "") -> bool:
-        """Return True unless all rows are cached under ``name``, or making a few at a time has cost as much."""
+        """Return True to compute only ``count`` rows, and False to use the whole column, cached under ``name``.
+
+        The costs of partial reads are added up. Once they reach that of the whole column, caching it is cheaper.
+        """
         if self.find_cached(source, name) is not None:
             return False
         key = _column_key(self.live, self.index, self.selection, source, self.layout, "rebuilt rows")
@@ -474,7 +481,7 @@ def live_blocks(
 
 
 def expect_reads(blocks: Sequence[LiveBlock], sources: Sequence[str], *, is_certain: bool) -> ReadAhead | None:
-    """Say that a scan will read these blocks, so that those without a map are fetched together, or return None."""
+    """Let a scan fetch together those of its blocks that are not memory-mapped. Return None if there are none."""
     unmapped = [
         (block, stored)
         for block in blocks

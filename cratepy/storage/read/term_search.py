@@ -1,4 +1,7 @@
-"""Finds the rows of a block in which a column has a search term, and reads only what the filters of words leave.
+"""Finds the rows of a block in which a column contains a search term, skipping rows that word filters rule out.
+
+A word filter tells in which *slices* (ranges of a block's rows) a word may occur. If it answers ``0b0100`` for
+``timeout``, only the third slice is searched. Start at ``TermFinder.find_rows``.
 
 A dictionary is tested once for each entry. An object that is stored as a shape and sub-columns is tested in those
 parts. Masks have a flag for each stored row, including the deleted ones.
@@ -60,7 +63,7 @@ class TermFinder:
         return places.get_slices(index, *names)
 
     def find_rows(self, block: LiveBlock, source: str, among: np.ndarray, *, uses_filters: bool) -> np.ndarray:
-        """Return a mask of those of some live rows in which a column has the term."""
+        """Return a mask of the rows in which a column has the term. Only the live rows in ``among`` are tested."""
         stored, is_json = block.stored, holds_json(block.layout.type_of(source))
         try:
             if isinstance(stored, StoredBlock) and (names := _list_chunks(stored, source, block.layout)) is not None:
@@ -134,7 +137,7 @@ def _mask_cut_values(shapes: pa.Array, source: str) -> np.ndarray:
 
 
 def _read_chunk(block: StoredBlock, name: str, rows: np.ndarray) -> pa.Array:
-    """Return some ascending rows of a chunk, as a dictionary array if that has fewer entries than they are."""
+    """Return some ascending rows of a chunk. A dictionary is kept unless it has more entries than there are rows."""
     chunk, first, end = block.chunk_metadata(name), int(rows[0]), int(rows[-1]) + 1
     assert chunk is not None
     values: pa.Array

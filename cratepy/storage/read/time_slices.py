@@ -7,6 +7,9 @@ is built in the background when a second scan asks for it, and lives in the node
 The index cuts the run into *slices* of equal length. A scan reads them in place of the blocks, skips them by
 their bounds and caches their groups, as if the rows had stayed in the order of writing. A column of a slice is gathered
 from the run's blocks when it is first read.
+
+For example, the rows (a, 1), (a, 2), (b, 1), (b, 2) in two slices are rows [0, 2] for time 1 and [1, 3] for time 2.
+Start at ``TimeSlicer.replace_runs``. The parameter ``some`` is any block of the run; it supplies the segment and cache.
 """
 
 from __future__ import annotations
@@ -60,6 +63,7 @@ class TimeSlicer:
         self, sources: Sequence[str], ranges: Sequence[ColumnRange], searched: str | None, *, at_once: bool
     ) -> None:
         self._sources, self._ranges, self._searched, self._at_once = sources, ranges, searched, at_once
+        #: Identifies this scan, so that its own repeated request for an index does not count as a second scan.
         self._name = object()
 
     def replace_runs(self, blocks: Sequence[LiveBlock]) -> list[LiveBlock] | None:

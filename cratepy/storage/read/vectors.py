@@ -127,8 +127,10 @@ def _search_exact(
     def make() -> tuple[tuple[np.ndarray, np.ndarray], int]:
         column = block.column(source)
         positions, matrix = _to_matrix(column, len(target))
-        is_map = block.selection is None and len(positions) == len(column) and not column.values.buffers()[1].is_mutable
-        return (positions, matrix), positions.nbytes + (0 if is_map else matrix.nbytes)
+        is_file_view = (
+            block.selection is None and len(positions) == len(column) and not column.values.buffers()[1].is_mutable
+        )
+        return (positions, matrix), positions.nbytes + (0 if is_file_view else matrix.nbytes)
 
     positions, matrix = block.compute_cached(source, "matrix", make)
     if allowed is not None:
@@ -147,24 +149,24 @@ def _search_index(
     Returns up to ``count`` rows for each block, not sorted across blocks. There are fewer than ``count`` in all if too
     few candidates qualify, and none if the index would not pay off.
     """
-    some, _ = next(iter(blocks.values()))
-    segment = some.live.segment
-    counting = sum(
+    any_block, _ = next(iter(blocks.values()))
+    segment = any_block.live.segment
+    allowed_rows = sum(
         block.row_count if flags is None else int(np.count_nonzero(flags)) for block, flags in blocks.values()
     )
-    asked = 2 * count * segment.rows // max(counting, 1)
-    if asked > limits.NEAREST_ROWS_MAX or asked * _CANDIDATE_COST > counting:
+    candidates = 2 * count * segment.rows // max(allowed_rows, 1)
+    if candidates > limits.NEAREST_ROWS_MAX or candidates * _CANDIDATE_COST > allowed_rows:
         return []
-    index, _mapped_file = _open_index(some, source, len(target))
-    near = index.search(target, max(asked, _CANDIDATES), threads=1)
+    index, _mapped_file = _open_index(any_block, source, len(target))
+    near = index.search(target, max(candidates, _CANDIDATES), threads=1)
     found = []
     for number, (block, allowed) in blocks.items():
         stored = near.keys.astype(np.int64) - segment.starts[block.index]
         positions = (stored if block.selection is None else block.selection.searchsorted(stored)).clip(
             0, block.row_count - 1
         )
-        counts = (block.stored_positions(positions) == stored) & (True if allowed is None else allowed[positions])
-        pairs = zip(near.distances[counts][:count].tolist(), positions[counts].tolist(), strict=False)
+        qualifies = (block.stored_positions(positions) == stored) & (True if allowed is None else allowed[positions])
+        pairs = zip(near.distances[qualifies][:count].tolist(), positions[qualifies].tolist(), strict=False)
         found += [Neighbour(distance, number, place) for distance, place in pairs]
     return found
 

@@ -1,5 +1,8 @@
 """Removes the objects of a repository that are provably ours and that provably no snapshot needs.
 
+Snapshots share data files. Each has a *head* object, which names a *contents* object, which lists the files. If one
+snapshot lists a and b, and another b and c, dropping the first frees only a. Start at ``_Cleanup.run``.
+
 **Ours.** The location may hold other files under any name. A data file is ours if the contents of a dropped snapshot
 list it, or else if its bytes have the size and checksum that its name states. A contents object is ours if it decodes.
 Nothing is deleted through a symbolic link.
@@ -66,7 +69,7 @@ class CleanupResult:
     objects: int
     bytes: int
     skip_reason: str = ""
-    #: True if the cleanup is postponed because the files of some snapshot are unknown, which may never pass.
+    #: True if the cleanup is postponed because the files of some snapshot are unknown, which waiting may not fix.
     is_in_doubt: bool = False
 
 

@@ -8,10 +8,11 @@
   dropped/cold-<holder>                                  says that a cleanup is due
   damaged/cold/<id>/…                                    says that the file of the same path was found damaged
 
-The partition that was moved is a holder too, under the ``<id>`` itself. Files are deleted only if *every* holder has
-released them and no snapshot lists them. A listing that omits something therefore keeps files, and never frees them.
-Holders are taken from both the listing and the index, so neither has to be complete. Earlier versions do not look
-into these folders.
+A *holder* is a partition that reads the files: the one that was moved, under the ``<id>`` itself, or one restored from
+a snapshot of it. Files are deleted only if *every* holder has released them and no snapshot lists them (see
+``list_unused``), so dropping the original leaves a restored copy readable. A listing that omits something keeps files,
+and never frees them. Holders are taken from both the listing and the index, so neither has to be complete. Earlier
+versions do not look into these folders.
 """
 
 from __future__ import annotations

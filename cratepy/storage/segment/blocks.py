@@ -3,6 +3,9 @@
 A block wraps a record batch in storage representation. Columns are identified by their *source*, which is their
 physical name: ``c<oid>`` for table columns, and ``_id``, ``_seq_no`` and so on for system columns. The write buffer and
 segments both use blocks to answer ``get``.
+
+Start at ``Layout``. Stored rows may be older than the table's definition. A column that a block lacks reads as its
+*missing value*, usually NULL. After a *widening*, such as from bigint to double, a stored 5 reads as 5.0.
 """
 
 from __future__ import annotations

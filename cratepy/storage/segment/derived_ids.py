@@ -1,6 +1,7 @@
 """Derives ``_id`` from the key columns of a block, so that the block need not store it.
 
-The chunk records the recipe. The writer uses it only if it gives exactly the ids of the block.
+With the primary key ``n``, the row with n = 7 has the id ``"7"``. The chunk of ``_id`` then records only the *recipe*:
+the key columns and their types. ``derive_ids`` uses it only if it gives exactly the ids of the block.
 """
 
 from __future__ import annotations
@@ -72,6 +73,7 @@ def derive_ids(batch: pa.RecordBatch, schema: pa.Schema, layout: Layout) -> dict
         return {}
     if is_oldest:
         return {ID: (ColumnChunk(Encoding.SAME, 0, None, None, source=recipe[0].source), b"")}
+    # A step of 1 tells lookups that the block is sorted by its key, so that they can use binary search.
     step = int(_is_ascending(recipe, columns))
     return {ID: (ColumnChunk(Encoding.PRIMARY_KEY, 0, None, None, step=step, source=format_recipe(recipe)), b"")}
 

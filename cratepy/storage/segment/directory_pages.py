@@ -4,6 +4,8 @@
 
 The contents are a msgpack map that leads to the pages. A reader checks and unpacks only the pages that it needs, and
 keeps them in the node's cache of indexes. docs/architecture/formats/directory.md specifies the format.
+
+For example, a sorted list with the pages [2 5] [8 9] has the ``firsts`` [2 8], so a search for 9 reads only the second.
 """
 
 from __future__ import annotations
@@ -158,12 +160,12 @@ class PageFile:
         return memoryview(head).cast("B")[_HEADER.size :]
 
     def read(self, page: Page, unpack: Callable[[memoryview], tuple[_T, int]]) -> _T:
-        """Return what ``unpack`` makes of a page, through the cache. It also returns the size of that."""
+        """Return an unpacked page through the cache. ``unpack`` returns the value and its size in bytes."""
         found: _T = self._cache.get((self._key, self._path, page.offset), partial(self._unpack, page, unpack))
         return found
 
     def cached(self, name: Hashable, make: Callable[[], tuple[_T, int]]) -> _T:
-        """Return what ``make`` computes from this file, through the cache. It also returns the size of that."""
+        """Return a value computed from this file, through the cache. ``make`` returns it and its size in bytes."""
         found: _T = self._cache.get((self._key, self._path, name), partial(_make_entry, make))
         return found
 
@@ -214,7 +216,7 @@ class NumberList:
         return parts[0] if len(parts) == 1 else np.hstack(parts)
 
     def take_bounds(self, indexes: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Return the items of a list of offsets at ascending indexes, of which there is one or more, and after them."""
+        """Return the offsets at ``indexes`` and at ``indexes + 1``. The indexes ascend, and there is at least one."""
         size, low = self._list.page_items, int(indexes.item(0))
         if low // size != (indexes.item(-1) + 1) // size:
             return self.take(indexes)[0], self.take(indexes + 1)[0]
@@ -225,7 +227,7 @@ class NumberList:
         return items[in_page], items[1:][in_page]
 
     def find(self, values: Iterable[int]) -> list[int]:
-        """Return the ascending indexes of those of some distinct values that an ascending list has."""
+        """Look up distinct values in a sorted list, and return the ascending indexes of those found."""
         return _find(self._list, self._read_items, values)
 
     def bisect(self, value: int) -> tuple[int, bool]:
@@ -293,7 +295,7 @@ class StringList:
         return pa.concat_arrays([take_strings(self._page(number), page_indexes) for number, page_indexes in pages])
 
     def find(self, values: Iterable[str]) -> list[int]:
-        """Return the ascending indexes of those of some distinct values that the list has."""
+        """Look up distinct values, and return the ascending indexes of those found."""
         return _find(self._list, self._read_items, values)
 
     def bisect(self, value: str) -> tuple[int, bool]:

@@ -1,5 +1,8 @@
 """Chooses the columns of a segment that get filters (:mod:`cratepy.storage.segment.block_filters`), and builds them.
 
+A filter lets ``WHERE trace_id = 'abc'`` skip blocks whose min/max cannot rule the value out. It lists a short hash
+(*fingerprint*) of each value together with its block. Start at ``build_filters``.
+
 Strings get a filter, as do integers whose name says that they are ids. Other integers are mostly measurements, which
 nobody looks up, so they get one only while all filters stay small beside the segment's strings. A table of numbers
 therefore pays nothing. The values are read back from the written blocks, one column at a time.
@@ -50,13 +53,13 @@ from cratepy.types.string_arrays import cut_strings, take_strings
 FILTER_ROWS_MIN: Final = 512
 #: In a segment that no merge has written, a chunk with fewer distinct values gets no filter.
 FILTER_UNMERGED_VALUES_MIN: Final = 4_096
-#: A filter fails to rule out one block in 2 to the power of its *precision*. That is one for each stored byte of a
-#: distinct value, within these limits.
+#: A filter's rate of false positives is 1 in 2 ** precision. The precision is the average stored size of a distinct
+#: value in bytes, within these limits.
 _PRECISION_MIN: Final = 7
 _PRECISION_MAX: Final = 12
 #: The bits of an entry beyond the precision.
 _OVERHEAD_BITS: Final = 2
-#: Integers that are no ids get filters while all filters take at most one byte for this many bytes of strings.
+#: Integers that are not ids get filters while all filters take at most one byte for this many bytes of strings.
 _STRING_BYTES_PER_FILTER_BYTE: Final = 16
 #: A block gets no filter if it has more than one in this many of the integers between its bounds.
 _INTEGERS_PER_VALUE_MIN: Final = 2
@@ -136,7 +139,7 @@ def _count_string_bytes(block: StoredBlock) -> int:
 
 
 def _list_candidates(segment: Segment, layout: Layout, *, is_merged: bool) -> Iterator[_Candidate]:
-    """Yield the columns, sub-columns and object columns whose values nothing else finds."""
+    """Yield the columns, sub-columns and object columns that no other index serves."""
     definition, directory = layout.definition, segment.directory
     names = {f"c{column.oid}": column.name for column in definition.columns}
     skipped = {f"c{column.oid}" for column in definition.columns if column.index == "fulltext"}

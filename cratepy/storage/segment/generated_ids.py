@@ -4,6 +4,9 @@ A generated id is a prefix for each process and a counter, so counters rise with
 keeps the differences small however the block is sorted. A digest id (:mod:`cratepy.model.cluster.digest_ids`) has the
 same form with a prefix for each request, so a block can have as many prefixes as rows.
 docs/architecture/formats/ids.md specifies the encodings COUNTERS and DIGESTS.
+
+Each difference is predicted as ``step`` times the difference of ``_seq_no``, and only the error (*residual*) is stored.
+The counters 100, 104, 108 at sequence numbers 0, 1, 2 have the step 4 and residuals of 0, which take no bytes.
 """
 
 from __future__ import annotations
@@ -130,9 +133,9 @@ def encode_counters(ids: pa.StringArray, seq_nos: pa.Array, *, allows_digests: b
     if (split := split_ids(ids)) is None:
         return None
     numbers = view_numbers(seq_nos)
-    written = np.argsort(numbers, kind="stable")
-    codes = split.codes[written].astype(np.min_scalar_type(len(split.prefixes) - 1))
-    order = written[np.argsort(codes, kind="stable")]
+    written_order = np.argsort(numbers, kind="stable")
+    codes = split.codes[written_order].astype(np.min_scalar_type(len(split.prefixes) - 1))
+    order = written_order[np.argsort(codes, kind="stable")]
     counters, sizes = split.counters[order], np.bincount(codes)
     starts = np.cumsum(sizes) - sizes
     lows, highs = np.minimum.reduceat(counters, starts), np.maximum.reduceat(counters, starts)
@@ -193,6 +196,7 @@ def _describe_digests(chunk: ColumnChunk, characters: np.ndarray, lows: np.ndarr
 
 
 def _to_zigzag(numbers: np.ndarray) -> np.ndarray:
+    """Map 0, -1, 1, -2 to 0, 1, 2, 3, so that small negative numbers need few bytes too."""
     zigzag: np.ndarray = (numbers << 1 ^ numbers >> 63).view(np.uint64)
     return zigzag
 
@@ -263,20 +267,20 @@ def _decode_counters(block: SourceBlock) -> Counters:
     if chunk.encoding is Encoding.DIGESTS:
         prefixes = _decode_prefixes(parts, chunk.count).to_pylist()
         lows: np.ndarray = _from_planes(parts, chunk.count, _COUNTER_BYTES).view(np.int64)
-        listed = np.cumsum(_from_zigzag(_from_planes(parts, rows, _CODE_BYTES)))
-        listed = listed.astype(np.min_scalar_type(chunk.count - 1))
+        written_codes = np.cumsum(_from_zigzag(_from_planes(parts, rows, _CODE_BYTES)))
+        written_codes = written_codes.astype(np.min_scalar_type(chunk.count - 1))
     else:
         ranges = read_id_ranges(chunk)
         prefixes, lows = [id_range[0] for id_range in ranges], np.array([id_range[2] for id_range in ranges], np.int64)
-        listed = parts.array(rows, np.uint8) if len(prefixes) > 1 else np.zeros(rows, np.uint8)
+        written_codes = parts.array(rows, np.uint8) if len(prefixes) > 1 else np.zeros(rows, np.uint8)
     residuals = _from_zigzag(_from_planes(parts, rows, chunk.width))
-    numbers = view_numbers(block.values(SEQ_NO, None))
-    written = np.argsort(numbers, kind="stable")
-    order = written[np.argsort(listed, kind="stable")]
-    codes: np.ndarray = np.empty(rows, listed.dtype)
+    seq_nos = view_numbers(block.values(SEQ_NO, None))
+    written_order = np.argsort(seq_nos, kind="stable")
+    order = written_order[np.argsort(written_codes, kind="stable")]
+    codes: np.ndarray = np.empty(rows, written_codes.dtype)
     counters: np.ndarray = np.empty(rows, np.int64)
-    codes[written] = listed
-    counters[order] = np.cumsum(residuals + chunk.step * _gaps(numbers[order]))
+    codes[written_order] = written_codes
+    counters[order] = np.cumsum(residuals + chunk.step * _gaps(seq_nos[order]))
     counters += lows[codes]
     return Counters(prefixes=prefixes, codes=codes, counters=counters)
 

@@ -2,6 +2,9 @@
 
 The structural characters of all texts are found at once with NumPy, as in Langdale and Lemire, "Parsing Gigabytes of
 JSON per Second", 2019. Python runs once for each distinct key, and never for a row.
+
+``find_members`` cuts ``{"a":1,"b":{"c":[2]}}`` into the pieces ``{"a":``, ``1``, ``,"b":{"c":``, ``[2]`` and ``}}``.
+Its two values have the paths (a) and (b, c). ``find_flat_strings`` is a faster search for one top-level string.
 """
 
 from __future__ import annotations
@@ -96,6 +99,7 @@ def find_members(texts: pa.Array, paths: Sequence[Path] = ()) -> Members:
 def _find_structure(data: bytes) -> tuple[np.ndarray, np.ndarray]:
     """Return the offsets and the characters of the braces, colons and commas outside strings and arrays."""
     if b"\\" in data:
+        # Hide escaped quotes without changing any offset. Every remaining quote starts or ends a string.
         data = data.replace(b"\\\\", b"__").replace(b'\\"', b"__")
     characters, is_in_string = np.frombuffer(data, np.uint8), False
     found: list[np.ndarray] = [np.zeros(0, np.int32)]
@@ -173,7 +177,7 @@ def _find_superseded(numbers: np.ndarray) -> np.ndarray:
 def find_flat_strings(texts: pa.Array, key: str) -> tuple[pa.Array, np.ndarray]:
     """Return the string that each object has under a top-level key, and the rows for which that needs a parser.
 
-    This is a search for the key's characters, which is several times as fast as parsing. It settles the objects that
+    This is a search for the key's characters, which is several times as fast as parsing. It handles the objects that
     lack the key, and those without nested objects and escapes in which the key has a string.
     """
     data, offsets = string_buffers(texts)
@@ -187,20 +191,20 @@ def find_flat_strings(texts: pa.Array, key: str) -> tuple[pa.Array, np.ndarray]:
     after: np.ndarray = _find_all(characters, quoted) + len(quoted)
     after = after[~np.isin(characters.take(after, mode="clip"), (_COMMA, _CLOSE, _CLOSE_ARRAY))]  # These are values.
     rows = rows_at(after)
-    is_unsettled: np.ndarray = np.zeros(len(texts), bool)
+    needs_parser: np.ndarray = np.zeros(len(texts), bool)
     is_string = (characters.take(after, mode="clip") == _COLON) & (characters.take(after + 1, mode="clip") == _QUOTE)
-    is_unsettled[rows[~is_string]] = is_unsettled[rows[1:][rows[1:] == rows[:-1]]] = True
+    needs_parser[rows[~is_string]] = needs_parser[rows[1:][rows[1:] == rows[:-1]]] = True
     if len(rows) and np.count_nonzero(characters == _OPEN) > len(texts) - texts.null_count:
         braces = np.flatnonzero(characters == _OPEN)
-        is_unsettled[rows[np.diff(braces.searchsorted(offsets))[rows] != 1]] = True
+        needs_parser[rows[np.diff(braces.searchsorted(offsets))[rows] != 1]] = True
     if b"\\" in data:
         backslashes = np.flatnonzero(characters[:-1] == ord("\\"))
-        is_unsettled[np.intersect1d(rows, rows_at(backslashes))] = True
+        needs_parser[np.intersect1d(rows, rows_at(backslashes))] = True
         # These two escapes can spell the key in another way.
-        is_unsettled[rows_at(backslashes[np.isin(characters[backslashes + 1], tuple(b"u/"))])] = True
-    starts, rows = after[~is_unsettled[rows]] + 2, rows[~is_unsettled[rows]]
+        needs_parser[rows_at(backslashes[np.isin(characters[backslashes + 1], tuple(b"u/"))])] = True
+    starts, rows = after[~needs_parser[rows]] + 2, rows[~needs_parser[rows]]
     strings = cut_strings(data, starts, _find_next_quotes(characters, starts))
-    return scatter(strings, rows, len(texts)), np.flatnonzero(is_unsettled)
+    return scatter(strings, rows, len(texts)), np.flatnonzero(needs_parser)
 
 
 def _find_all(characters: np.ndarray, wanted: bytes) -> np.ndarray:

@@ -4,6 +4,9 @@ The bounds of the key columns exclude blocks, so keys that are newer than all of
 that remains is searched by bisection if it is sorted by the key, and otherwise through a hash index, which is built on
 demand and kept in the node's cache of indexes. A run whose blocks overlap first asks its index of series
 (:mod:`cratepy.storage.segment.series_index`). See docs/architecture/segments.md#finding-a-row.
+
+Start at ``KeySearch.find``. A *box* is the min/max of each key column in a block or run, which is its *holder*. The key
+("b", 25) lies outside the box [("a", "c"), (10, 20)], so that block is not read.
 """
 
 from __future__ import annotations
@@ -360,6 +363,7 @@ class KeySearch:
         ranked = [
             (not part.type.is_timestamp, not part.is_number, at) for at, part in enumerate(recipe) if part.is_ordered
         ]
+        # A generated id is (prefix, counter), so its counter is compared first.
         self._parts = [at for _, _, at in sorted(ranked)] if recipe else [1, 0]
         holders: list[_Rows] = []
         for run in runs:

@@ -3,6 +3,9 @@
 A label is a top-level key of an object. Its value is its string, or the JSON text of any other value but null. Compact
 objects of strings without escapes, which is what agents write, are cut at their quotes with NumPy. Python parses only
 the others.
+
+``split_labels`` turns ``{"job":"a"}`` and ``{"job":"b","env":"x"}`` into the columns ``job`` (rows 0 and 1, with the
+values a and b) and ``env`` (row 1, with x).
 """
 
 from __future__ import annotations
@@ -30,12 +33,12 @@ class LabelColumn:
 
     rows: np.ndarray
     values: pa.Array
-    #: False if a value is no string in its object.
+    #: False if a value is not a string in its object.
     is_text: bool = True
 
 
 def split_labels(texts: pa.Array) -> dict[str, LabelColumn]:
-    """Return the labels of JSON strings by name. A NULL, or JSON that is no object, has none.
+    """Return the labels of JSON strings by name. A NULL, or JSON that is not an object, has none.
 
     Of a key that an object repeats, the last occurrence counts. Raises DecodeError or RecursionError for invalid JSON.
     """
@@ -45,16 +48,19 @@ def split_labels(texts: pa.Array) -> dict[str, LabelColumn]:
     parsed: dict[str, tuple[list[int], list[Any]]] = {}
     for row, text in zip(others.tolist(), take_strings(texts, others).to_pylist(), strict=True):
         for name, value in parse_labels(text).items():
-            owners, values = parsed.setdefault(name, ([], []))
-            owners.append(row)
+            parsed_rows, values = parsed.setdefault(name, ([], []))
+            parsed_rows.append(row)
             values.append(value)
-    for name, (owners, values) in parsed.items():
-        own_rows, strings = np.array(owners), pa.array(list(map(to_label_text, values)), pa.string())
+    for name, (parsed_rows, values) in parsed.items():
+        label_rows, strings = np.array(parsed_rows), pa.array(list(map(to_label_text, values)), pa.string())
         if name in found:
-            own_rows = np.concatenate([found[name].rows, own_rows])
-            order = own_rows.argsort()
-            own_rows, strings = own_rows[order], take_strings(pa.concat_arrays([found[name].values, strings]), order)
-        found[name] = LabelColumn(own_rows, strings, all(type(value) is str for value in values))
+            label_rows = np.concatenate([found[name].rows, label_rows])
+            order = label_rows.argsort()
+            label_rows, strings = (
+                label_rows[order],
+                take_strings(pa.concat_arrays([found[name].values, strings]), order),
+            )
+        found[name] = LabelColumn(label_rows, strings, all(type(value) is str for value in values))
     return found
 
 
@@ -96,6 +102,7 @@ def _find_flat_labels(data: bytes, offsets: np.ndarray) -> tuple[np.ndarray, np.
     labels = quotes.reshape(-1, _QUOTES)
     rows: np.ndarray = np.repeat(np.arange(len(counts)), counts // _QUOTES)
     if len(rows):
+        # Check the characters around the quotes: the text must be exactly {"name":"value","name":"value"}.
         before: np.ndarray = labels[:, 0] - 1
         after: np.ndarray = labels[:, 3] + 1
         is_first: np.ndarray = np.append(True, rows[1:] != rows[:-1])

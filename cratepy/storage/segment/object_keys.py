@@ -2,7 +2,12 @@
 
 That is how all keys of a repeated object are read, and the rare or later declared keys of other objects. The key is
 extracted once for each distinct text of the block, and kept in the node's cache. A row only looks up its text's code.
-The result of ``field_text`` is put together from the key's chunk and the values of other types, which the shapes have.
+
+For example, if a block stores ``labels`` as a dictionary of ten texts, ``labels['job']`` takes ten extractions however
+many rows there are. Start at ``key_column``.
+
+A *shape* is an object's JSON with ``null`` in place of the values that have chunks. A *field* is a key that
+``field_text`` reads as text. It is put together from the key's chunk and the values of other types in the shapes.
 """
 
 from __future__ import annotations

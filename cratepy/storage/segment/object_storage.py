@@ -2,6 +2,8 @@
 
 Repeated objects are stored as a dictionary of texts, which writing never parses. Varying objects are split
 (:mod:`cratepy.storage.segment.object_shapes`). See docs/architecture/segments.md#objects.
+
+Splitting turns ``{"ms":12}`` and ``{"ms":31}`` into the *shape* ``{"ms":null}`` and a sub-column with 12 and 31.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ which -0.0 precedes 0.0 and a NaN sorts by its bits. Rows with equal keys keep t
 
 Each column is reduced to small integers, and those are packed with the row's number into one 64-bit word. NumPy sorts
 such words with SIMD, ten times as fast as Arrow sorts by several columns.
+
+For example, the rows (b, 7), (a, 8), (a, 7) have the *ranks* (1, 0), (0, 1), (0, 0). These combine like digits into 2,
+1, 0, so the last row sorts first.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 That happens when the sort key begins with a column outside the primary key, such as the name of a metric. The run then
 consists of *stretches* of rows whose keys differ in only one number, usually the time. The index has an entry for each
 stretch instead of each row. It also shows that the new samples of a late sender are new, without reading a block.
+
+For example, the keys (a, 10), (a, 20), … (a, 90) in block 3 become one entry: the hash of a, the range 10 to 90, and 3.
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ class SeriesIndex:
     def find(self, key: Key, key_hash: int) -> Iterator[int]:
         """Yield the blocks that may have a key."""
         number, hashes = key[self._part], self._hashes.data
+        # A key's hash is a weighted sum of its values. Without the number's term, it is the hash of the stretch.
         wanted = (key_hash - number * self._weight) % 2**64
         at = bisect_left(hashes, wanted)
         while at < len(hashes) and hashes[at] == wanted:
@@ -46,12 +49,15 @@ class SeriesIndex:
         first = self._hashes.searchsorted(wanted)
         counts = self._hashes.searchsorted(wanted, side="right") - first
         # Pair each key with each stretch of its hash. There are several if its series continues in the next block.
-        of: np.ndarray = np.repeat(np.arange(len(chosen)), counts)
-        at = np.arange(len(of)) + (first - np.cumsum(counts) + counts)[of]
-        is_inside = (self._lows[at] <= numbers[of]) & (numbers[of] <= self._highs[at])
+        pair_keys: np.ndarray = np.repeat(np.arange(len(chosen)), counts)
+        pair_stretches = np.arange(len(pair_keys)) + (first - np.cumsum(counts) + counts)[pair_keys]
+        is_inside = (self._lows[pair_stretches] <= numbers[pair_keys]) & (
+            numbers[pair_keys] <= self._highs[pair_stretches]
+        )
         if is_inside.any():
             blocks, found = np.divmod(
-                np.unique(self._blocks[at[is_inside]] * keys.count + chosen[of[is_inside]]), keys.count
+                np.unique(self._blocks[pair_stretches[is_inside]] * keys.count + chosen[pair_keys[is_inside]]),
+                keys.count,
             )
             starts = np.flatnonzero(np.diff(blocks, prepend=-1))
             yield from zip(blocks[starts].tolist(), np.split(found, starts[1:]), strict=True)

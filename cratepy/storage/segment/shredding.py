@@ -1,5 +1,7 @@
 """Extracts ("shreds") the sub-columns of object columns from their JSON text into separate segment columns.
 
+Start at ``shred``. For the sub-column ``o['a']``, it turns the texts ``{"a":1}`` and ``{"b":2}`` into [1, NULL].
+
 Each extracted array equals what the subscript operator returns row by row. Arrow's JSON reader parses a whole block at
 once (0.3 µs per row and sub-column, without the GIL). If a value does not have its declared type, the block is decoded
 in Python instead, as are wide, sparse objects.

@@ -2,6 +2,9 @@
 
 A *key* is a tuple with an int for each number in the id and a string for each other value. A generated id is its prefix
 and its counter. An id that no key spells exactly, such as ``07`` for a number, has no key and belongs to no row.
+
+The id of a composite key is the Base64 of the number of values, and then each value's length and text. The bytes
+``2, 1, "a", 2, "42"`` are the key ``("a", 42)``. ``parse_key`` decodes one id, and ``WantedIds.keys`` many.
 """
 
 from __future__ import annotations
@@ -283,6 +286,7 @@ def _split_composites(ids: pa.StringArray, count: int) -> list[pa.StringArray] |
         data, edges = np.frombuffer(decoded, np.uint8), offsets.astype(np.int64) // 4 * 3
         at, texts = edges[:-1] + len(vint(count)), []
         for _ in range(count):
+            # A length takes two bytes if the high bit of its first byte is set.
             first, second = (data.take(at + place, mode="clip").astype(np.int64) for place in (0, 1))
             starts = at + 1 + (first >> 7)
             at = starts + (first & 0x7F) + (first >> 7) * (second << 7)

@@ -1,8 +1,11 @@
-"""Reads the filters that say in which *slices* of some thousand rows, and in which chunks, a word may be.
+"""Reads word filters, which tell a search in which chunks and *slices* (ranges of a block's rows) a word may occur.
 
 A word is here a run of ASCII letters and digits in any case, so the format depends on no version of Unicode. The list
 has the form of the filters of values (:mod:`cratepy.storage.segment.block_filters`), but serves all columns at once.
 One page therefore answers a search of the whole record. See docs/architecture/indexes.md#searching-for-words.
+
+A filter is a sorted list of ``fingerprint * slice count + slice``, each with a chunk's number. A *fingerprint* is a
+shortened hash of a word. With 10 slices, the entries 70 and 73 place fingerprint 7 in slices 0 and 3.
 """
 
 from __future__ import annotations
@@ -45,7 +48,7 @@ class WordFilter(msgspec.Struct, frozen=True, array_like=True, gc=False):
     first_block: int
     block_count: int
     slice_rows: int
-    #: Each block has this many numbers of slices, even if it is shorter.
+    #: The slice numbers reserved for each block, even if it is shorter.
     block_slices: int
     #: The number of each chunk whose words are listed, by its name.
     chunks: dict[str, int]
@@ -64,14 +67,14 @@ class WordPlaces:
     def __init__(self, word_filter: WordFilter, entries: NumberList, hashes: Sequence[int]) -> None:
         """Look the words up. There is at least one."""
         self._filter = word_filter
-        count = word_filter.block_count * word_filter.block_slices
+        slice_count = word_filter.block_count * word_filter.block_slices
         #: For each word, its slices as bits, by the index of a block and the number of a chunk.
         self._words: list[dict[tuple[int, int], int]] = []
         for word_hash in hashes:
-            first = (word_hash * word_filter.fingerprints >> WORD_HASH_BITS) * count
+            first = (word_hash * word_filter.fingerprints >> WORD_HASH_BITS) * slice_count
             slices: dict[tuple[int, int], int] = {}
             self._words.append(slices)
-            for numbers, chunks in entries.read_between(first, first + count):
+            for numbers, chunks in entries.read_between(first, first + slice_count):
                 spend_work(_PROBE_NS + _ENTRY_NS * len(numbers))
                 for number, chunk in zip(numbers.tolist(), chunks.tolist(), strict=True):
                     block, in_block = divmod(number - first, word_filter.block_slices)
@@ -81,7 +84,7 @@ class WordPlaces:
                 break
 
     def get_slices(self, block: int, *chunks: str) -> int:
-        """Return a bit for each slice of a block in which each word may be in one of some chunks."""
+        """Return a bit for each slice of a block that may contain all the words, each in any of the chunks."""
         numbers, found = self._filter.chunks, ALL_SLICES
         if not all(name in numbers for name in chunks):
             return ALL_SLICES

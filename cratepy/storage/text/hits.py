@@ -2,6 +2,9 @@
 
 tantivy returns hits only as Python tuples, at 0.2 to 0.4 µs each. If most rows match a query, the non-matching rows are
 fetched instead.
+
+A *group* is the segments that share one tantivy searcher, and an *ordinal* is a segment's index in ``segments``. So
+``matching_rows`` returns ``{2: [0, 7]}`` if rows 0 and 7 of the third segment match.
 """
 
 from __future__ import annotations

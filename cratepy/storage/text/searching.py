@@ -1,6 +1,10 @@
 """Runs a full-text search on a shard and returns the matching rows, scores and columns in the same form as a scan.
 
 The index first determines the rows. Columns are then fetched for those rows only.
+
+Start at ``search_segments``. A row must match the request's first ``required`` queries. The others can only add to its
+score, or be read as a boolean column: ``_match_1`` says whether the row matches query 1. A *group* is the segments that
+share one tantivy searcher, and a segment's *ordinal* is its index in the view.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 This path determines the latency of an insert. Nothing is buffered unless it was logged, so a full disk refuses a batch
 without side effects. Nothing is logged that a segment could not store: invalid UTF-8 would block every refresh and
 every later opening of the shard.
+
+Start at ``ShardWriter._write``. Inserting the ids a and b, where a exists, refuses a as a duplicate (``_decide``), and
+logs and buffers b under the next sequence number (``_log_and_apply``). ``write_row`` and ``write_rows`` are shortcuts
+for a few rows. Samples of series go to the buffer's *head*, which stores each series' labels once.
 """
 
 from __future__ import annotations
