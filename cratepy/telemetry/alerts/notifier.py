@@ -2,6 +2,9 @@
 
 There is no queue. What a receiver lacks follows from the group's state and from the number of the last evaluation that
 it has accepted, so any node can go on after an outage.
+
+Start at ``encode_messages``. Suppose an alert fired in evaluation 5 and was resolved in 7, and 4 was delivered last. A
+webhook then gets both changes in order, while Alertmanager gets only the resolved alert.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ ALERT_BATCH_MAX: Final = 256
 
 
 class Message(NamedTuple):
-    """The body of a request. A webhook's has a key: the name of its alerts, their evaluation and its own number."""
+    """The body of a request. For a webhook, the key is the alerts' name, the evaluation and the batch's number."""
 
     body: bytes
     key: tuple[str, int, int] | None = None

@@ -1,4 +1,8 @@
-"""Finds out what a rule reads before it is evaluated, because that decides how long it has to wait."""
+"""Finds out what a rule reads before it is evaluated, because that decides how long it has to wait for late data.
+
+``build_profile`` also decides whether a missed evaluation can be run later. A count over
+``time > now() - INTERVAL '1 minute'`` cannot, because it would include later rows. With ``AND time <= now()`` it can.
+"""
 
 from __future__ import annotations
 
@@ -42,6 +46,7 @@ class Profile:
 
     rule: Rule
     scope: RuleScope
+    #: The other rules that write the metrics which this one reads.
     recorders: tuple[Recorder, ...] = ()
     #: For PromQL, the query without recorded metrics, if there is one.
     expansion: Expansion | None = None
@@ -94,7 +99,7 @@ def _read_plan(profile: Profile, compiled: CompiledStatement, state: ClusterStat
         table.column(SERIES_ID) or table.column("span_id") or is_log_table(table) for table in tables.values()
     )
     if evaluations:
-        # What a rule of SQL has missed stays a hole, in which a rule that reads its series would find nothing.
+        # The missed evaluations of a SQL rule leave a gap in its series, in which this rule would find nothing.
         is_repeatable = all(recorder.rule.language == "promql" for recorder in profile.recorders)
         is_repeatable &= reads_promql or rule.kind == "recording"
     elif any(isinstance(operator, Aggregation) for operator in operators) or rule.kind == "recording" or rule.for_ms:

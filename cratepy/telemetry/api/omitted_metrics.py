@@ -1,6 +1,7 @@
 """Finds the metrics whose metadata and exemplars a schema may not supply, because another schema has their samples.
 
-:mod:`cratepy.sql.promql.precedence` has the rule.
+A table *yields* to those that take precedence over it (:mod:`cratepy.sql.promql.precedence`). If the tables of ``shop``
+yield to ``prometheus.samples``, which has ``up``, then the metadata of ``up`` in ``shop`` is left out with a warning.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ async def find_supplied(
 ) -> Callable[[pa.Array], pa.Array] | None:
     """Return a test of which names the table may supply, or None if it may supply all.
 
-    It may not supply a name that, with one of the ``endings``, is a metric to which it yields. The test warns of those.
+    A name is left out if, with one of the ``endings``, it is a metric of a preferred table. The test warns of those.
     """
     if api.schemas or not (taken := await _list_taken(api, table, matchers)):
         return None
@@ -61,7 +62,7 @@ async def _list_taken(api: ApiCall, table: RelationName, matchers: Sequence[Labe
 
 
 async def _select_names(api: ApiCall, query: MetricQuery) -> set[str]:
-    """Return the metrics of a table's last rows. If the request has an earlier start, they count from then on."""
+    """Return the metrics in a table's most recent rows, reaching back to the request's start if that is earlier."""
     ((last_ms,),) = await api.select(f'SELECT max("time")::bigint FROM {query.relation}')
     if last_ms is None:
         return set()

@@ -1,6 +1,8 @@
-"""Measures the rows of an Arrow batch as a table would store them or as writing them takes memory.
+"""Estimates the size of each row of an Arrow batch, either in a table (``STORED``) or while written (``WRITING``).
 
 A batch can be far smaller than its rows, because dictionaries and views let many rows share one long value.
+
+With ``STORED``, ``measure_rows`` counts the row (7, "abc") as 8 + 8 + 3 bytes, whether or not its string is shared.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ def measure_rows(batch: pa.RecordBatch, weights: Weights = STORED) -> np.ndarray
 
 
 def bound_bytes(batch: Rows, flat: FlatRows, weights: Weights = STORED) -> int:
-    """Return at least the bytes of all rows, without looking at them."""
+    """Return an upper bound on the bytes of all rows, without looking at them."""
     count = batch.num_rows
     keys = min(count * sum(map(len, flat.keys.values())), flat.text_bytes // KEY_BYTES_MIN) + count * len(flat.keys)
     values = count * (weights.row + batch.num_columns * max(weights.value, _SCALAR_BYTES_MAX * weights.character))
@@ -60,7 +62,7 @@ def bound_bytes(batch: Rows, flat: FlatRows, weights: Weights = STORED) -> int:
 
 
 def sum_stored_bytes(batch: pa.RecordBatch) -> float:
-    """Return the approximate bytes of all rows, without the memory for a number for each of millions."""
+    """Return the approximate bytes of all rows. They are measured in slices, to bound the memory that this takes."""
     step = limits.INGEST_BLOCK_ROWS
     return sum(float(measure_rows(batch.slice(start, step)).sum()) for start in range(0, batch.num_rows, step))
 

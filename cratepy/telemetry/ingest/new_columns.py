@@ -1,8 +1,11 @@
 """Decides which of a batch's columns its table can take, and which rows are left out because they need others.
 
 A row is taken or left out as a whole, and a column that only such rows have is not added to the table. A row that would
-exceed the limit on columns even in a new table is wrong. One that finds the table full only has to wait for a higher
-limit.
+exceed the limit on columns even in a new table is invalid (*too wide*). One that finds the table full (*crowded out*)
+only has to wait for a higher limit.
+
+Start at ``select_columns``. With room for one more column, a row that adds ``a`` is written, and a row that adds ``b``
+and ``c`` is left out.
 """
 
 from __future__ import annotations
@@ -146,7 +149,9 @@ def _find_crowded_out(new: Collection[pa.Array], is_kept: np.ndarray, free: int)
     """
     needs = _count_values(new, len(is_kept))
     is_left_out = is_kept & (needs > free)
-    users = [np.flatnonzero(_has_value(array) & is_kept & ~is_left_out) for array in new]
-    for rows in sorted((rows for rows in users if len(rows)), key=lambda rows: needs[rows].min())[max(free, 0) :]:
+    rows_by_column = [np.flatnonzero(_has_value(array) & is_kept & ~is_left_out) for array in new]
+    for rows in sorted((rows for rows in rows_by_column if len(rows)), key=lambda rows: needs[rows].min())[
+        max(free, 0) :
+    ]:
         is_left_out[rows] = True
     return is_left_out

@@ -40,7 +40,7 @@ class ActiveSeries:
         self._seen_s: np.ndarray = np.empty(0, np.float64)
 
     def admit(self, keys: np.ndarray, *, count_max: int, now_s: float) -> np.ndarray:
-        """Return which of the keys are active already, or find room. The earlier ones get it first."""
+        """Return a mask of the keys that are active or fit within ``count_max``. Earlier keys have priority."""
         distinct, firsts, codes = np.unique(keys, return_index=True, return_inverse=True)
         with self._lock:
             places: np.ndarray = np.asarray(self._keys.searchsorted(distinct))
@@ -70,7 +70,11 @@ class Quota:
         self._owed_rows, self._owed_at = 0.0, trio.current_time()
 
     def check_rate(self) -> None:
-        """Raise TooManyRequests if the user's earlier rows have used up the rate. So a request of any size can pass."""
+        """Raise TooManyRequests if the user's earlier rows have used up the rate.
+
+        A request is charged after this check, so one of any size can pass. At 100 rows a second, a first request of
+        3,000 rows is accepted, and the next must wait 20 seconds, until the debt is below the burst of 1,000.
+        """
         rate, now = self.allowed.rows_per_s_max, trio.current_time()
         self._owed_rows = 0.0 if rate is None else max(self._owed_rows - rate * (now - self._owed_at), 0.0)
         self._owed_at = now
@@ -90,6 +94,7 @@ class Quota:
         kept: list[Batch] = []
         for batch in batches:
             if (ids := _read_series_ids(batch)) is not None:
+                # The same series counts separately in each table.
                 keys = ids ^ (xxhash.xxh3_64_intdigest(ascii(batch.table).encode()) >> 1)
                 if not (is_admitted := self._series.admit(keys, count_max=count_max, now_s=now_s)).all():
                     batch = batch.to_batch(range(len(ids))) if isinstance(batch, TupleBatch) else batch

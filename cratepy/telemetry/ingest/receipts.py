@@ -1,5 +1,8 @@
 """Notes the times of the metrics that agents have written to this node, so that rules can wait for late ones.
 
+A *receipt* says, for example, that at 10:00:30 a connection wrote samples up to 10:00:00, so its sender lags by 30
+seconds. Call ``Receipts.prepare`` before a write and ``add`` after it.
+
 This runs for every request, so it looks at one batch only, and the requests of a connection share one receipt a second.
 ``telemetry.alerts.senders`` draws the conclusions.
 """
@@ -34,7 +37,7 @@ class Receipt(msgspec.Struct, gc=False):
     arrived_ms: int
     oldest_ms: int
     newest_ms: int
-    #: The lowest ids of the series, which are a sample that similar requests agree on.
+    #: The lowest series ids. Requests with the same series have the same ones, which helps to recognize a sender.
     series_ids: list[int]
     #: True if the samples are all stale markers, by which Prometheus says that their target is gone.
     is_final: bool = False

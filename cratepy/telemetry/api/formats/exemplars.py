@@ -1,5 +1,8 @@
 """Groups exemplars by their series, and prints them as the data of ``/api/v1/query_exemplars``.
 
+An *exemplar* is one observation with labels of its own, usually a trace's id. An entry of the reply looks like
+``{"seriesLabels":{…},"exemplars":[{"labels":{"trace_id":"a1"},"value":"0.3","timestamp":1.5}]}``.
+
 Python works once for each series. The exemplars stay in arrays, unless their labels need more than copying.
 """
 
@@ -69,12 +72,12 @@ class ExemplarList:
         series = [{**(msgspec.json.decode(text) or {}), NAME_LABEL: metric} for text, metric in pairs]
         numbers = self._number_series(series, wanted)[keys.indices.to_numpy()]
         exemplar_labels = exemplar_labels.fill_null("{}")
-        if (is_odd := pc.invert(pc.match_substring_regex(exemplar_labels, _PLAIN_LABELS))).true_count:
-            odd = [
+        if (needs_cleaning := pc.invert(pc.match_substring_regex(exemplar_labels, _PLAIN_LABELS))).true_count:
+            cleaned = [
                 orjson.dumps(_clean(msgspec.json.decode(text) or {}))
-                for text in exemplar_labels.filter(is_odd).to_pylist()
+                for text in exemplar_labels.filter(needs_cleaning).to_pylist()
             ]
-            exemplar_labels = pc.replace_with_mask(exemplar_labels, is_odd, pa.array(odd, pa.string()))
+            exemplar_labels = pc.replace_with_mask(exemplar_labels, needs_cleaning, pa.array(cleaned, pa.string()))
         self._add(numbers, batch.column(2), batch.column(3).to_numpy(), exemplar_labels)
 
     def add_values(self, exemplars: Sequence[Exemplar], *, wanted: Wanted) -> None:

@@ -2,6 +2,9 @@
 
 Arrow allocates whatever a compressed buffer announces, and trusts the offsets in an array. The sizes are therefore read
 from the metadata first, and the arrays are validated before use. Source: Arrow's ``Message.fbs``.
+
+Start at ``read_stream``. A body of 1 KB whose buffer announces more than ``bytes_max`` is refused before Arrow unpacks
+it. To *take* memory is to reserve it in the request's ``Allowance``, which raises an error if there is not enough.
 """
 
 from __future__ import annotations
@@ -78,7 +81,7 @@ def _slice_blocks(array: pa.Array) -> Iterator[pa.Array]:
 
 
 def _count_measured_values(array: pa.Array) -> int:
-    """Return the most values of a column that ``row_sizes`` gives a number each at one time."""
+    """Return the most nested values of a column for which ``row_sizes`` holds a size in memory at once."""
     return max(map(_count_inner_values, _slice_blocks(array)), default=0)
 
 
@@ -185,6 +188,7 @@ def _check_sizes(body: bytes, bytes_max: int, allowance: Allowance) -> int:
         buffers = _read_pairs(metadata, batch, _BUFFERS)
         batch_size = np.abs(buffers[:, 1].astype(float)).sum()
         if is_compressed := _find_field(metadata, batch, _COMPRESSION) is not None:
+            # A compressed buffer begins with its uncompressed size as an int64.
             starts = buffers[buffers[:, 1] > 0, 0].tolist()
             batch_size = max(batch_size, sum(max(struct.unpack_from("<q", data, start)[0], 0) for start in starts))
         if message.type == "dictionary":

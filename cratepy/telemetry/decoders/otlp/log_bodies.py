@@ -1,5 +1,8 @@
 """Reads the bodies of the OTLP log records that have no severity, such as the lines of a file that a Collector tails.
 
+A body such as ``{"level":"error","user":"ann"}`` supplies the severity and attributes that its record lacks.
+``UnreadRows`` serves the decoder that works record by record, and ``add_severities`` the one that works on columns.
+
 A record with a severity comes from a logging library or has been parsed on its way, and is stored as it is.
 """
 

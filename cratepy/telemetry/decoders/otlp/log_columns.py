@@ -2,6 +2,10 @@
 
 The rows equal those of :mod:`cratepy.telemetry.decoders.otlp.decoder`, which decodes record by record. A request that
 has anything unusual is left to that module as a whole, so nothing here reports an error or repairs a text.
+
+Start at ``_decode``. A request nests resources, scopes and records, and each level is split for all its messages at
+once. Each field then becomes a column: the attributes b = 2 and a = "x" become the text ``{"a":"x","b":2}``. An
+*origin* is the columns that the records of one resource and scope share. ``_require`` gives up on an unusual request.
 """
 
 from __future__ import annotations
@@ -313,6 +317,7 @@ class _RecordFields:
         _require(is_regular.all())
         keys = self._wire.slice(ranges[0], ranges[1]).dictionary_encode()
         names, codes = _as_text(keys.dictionary).to_pylist(), view_numbers(keys.indices)
+        # Sort the attributes by record and then by key. Two equal places mean that a record repeats a key.
         ranks = np.argsort(sorted(range(len(names)), key=names.__getitem__))
         places = fields.owners * len(names) + ranks[codes]
         order = places.argsort(kind="stable")

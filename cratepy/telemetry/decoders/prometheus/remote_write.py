@@ -2,6 +2,9 @@
 
 The sources are the "Prometheus Remote-Write" specifications 1.0 and 2.0. Both versions give the same rows and series
 ids. ``series_arrays`` decodes the usual series as arrays, and the protobuf library parses all other parts.
+
+Start at ``decode_write_request``. A series ``up{job="a"}`` with two samples becomes two rows with the same series id. A
+*part* is a top-level entry of the request, such as a series. A *record* is what becomes one row, such as a sample.
 """
 
 from __future__ import annotations
@@ -95,7 +98,7 @@ def decode_write_request(
 
 
 class _Metadata(NamedTuple):
-    """The metadata of a metric in version 2.0. That of the last series which has any counts."""
+    """The metadata of a metric in version 2.0. If several series give some, the last one wins."""
 
     #: The position of the last record of that series. A series without records comes after the one before it.
     order: tuple[int, bool]
@@ -207,7 +210,7 @@ class _Decoder:
             self._metadata[metric] = _Metadata(order, {"metric": metric, "type": kind, "help": text, "unit": unit})
 
     def _add_series(self, series: Any, read_labels: _ReadLabels, *, start_ms: int) -> str | None:
-        """Add the records of a series, and return its metric if it has one. Raises MalformedRecord if it is none."""
+        """Add the records of a series, and return its metric, if any. Raises MalformedRecord for any other message."""
         records = self._records
         # A slice of a repeated field is a list, which is faster to iterate over.
         samples, histograms, exemplars = series.samples[:], series.histograms[:], series.exemplars[:]

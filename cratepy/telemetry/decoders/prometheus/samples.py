@@ -1,4 +1,9 @@
-"""Collects the samples of one remote write in arrays, and builds their rows."""
+"""Collects the samples of one remote write in arrays, and builds their rows.
+
+Most samples arrive as arrays, and those that the protobuf library has parsed arrive one by one. Each has a *position*,
+its number in the request, by which ``SampleCollector.build`` restores their order. It also finds *conflicts*: with the
+key (series_id, time), a second sample for the same series and time is one if its value differs.
+"""
 
 from __future__ import annotations
 
@@ -191,6 +196,7 @@ def _find_conflicts(samples: _PlacedSamples, series: SeriesBatch, key: Sequence[
     if not key or not SAMPLES.columns.keys() >= set(key):
         return np.arange(0)
     keys = [_number_values(name, samples, series) for name in key]
+    # Keys seldom repeat. Distinct hashes prove that none does, without the slower grouping below.
     hashes: np.ndarray = np.zeros(len(samples.bits), np.int64)
     for numbers in keys:
         hashes = (hashes + numbers) * _MIXER

@@ -2,6 +2,9 @@
 
 Only the usual spelling is read: tags of one byte, and varints of up to eight. A message with anything else is reported
 as irregular, and its caller leaves it to the protobuf library, which alone decides whether it is damaged.
+
+A field begins with its *tag*, ``number << 3 | wire type``. The bytes ``0A 02 68 69 10 05`` are field 1, the string
+"hi", and field 2, the varint 5. ``WireBytes.split_messages`` gives them the starts [0, 4] and the ends [4, 6].
 """
 
 from __future__ import annotations
@@ -101,6 +104,7 @@ class WireBytes:
         last, pieces = starts.copy(), []
         active = np.flatnonzero(starts < ends)
         at, end = starts[active], ends[active]
+        # Each pass moves one field ahead in all unfinished messages. A Python loop finishes the last few.
         while len(active) >= _STEP_MESSAGES_MIN:
             pieces.append(at)
             at = self._skip_fields(at)
@@ -176,7 +180,7 @@ class WireBytes:
         return words
 
     def find_sole_strings(self, starts: np.ndarray, ends: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Return a mask of the messages that consist of the string 1, and where the contents of those strings start."""
+        """Return a mask of the messages whose only field is field 1, a string, and where its contents start."""
         is_string = (self._bytes.take(starts) == _FIRST_STRING) & (starts < ends)
         is_string[is_string] = self._skip_fields(starts[is_string]) == ends[is_string]
         contents = starts.copy()
@@ -186,6 +190,7 @@ class WireBytes:
     def read_varints(self, starts: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the varints at these positions and their sizes. One that is too long has a huge size."""
         words = self._words[starts]
+        # A varint ends at its first byte without the high bit. The mask covers the bytes up to and including that.
         stops = ~words & _HIGH_BITS
         mask = stops ^ (stops - np.uint64(1))
         sizes = np.where(stops, np.bitwise_count(mask).astype(np.int64) >> 3, _BEYOND)
@@ -274,7 +279,7 @@ class WireBytes:
             elif (length := body[at + 1]) <= 0x7F:
                 at += length + 2
             elif (high := body[at + 2]) <= 0x7F:
-                at += length + (high << 7) - 125
+                at += length + (high << 7) - 125  # Three bytes of tag and length, minus the continuation bit (128).
             else:
                 at += self._measure_field(at)
         return at

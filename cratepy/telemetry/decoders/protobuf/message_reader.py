@@ -6,6 +6,8 @@ small chunks. That bounds the memory and the pauses, and a damaged record costs 
 
 A decoder descends with `MessageReader.open`, and calls `MessageReader.parse` for each record. Both take a *part*, which
 is a parsed message or an `Unparsed`.
+
+For example, ``open(reader.root, "streams")`` returns a Loki request and a part for each of its streams.
 """
 
 from __future__ import annotations
@@ -34,7 +36,7 @@ from cratepy.telemetry.decoders.protobuf.wire import (
     walk_fields,
 )
 
-#: The records of a request that are refused alone for their memory. Finding that out can take a second for each.
+#: How many oversized records are refused singly before the whole request is. Measuring each can take a second.
 INGEST_OVERSIZED_RECORDS_MAX: Final = 3
 #: The most memory that one byte of a chunk takes while it is parsed and converted.
 _CHUNK_FACTOR: Final = 192

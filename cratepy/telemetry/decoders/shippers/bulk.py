@@ -2,6 +2,8 @@
 
 Each action is a line, and all but ``delete`` are followed by a line with a document. The reply has an item for each
 action, in their order. Records are only ever added, so ``index`` and ``create`` do the same.
+
+The lines ``{"index":{"_index":"app"}}`` and ``{"message":"hi"}`` become one log record and an item with status 201.
 """
 
 from __future__ import annotations
@@ -95,6 +97,7 @@ def decode_bulk(
     if actions and actions[0] is None:
         raise BadRequest(f"The body does not begin with an action, which is one of {', '.join(_ACTIONS)}")
     reader, start = DocumentReader(records, names), 0
+    # An empty text marks an action that is refused. The documents between two of those are added together.
     for end in [*compress(count(), map(not_, texts)), len(texts)]:
         if chunk_actions := actions[start:end]:
             ids = [None if action is None else action.id for action in chunk_actions]

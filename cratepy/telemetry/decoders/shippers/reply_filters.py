@@ -2,6 +2,8 @@
 
 The parameter has dotted paths, in which ``*`` stands for any part of a name and ``**`` for any number of names. A path
 that begins with ``-`` is removed, and then only the other paths are kept, if there are any. Arrays add no name.
+
+``items.*.status`` reduces ``{"took":3,"items":[{"index":{"status":201}}]}`` to its ``items``.
 """
 
 from __future__ import annotations
@@ -12,7 +14,7 @@ from typing import Any, Final
 
 from cratepy.errors import BadRequest
 
-#: The parameter by which a client of Elasticsearch chooses parts of a reply.
+#: The greatest length of ``filter_path``.
 FILTER_PATH_CHARS_MAX: Final = 512
 #: What remains to be matched of each path. An empty tuple is a path that has matched.
 _Paths = frozenset[tuple[str, ...]]
@@ -25,6 +27,7 @@ class ReplyFilter:
     def __init__(self, text: str) -> None:
         if len(text) > FILTER_PATH_CHARS_MAX:
             raise BadRequest(f"filter_path may have {FILTER_PATH_CHARS_MAX} characters")
+        # Only * is a wildcard, so the other special characters of fnmatch are escaped.
         paths = list(filter(None, map(str.strip, text.replace("[", "[[]").replace("?", "[?]").split(","))))
         self.is_empty = not paths
         self._kept = _expand(tuple(path.split(".")) for path in paths if path[0] != "-") or frozenset({()})
@@ -43,7 +46,7 @@ class ReplyFilter:
         if not (value and isinstance(value, dict | list)) or (() in kept and not removed):
             return value if () in kept else _NOTHING
         if isinstance(value, list):
-            # The items of a bulk reply are mostly one object.
+            # The items of a bulk reply are mostly the same Python object, which is filtered only once.
             distinct = {id(item): item for item in value}
             left = {key: self._filter(item, kept, removed) for key, item in distinct.items()}
             return [item for item in map(left.__getitem__, map(id, value)) if item is not _NOTHING] or _NOTHING
