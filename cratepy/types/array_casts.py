@@ -3,6 +3,8 @@
 :mod:`cratepy.types.scalar_casts` defines what a cast means, and its errors. A kernel here converts the values for which
 it is sure to agree, and gives NULL for the others, which its caller then casts one by one. So Arrow's own casts are
 always checked: they wrap hexadecimal numbers around, overflow to infinity and accept impossible offsets.
+
+For example, the kernel from text to integer turns ['12', '0x1F'] into [12, NULL]. The scalar cast then rejects '0x1F'.
 """
 
 from __future__ import annotations

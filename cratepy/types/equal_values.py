@@ -2,6 +2,9 @@
 
 A comparison casts the column rather than round the value. A read by key has to go the other way, from the value to the
 keys that a scan would find.
+
+For a bigint column that is compared as a double, ``make_equal_finder`` gives [2] for 2.0, nothing for 2.5, and both
+2**53 and 2**53 + 1 for the double 2**53.
 """
 
 from __future__ import annotations
@@ -93,6 +96,7 @@ def _find_rounded(stored: DataType, value: float) -> list[Any]:
     if not math.isfinite(value):
         return []
     step = Decimal(1).scaleb(-(stored.scale or 0))
+    # The numbers within half a unit in the last place round to this double. Count the column's steps in that distance.
     reach = Decimal(math.ulp(value)) / step / 2
     if reach * 4 < 1 or reach > ROUNDED_KEYS_MAX // 2:
         return _find_one(stored, DOUBLE, value)

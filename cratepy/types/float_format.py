@@ -113,6 +113,7 @@ def scientific_texts(numbers: np.ndarray, *, is_postgres: bool = False) -> pa.Ar
     """Format NumPy floats with an exponent, unless they are not finite. There must be one, and none may be zero."""
     is_finite = np.isfinite(numbers)
     sizes = np.where(is_finite, np.abs(numbers), 1)
+    # orjson finds the shortest digits. Its point and exponent are dropped, and a point is put after the first digit.
     data = orjson.dumps(sizes, option=orjson.OPT_SERIALIZE_NUMPY).replace(b".", b"")
     starts, ends = _find_elements(data)
     if b"e" in data:

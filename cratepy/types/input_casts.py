@@ -1,10 +1,12 @@
 """Converts what clients and files send to the type of a column or a parameter, by value or by column.
 
-Every route ends here, in the casts of the target's record. A route may first rewrite spellings of its own, but converts
-nothing itself. See docs/architecture/types.md#one-record-for-each-type.
+Every protocol and import ends here, in the casts that the registry has for the target type. A caller may first rewrite
+spellings of its own, but converts nothing itself. See docs/architecture/types.md#one-record-for-each-type.
 
 A *raw value* is a decoded JSON value or a Decimal. A column of them becomes an array of ``stored_type``, with NULL and
 an error for each bad row. The length of a string or a vector is left to the writer, unless it is an array's element.
+
+For an integer column, ``convert_values`` turns ``[1, "2", "x"]`` into [1, 2, NULL] and an error for the last row.
 """
 
 from __future__ import annotations
@@ -153,6 +155,7 @@ def convert_column(array: pa.Array, source: DataType, target: DataType, errors: 
     found = found if found.type == wanted else found.cast(wanted)
     if found.null_count == array.null_count:
         return found
+    # The kernel gives NULL for the values that it is unsure of. Cast those one by one, and put them back in place.
     rows = pc.indices_nonzero(pc.and_not(array.is_valid(), found.is_valid())).to_numpy()
     values = from_arrow(array.take(rows), source)
     rest = _convert_each(values, rows.tolist(), lambda value, _: _cast(value, source, target), target, errors)
@@ -204,7 +207,7 @@ def _find_kernel(source: DataType, target: DataType) -> Kernel | None:
 
 
 def _cast_lists(kernel: Kernel, lists: pa.Array, *, allows_nulls: bool) -> pa.Array:
-    """Apply a kernel to the elements of lists. A list is NULL if the kernel has left one of its elements."""
+    """Apply a kernel to the elements of lists. A list is NULL if the kernel could not convert one of its elements."""
     lengths = pc.list_value_length(lists).fill_null(0).to_numpy()
     found, is_null = kernel(given := lists.flatten()), lists.is_null().to_numpy(zero_copy_only=False)
     if found.null_count:

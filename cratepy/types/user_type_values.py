@@ -3,6 +3,8 @@
 Such a value is represented by its PostgreSQL text in one canonical form, so storage and the engine can store, group and
 join it as a string. The parsers raise ValueError. The formats are in PostgreSQL's manual, sections 8.7, 8.16.6 and
 8.17.5.
+
+For example, ``cast_to_user_type`` turns both ``[1,3]`` and ``(0,4)`` into ``[1,4)`` for a range of integers.
 """
 
 from __future__ import annotations
@@ -28,7 +30,8 @@ _BARE_ITEM: Final = re.compile(r'(?!null\Z)[^\s",{}\\]+', re.IGNORECASE)
 #: The step between consecutive values of a discrete range, whose canonical form is ``[lower,upper)``.
 _STEPS: Final = {TypeKind.INTEGER: 1, TypeKind.BIGINT: 1, TypeKind.DATE: TICKS_PER_DAY}
 
-#: A boundary between two values of a range's element type. Boundaries compare as tuples.
+#: A point between two values of a range's element type: (-1 or 1 for an infinity and else 0, a value's sort key,
+#: whether the point is just after that value). Boundaries compare as tuples.
 Boundary = tuple[int, Any, bool]
 
 

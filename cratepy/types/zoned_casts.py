@@ -3,6 +3,8 @@
 The casts of :mod:`cratepy.types.casts` work in UTC. This module first changes a value so that such a cast gives the
 right result: a string without an offset gets one, and a timestamp is moved to or from local time.
 
+In Europe/Berlin, ``convert_in_zone`` casts ``'2024-07-01 12:00:00'`` to timestamptz as if it ended in ``+02``.
+
 A day in a time zone does not always have 24 hours. A cast to an interval therefore does not carry hours into days here.
 """
 
