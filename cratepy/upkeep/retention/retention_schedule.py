@@ -9,8 +9,11 @@ simply continues. What was removed and what has to wait is recorded there too, f
 A limit on a table's size only chooses partitions (:mod:`cratepy.model.catalog.size_limits`). They are then dropped or
 moved in the same way as old ones.
 
-Tables are handled one after another, but one that takes long goes on beside the next. Those whose last attempt has
-failed wait for places of their own, so that no number of broken tables delays the others.
+Start at ``_enforce``, which applies one table's policy. While rollups take over old rows, the table is *sealed*: writes
+to those rows wait. *Settling* the table deletes the rows that were taken over, so that the seal can end.
+
+Tables are handled one after another, but a slow one continues in the background. Tables whose last attempt has failed
+have a separate limit on concurrency, so that no number of broken tables delays the others.
 """
 
 from __future__ import annotations
@@ -350,7 +353,7 @@ class RetentionSchedule:
     async def _measure_and_drop(
         self, table: TableDefinition, policy: RetentionPolicy
     ) -> tuple[_Excess | None, _Wait | None]:
-        """Do the work of :meth:`_limit_size` as far as the fully merged segments decide it."""
+        """Drop the partitions that exceed the limit even if only fully merged segments are counted."""
         try:
             excess = None if self._shard_sizes is None else self._find_excess(table, policy, self._shard_sizes)
             if excess is None or any(_find_exemption(part) is None for part in (*excess.to_drop, *excess.to_move)):
