@@ -42,6 +42,7 @@ All fixtures were made by killing the nodes.
   kept beside an integer of more than 64 bits; and a snapshot.
 - ``nodes_26``: generated and constrained keys, a restored counter, a barrier with the revised rules for reals, a user
   with a role, a receiver with labels and headers, the senders of metrics, and a snapshot with a sequence and a schema.
+- ``nodes_27``: three nodes with a table of logs that has grown to three shards, and the summary of an idle partition.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -49,8 +50,10 @@ All fixtures were made by killing the nodes.
 from __future__ import annotations
 
 import hashlib
+import json
 import os
 import statistics
+import urllib.request
 from pathlib import Path
 
 import msgspec
@@ -705,6 +708,28 @@ def test_rules_of_keys_barriers_counters_and_senders_survive_an_upgrade(tmp_path
         node.sql("RESTORE SNAPSHOT store.everything ALL WITH (wait_for_completion = true)")
         assert read("SELECT nextval('tickets')")[0][0] > 70
         assert read("SELECT count(*) FROM pg_namespace WHERE nspname = 'vacant'") == [[1]]
+
+
+def test_a_grown_table_keeps_its_shards_and_recognizes_retries_after_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_27.tar.gz", tmp_path)
+    with cluster:
+        node = cluster.nodes[0]
+        wait_until_green(node)
+        shards = "SELECT number_of_shards, chosen_at IS NOT NULL FROM sys.auto_shards ORDER BY partition_ident"
+        assert node.sql(shards)["rows"] == [[3, True], [1, False], [3, True]]
+        assert node.sql("SELECT count(*) FROM logs WHERE search(body, 'order0')")["rows"] == [[300]]
+        # The first request repeats one from before the table grew, and the second is new.
+        for order in (1, 999):
+            records = (
+                {"ts": "2026-12-31T20:00:00.123456Z", "message": f"order{order} line{line}"} for line in range(300)
+            )
+            body = "\n".join(map(json.dumps, records)).encode()
+            request = urllib.request.Request(
+                f"{node.url}/schemas/doc/jsonlines", body, {"Content-Type": "application/json"}
+            )
+            urllib.request.urlopen(request).close()
+        node.sql("REFRESH TABLE logs")
+        assert node.sql("SELECT count(*) FROM logs")["rows"] == [[3600]]
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:
