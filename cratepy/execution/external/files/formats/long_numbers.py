@@ -8,6 +8,7 @@ For example, ``0.1`` is read back from a double unchanged, but ``0.1234567890123
 
 from __future__ import annotations
 
+import re
 from decimal import Decimal
 from typing import Final, NamedTuple
 
@@ -25,6 +26,10 @@ SAFE_DIGITS_MAX: Final = 15
 _FRACTION: Final = r"^\d+\.\d+([eE][+-]?\d{1,3})?$"
 #: The sign and the digits of an exponent.
 _EXPONENT_BYTES_MAX: Final = 4
+#: The byte after the digits tells a number from a part of a UUID, such as ``1e-4001-``.
+_TINY_EXPONENT: Final = re.compile(rb"-(?<=\d[eE]-)(?:[3-9]\d\d|\d{4,6})[,\]}\s]")
+#: The sign, six digits and the byte after them.
+_TINY_EXPONENT_BYTES_MAX: Final = 8
 
 
 class Digits(NamedTuple):
@@ -101,6 +106,8 @@ EXACT_JSON: Final = msgspec.json.Decoder(float_hook=read_fraction)
 def has_long_fractions(json: bytes) -> bool:
     """Return True if JSON text may contain a fraction that double precision would change, even inside a string."""
     data = np.frombuffer(json, np.uint8)
+    if _has_tiny_numbers(data):
+        return True
     # The slash lies between the point and the digits. It does no harm, because the runs are matched below.
     is_digit = data - np.uint8(ord(".")) <= ord("9") - ord(".")
     begins_run = is_digit
@@ -123,6 +130,16 @@ def has_long_fractions(json: bytes) -> bool:
     pieces = pa.Array.from_buffers(pa.large_binary(), len(edges) - 1, [None, pa.py_buffer(edges), pa.py_buffer(json)])
     runs = pieces.take(np.arange(0, len(edges), 2)).cast(pa.string())
     return loses_digits(runs.filter(pc.match_substring_regex(runs, _FRACTION)))
+
+
+def _has_tiny_numbers(data: np.ndarray) -> bool:
+    """Return True if JSON text may have a number with an exponent of -300 or less. As a double, ``1.5e-400`` is 0."""
+    signs = np.flatnonzero(data == ord("-"))
+    signs = signs[data[signs - 1] | 0x20 == ord("e")]
+    if not len(signs):
+        return False
+    excerpts = data.take(signs[:, None] + np.arange(-2, _TINY_EXPONENT_BYTES_MAX), mode="clip")
+    return _TINY_EXPONENT.search(excerpts.tobytes()) is not None
 
 
 def text_buffers(texts: pa.Array) -> tuple[np.ndarray, np.ndarray]:
