@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from cratepy.errors import Fault, RelationUnknown, SQLParseError
+from cratepy.errors import CrateError, Fault, RelationUnknown, SQLParseError
 from cratepy.functions import registry
 from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.functions.scalar.operators import array_depth
@@ -31,6 +31,7 @@ from cratepy.model.plan.expressions import (
     is_null_literal,
 )
 from cratepy.model.plan.walk import has_columns
+from cratepy.sql.analyze.context import Stored
 from cratepy.sql.analyze.expression.coercion import (
     NUMERIC_DIGITS_MAX,
     cast_to,
@@ -136,7 +137,13 @@ def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression,
     if (rewritten := _rewrite_cast(a, node, operand, target)) is not None:
         return rewritten
     if target == REGCLASS and isinstance(operand, Literal) and isinstance(operand.value, str):
-        return _resolve_regclass(a, operand.value)
+        try:
+            return _resolve_regclass(a, operand.value)
+        except CrateError:
+            if not node.is_try:
+                raise
+    if node.is_try and target == REGCLASS and operand.type.kind == TypeKind.TEXT:
+        return _try_regclass(a, node, operand)
     if not node.is_try and (operand.type.kind, target.kind) in _BY_CATALOG:
         function = _BY_CATALOG[operand.type.kind, target.kind]
         value = a.call(function, [operand], node)
@@ -256,6 +263,18 @@ def _merge_object_fields(source: DataType, target: DataType) -> DataType:
         fields = (*target.fields, *(field for field in source.fields if field.name not in known))
         return object_of(fields, target.policy)
     return target
+
+
+def _try_regclass(a: ExpressionAnalyzer, node: tree.CastNode, text: Expression) -> Expression:
+    """Return the expression for ``TRY_CAST(text AS regclass)``, which is NULL for an unknown name."""
+    if a.context.semantics.stored >= Stored.TABLE_EXPRESSION:  # Stored results cannot depend on the catalog.
+        return build_cast(a.context, text, REGCLASS, is_try=True)
+
+    def look_up(shared: Sequence[Expression]) -> Expression:
+        by_number = build_cast(a.context, shared[0], REGCLASS, is_try=True)
+        return a.call("coalesce", [by_number, a.call("to_regclass", [shared[0]], node)], node)
+
+    return share_operands([text], look_up, uses=2)
 
 
 def _resolve_regclass(a: ExpressionAnalyzer, text: str) -> Expression:
