@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
 from cratepy.cluster.state.features import find_unknown_feature
 from cratepy.errors import CrateError
+from cratepy.functions.scalar.text.java_format import java_format
 from cratepy.model.settings.session_settings import COMPATIBILITY, DUMP_MODE, POSTGRES, RESTORE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.session_view import SessionView
 from cratepy.sql.upgrades import make_target
+from cratepy.types.data_types import DOUBLE
 from tests.sql.analyze.helpers import analysis, plan_of, with_tables
 
 TABLE = with_tables("create table fares (fare real, tags text[])")
@@ -67,3 +70,32 @@ def test_a_mixed_cluster_stores_no_view_that_its_older_nodes_cannot_read(query: 
     analysis("create view v as select sum(n) as n from stops order by -sum(n)", state, session=mixed)
     with pytest.raises(CrateError):
         analysis(f"create view v as {query}", state, session=mixed)
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "select array_agg(1 order by fare) over () as ones from fares",
+        "select fare from (fares a join fares b using (fare)) join (fares c join fares d using (fare)) using (fare)",
+    ],
+)
+def test_an_earlier_view_keeps_its_windows_and_joins(query: str) -> None:
+    new = with_tables(f"create view v as {query}", state=TABLE)
+    views = {name: replace(view, sql=view.sql.replace(MARK, "")) for name, view in new.views.items()}
+    earlier = replace(new, views=views)
+    assert analysis("table v", earlier).statement.relation != analysis("table v", new).statement.relation
+
+
+def test_an_earlier_generated_key_keeps_its_exponents() -> None:
+    new = with_tables("create table t (x double, k text generated always as format('%g %<.0E', x) primary key)")
+    earlier = msgspec.json.decode(msgspec.json.encode(new).replace(MARK.encode(), b""), type=type(new))
+    insert = "insert into t (x) select random()"
+    assert "%,e %<,.0E" not in repr(analysis(insert, new).statement)
+    assert "%,e %<,.0E" in repr(analysis(insert, earlier).statement)
+    assert java_format("%,e %,.0E", [0.0, 2.5], [DOUBLE, DOUBLE]) == "0.000000e+05 2E+00"
+
+
+def test_an_order_that_a_moving_frame_ignores_gives_a_warning() -> None:
+    query = "select array_agg(fare order by fare {}) over (order by fare) from fares"
+    assert "is ignored" in analysis(query.format("desc"), TABLE).notices[0]
+    assert not analysis(query.format("asc"), TABLE).notices

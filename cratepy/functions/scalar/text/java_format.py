@@ -53,7 +53,7 @@ def java_format(
         if conversion == "n":
             return "\n"
         position = _argument_index(state, index, flags)
-        if position >= len(values):
+        if not values or position >= len(values):
             raise SQLParseError(f"Format specifier '{match.group()}'")
         if conversion in ("I", "L") or (is_postgres and conversion == "s" and precision is None):
             text = _format_as_postgres(values[position], types[position], conversion, write)
@@ -175,7 +175,7 @@ def _add_sign(text: str, is_negative: bool, flags: str) -> str:
 
 
 def _format_float(value: Any, data_type: DataType, conversion: str, flags: str, precision: str | None) -> str:
-    """Format a number in fixed notation for ``%f``, and otherwise in scientific notation."""
+    """Format a number in fixed notation for ``%f``, in scientific notation for ``%e``, and by its size for ``%g``."""
     if data_type.kind not in (TypeKind.REAL, TypeKind.DOUBLE, TypeKind.NUMERIC):
         return _raise_type_mismatch(conversion, data_type)
     if isinstance(value, float) and not math.isfinite(value):
@@ -184,12 +184,45 @@ def _format_float(value: Any, data_type: DataType, conversion: str, flags: str, 
     if digits > limits.PADDED_CHARS_MAX:
         raise SQLParseError(f"precision {digits} exceeds the limit of {limits.PADDED_CHARS_MAX}")
     number = decimal.Decimal(value) if isinstance(value, str) else decimal.Decimal(repr(value))
+    if conversion == "g":
+        significant = max(digits, 1)
+        number, magnitude = _round_significant(number, significant)
+        digits = significant - 1
+        if -4 <= magnitude < significant:
+            conversion = "f"
+            digits -= magnitude
     if conversion == "f":
         wide = decimal.Context(prec=digits + max(number.adjusted(), 0) + 2, rounding=decimal.ROUND_HALF_UP)
         rounded = number.copy_abs().quantize(decimal.Decimal(1).scaleb(-digits), context=wide)
         return _add_sign(format(rounded, ",f" if "," in flags else "f"), number < 0, flags)
+    if conversion == "g" or "," not in flags:  # See keep_earlier_exponents.
+        number, magnitude = _round_significant(number, digits + 1)
+        mantissa = format(number.copy_abs(), f".{digits}e").partition("e")[0]
+        return _add_sign(f"{mantissa}e{magnitude:+03d}", number < 0, flags)
     mantissa, _, exponent = format(number.copy_abs(), f".{digits}e").partition("e")
     return _add_sign(f"{mantissa}e{int(exponent):+03d}", number < 0, flags)
+
+
+def _round_significant(number: decimal.Decimal, digits: int) -> tuple[decimal.Decimal, int]:
+    """Round half up to this many significant digits. Return the result and its exponent in scientific notation."""
+    rounded = decimal.Context(prec=digits, rounding=decimal.ROUND_HALF_UP).plus(number)
+    return rounded, rounded.adjusted() if rounded else 0
+
+
+def keep_earlier_exponents(template: str) -> str:
+    """Return a template whose ``%e`` and ``%g`` print what they did in 0.4.0, because generated keys depend on that.
+
+    Both become ``%,e``, which Java does not have. In every version, it rounds half to even and gives 0.0 an exponent.
+    """
+
+    def rewrite(match: re.Match[str]) -> str:
+        if match[5] not in ("e", "E", "g", "G"):
+            return match[0]
+        through_flags = template[match.start() : match.end(2)]
+        sizes = template[match.end(2) : match.start(5)]
+        return f"{through_flags},{sizes}{'E' if match[5].isupper() else 'e'}"
+
+    return _SPECIFIER.sub(rewrite, template)
 
 
 def _format_date_field(value: Any, data_type: DataType, letter: str) -> str:

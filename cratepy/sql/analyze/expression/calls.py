@@ -33,10 +33,13 @@ from cratepy.functions.analysis.snippets import HIGHLIGHT
 from cratepy.functions.scalar.comparison_keys import SORTED_BY
 from cratepy.functions.scalar.json.json_records import TO_RECORD
 from cratepy.functions.scalar.text.code_points import NORMAL_FORMS
+from cratepy.functions.scalar.text.java_format import keep_earlier_exponents
 from cratepy.model.plan.expressions import Aggregate, Call, Column, Expression, Literal, SortKey, Window, strip_casts
 from cratepy.model.plan.relations import Item
 from cratepy.model.settings.session_settings import DUMP
+from cratepy.plan_analysis.row_order import ORDERED_AGGREGATES
 from cratepy.plan_analysis.volatility import is_volatile
+from cratepy.sql.analyze.context import Stored
 from cratepy.sql.analyze.expression.bucket_calls import BUCKET_CALLS, analyze_bucket_call
 from cratepy.sql.analyze.expression.casts import boolean_to_integer
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, read_key_as_array, resolve_overload
@@ -222,8 +225,23 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
                 return a.call("length", [a.call("split_part", parts, node)], node)
         case "format", _ if a.context.is_postgres:
             name = "_postgres_format"
+    if bare_name == "format" and arguments:
+        arguments[0] = _keep_stored_template(a, arguments[0])
     _refuse_unknown_elements(bare_name, arguments)
     return _refine_result_type(a.call(name, arguments, node))
+
+
+def _keep_stored_template(a: ExpressionAnalyzer, template: Expression) -> Expression:
+    """Return the template of ``format`` with which an earlier table's expression computes what it has stored.
+
+    That of a rollup is left alone, because its stored columns are named after its expressions.
+    """
+    match strip_casts(template):
+        case Literal(str() as text) if a.context.semantics.stored == Stored.TABLE_EXPRESSION:
+            earlier = keep_earlier_exponents(text)
+            if earlier != text and not a.context.follows_revised_rule(kept_from=Stored.TABLE_EXPRESSION, revision=2):
+                return Literal(earlier, TEXT)
+    return template
 
 
 def _refine_result_type(call: Expression) -> Expression:
@@ -452,6 +470,8 @@ def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over:
     a.context.require(chosen)
     _check_extreme(a, chosen)
     full = _merge_base_window(a.windows, over)
+    if node.order_by and chosen.function in ORDERED_AGGREGATES:
+        full = _order_window_by_call(a, node, full)
     order_by = tuple(_analyze_sort_key(inner, item) for item in full.order_by)
     for key, item in zip(order_by, full.order_by, strict=True):
         _check_window_key(a, key.expression, item.expression, "ORDER BY")
@@ -477,6 +497,21 @@ def _analyze_window(a: ExpressionAnalyzer, name: str, node: tree.Function, over:
         ignores_nulls=node.ignores_nulls,
     )
     return note_key_number(a.context, chosen.function, untyped, window)
+
+
+def _order_window_by_call(a: ExpressionAnalyzer, node: tree.Function, window: tree.WindowDef) -> tree.WindowDef:
+    """Move the ORDER BY of a call such as ``array_agg(x ORDER BY y)`` into a window whose frame is its partition.
+
+    Another order would change the rows of any other frame, so the user gets a warning instead.
+    """
+    whole = (tree.FrameBoundNode("unbounded_preceding"), tree.FrameBoundNode("unbounded_following"))
+    is_whole = not window.order_by if window.frame is None else window.frame[1:] == whole and not window.exclusion
+    # An earlier view is not bound to the columns of this ORDER BY, so it could not resolve them.
+    if is_whole and a.context.follows_revised_rule(kept_from=Stored.VIEW, revision=2):
+        return msgspec.structs.replace(window, order_by=(*node.order_by, *window.order_by), frame=("rows", *whole))
+    if not is_same_syntax(node.order_by, window.order_by[: len(node.order_by)]):
+        a.context.notices.append(f"The ORDER BY within {node.name[-1]} is ignored: values have the order of the window")
+    return window
 
 
 def _resolve_window(

@@ -541,13 +541,15 @@ def _analyze_join(context: Context, table: tree.JoinTable, scope: Scope) -> Rela
     is_unconditional = table.kind == "inner" and table.on == tree.BooleanLiteral(True) and not table.is_asof
     if table.kind == "cross" or (is_unconditional and isinstance(table.right, tree.FunctionTable)):
         return cross_join_tables(context, left, (table.right,), scope)
+    # This comes first, because a join on the right side may merge a column of the same name.
+    left_scope = _make_side_scope(scope, scope.sources[before:])
     right = _analyze_table(context, table.right, scope)
     nullable_left = scope.sources[before:middle] if table.kind in ("right", "full") else []
     for source in (*nullable_left, *(scope.sources[middle:] if table.kind in ("left", "full") else ())):
         source.marker.new_id = context.next_id
     applies: list[PendingApply] = []
     if table.on is None:
-        condition = _analyze_using(context, table, scope, scope.sources[before:middle], scope.sources[middle:])
+        condition = _analyze_using(context, table, scope, left_scope, _make_side_scope(scope, scope.sources[middle:]))
     else:
         condition, applies = _analyze_on(context, table.on, scope, before)
 
@@ -617,17 +619,15 @@ def _outer_dependencies(applies: list[PendingApply]) -> list[set[int]]:
 
 
 def _analyze_using(
-    context: Context, table: tree.JoinTable, scope: Scope, left: list[Source], right: list[Source]
+    context: Context, table: tree.JoinTable, scope: Scope, left_scope: Scope, right_scope: Scope
 ) -> Expression:
     """Return the condition for JOIN … USING or NATURAL JOIN, and add its merged columns to the scope.
 
     The last column of an ASOF JOIN is its time.
     """
     a = ExpressionAnalyzer(context, scope, clause="USING")
-    left_scope = Scope(sources=left, merged={n: e for n, e in scope.merged.items() if _is_merged_from(scope, n, left)})
-    right_scope = Scope(
-        sources=right, merged={n: e for n, e in scope.merged.items() if _is_merged_from(scope, n, right)}
-    )
+    left = left_scope.sources
+    right = right_scope.sources
     names = table.using
     if table.is_natural:
         others = {name for source in right for name in source.names()}
@@ -640,6 +640,9 @@ def _analyze_using(
     for name in names:
         if table.is_natural and name in scope.merged and name not in (*left_scope.merged, *right_scope.merged):
             raise UnsupportedFeature(f"Two separate joins of one FROM clause cannot both merge a column called {name}")
+        is_merged_twice = name in left_scope.merged and name in right_scope.merged
+        if is_merged_twice and not context.follows_revised_rule(kept_from=Stored.VIEW, revision=2):
+            left_scope.merged[name] = right_scope.merged[name]  # An earlier view keeps the type of this column.
         first, second = (
             _resolve_using_column(left_scope, name, "left"),
             _resolve_using_column(right_scope, name, "right"),
@@ -663,6 +666,12 @@ def _resolve_using_column(scope: Scope, name: str, side: str) -> Expression:
         return scope.resolve((name,))
     except ColumnUnknown:
         raise SQLParseError(f"column {name} specified in USING clause does not exist in {side} table") from None
+
+
+def _make_side_scope(scope: Scope, sources: list[Source]) -> Scope:
+    """Return the scope of the side of a join that has just been analyzed."""
+    merged = {name: value for name, value in scope.merged.items() if _is_merged_from(scope, name, sources)}
+    return Scope(sources=sources, merged=merged)
 
 
 def _is_merged_from(scope: Scope, name: str, sources: list[Source]) -> bool:
