@@ -61,8 +61,6 @@ def number_known_series(
     # If the samples are one chunk, the series are sorted here and need not be in each execution. Otherwise they keep
     # the order in which they are stored, so that each chunk reads few blocks.
     is_one_chunk = sum([part.row_count for part in parts]) <= limits.PROMQL_CHUNK_VALUES
-    if is_one_chunk:
-        parts = parts[::-1]  # The labels of a series are read from its first part, which is cheapest for a head.
     known = [runs.known for runs in parts if runs.known is not None]
     origins = tuple([(runs.rows.origin, len(runs.starts)) for runs in parts])
     digest = xxhash.xxh3_128_digest(b"".join([series.numbers.tobytes() for series in known]))
@@ -71,16 +69,31 @@ def number_known_series(
     numbering: _Numbering | None = label_sets.SELECTIONS.get(key, version)
     if numbering is None:
         # Finding the labels is work that the next execution is spared.
-        series, labels = run_to_fill_cache(_number_once_in_each_origin, given, parts, statement, context)
         if is_one_chunk:
+            series, labels = run_to_fill_cache(_number_from_last_part, given, parts, statement, context)
             rows, labels = label_sets.sort_distinct(labels)
         else:
+            series, labels = run_to_fill_cache(_number_once_in_each_origin, given, parts, statement, context)
             rows, firsts = label_sets.group(labels)
             labels = label_sets.take(labels, firsts)
         numbering = _Numbering(rows[series], Labels(labels.count, labels.columns, labels.is_sorted, identity=object()))
         size = numbering.series.nbytes + label_sets.count_bytes(labels) + _PART_BYTES * (len(parts) + 2)
         label_sets.SELECTIONS.put(key, numbering, version, size=size)
     return NumberedRuns([(runs, given) for runs in parts], numbering.series, numbering.labels)
+
+
+def _number_from_last_part(
+    given: SeriesInput, parts: Sequence[Runs], statement: StatementContext, context: Context
+) -> tuple[np.ndarray, Labels]:
+    """Read the labels of each series from its last part, which is cheapest for a head.
+
+    The runs keep their order, because that decides which of two samples in one millisecond counts.
+    """
+    backwards = parts[::-1]
+    series, labels = _number_once_in_each_origin(given, backwards, statement, context)
+    offsets = [0, *accumulate([len(runs.starts) for runs in backwards])]
+    series_by_part = [series[first:end] for first, end in pairwise(offsets)]
+    return np.concatenate(series_by_part[::-1]), labels
 
 
 def _number_once_in_each_origin(

@@ -172,3 +172,26 @@ def test_nodes_send_thinned_samples_unless_two_have_the_same_series(counts: Coun
         assert counts["refusals"] == 2
 
     run_scenario(scenario, nodes=3)
+
+
+@pytest.mark.parametrize("chunk_values", [100, 500_000])
+def test_the_first_sample_of_a_millisecond_counts_in_a_query_of_any_size(
+    chunk_values: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "PROMQL_CHUNK_VALUES", chunk_values)
+
+    async def scenario(world: World) -> None:
+        node = await _load(world, [(_END - second * 1000, 0, 1.0, False) for second in range(1, 201)])
+        for microseconds in (100, 200):
+            await node.sql(
+                "INSERT INTO prometheus.samples (time, metric, labels, series_id, value) "
+                f"SELECT time + INTERVAL '{microseconds} microseconds', metric, labels, series_id, 1000 "
+                "FROM prometheus.samples WHERE value = 1"
+            )
+        await node.sql("OPTIMIZE TABLE prometheus.samples WITH (max_num_segments = 1)")
+        assert await node.sql("SELECT count(*) FROM prometheus.samples") == [(600,)]
+        for window, total in (("1h", 200), ("3d", 200), ("159s", 158)):
+            found = await node.sql(f"SELECT value FROM promql('sum_over_time(a[{window}])', {_END})")
+            assert found == [(total,)], window
+
+    run_scenario(scenario, nodes=1)
