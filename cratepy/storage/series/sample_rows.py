@@ -98,9 +98,12 @@ class StoredRows:
         return codes.numbers if positions is None else codes.numbers[positions]
 
     def may_be_true(self, column: Column) -> bool:
-        chunk = self.block.chunk_metadata(self.sources[column.id])
+        source = self.sources[column.id]
+        chunk = self.block.chunk_metadata(source)
         if chunk is None:
-            return True
+            # A column that no row has set, as is usual for OTLP's flags, is NULL unless it has a default or is derived.
+            layout = self.block.layout
+            return source in layout.missing or source in layout.subcolumns or source.startswith("_")
         return chunk.encoding is not Encoding.NULL and (chunk.maximum is None or bool(chunk.maximum))
 
     def may_be_null(self, column: Column) -> bool:

@@ -195,3 +195,27 @@ def test_the_first_sample_of_a_millisecond_counts_in_a_query_of_any_size(
             assert found == [(total,)], window
 
     run_scenario(scenario, nodes=1)
+
+
+def test_points_of_otlp_that_were_stored_without_flags_use_summaries(counts: Counter[str]) -> None:
+    async def scenario(world: World) -> None:
+        node = find_master(world)
+        await node.sql(
+            "CREATE TABLE otel.metrics (time timestamptz(6), metric text, kind text, attributes object, "
+            "series_id bigint, value double, PRIMARY KEY (series_id, time)) "
+            "CLUSTERED INTO 1 SHARDS WITH (sort_key = 'metric, series_id, time')"
+        )
+        await node.sql(
+            "INSERT INTO otel.metrics SELECT at, 'a', 'gauge', {pod = 'p'}, 1, 2 "
+            f"FROM generate_series({_START + _HOUR}, {_END}, {_HOUR}) AS given (at)"
+        )
+        await node.sql("OPTIMIZE TABLE otel.metrics WITH (max_num_segments = 1)")
+        query = f"SELECT value FROM promql('sum_over_time(a[5d])', {_END})"
+        await node.sql("ALTER TABLE otel.metrics ADD COLUMN flags bigint")
+        assert await node.sql(query) == [(192,)]
+        assert counts["summaries"]
+        await node.sql("ALTER TABLE otel.metrics DROP COLUMN flags")
+        await node.sql("ALTER TABLE otel.metrics ADD COLUMN flags bigint DEFAULT 1")
+        assert await node.sql(query) == [], "each point now is a staleness marker"
+
+    run_scenario(scenario, nodes=1)
