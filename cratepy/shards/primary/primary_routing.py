@@ -6,18 +6,26 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from cratepy.errors import RelationUnknown, RequestTimeout, ShardUnavailable
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.partitions import tables_with_shards
 from cratepy.model.cluster.state import ClusterState, ShardCopy
 
-if TYPE_CHECKING:
-    from cratepy.cluster.service import ClusterService
-
 #: How long a read waits for shards that are being opened, which may have a long translog to replay.
 SHARDS_OPENING_WAIT_S: Final = 60.0
+
+
+class StateSource(Protocol):
+    """The part of ``cluster.service.ClusterService`` that waiting for a primary needs."""
+
+    @property
+    def state(self) -> ClusterState: ...
+    @property
+    def is_cut_off(self) -> bool: ...
+    async def wait_for(self, predicate: Callable[[ClusterState], bool], *, timeout_s: float) -> ClusterState:
+        """Return the first state that satisfies the predicate. Raise RequestTimeout if none does in time."""
 
 
 def primary_of(state: ClusterState, table_uuid: str, shard: int, table: RelationName) -> ShardCopy:
@@ -61,7 +69,7 @@ def newer_than(state: ClusterState) -> Callable[[ClusterState], bool]:
 
 
 async def wait_for_routing(
-    cluster: ClusterService, is_wanted: Callable[[ClusterState], bool], *, timeout_s: float
+    cluster: StateSource, is_wanted: Callable[[ClusterState], bool], *, timeout_s: float
 ) -> bool:
     """Wait for a cluster state that satisfies ``is_wanted`` and return True.
 
@@ -75,7 +83,7 @@ async def wait_for_routing(
 
 
 async def wait_until_opened(
-    cluster: ClusterService, version: int, shards: Sequence[tuple[str, int]], *, timeout_s: float
+    cluster: StateSource, version: int, shards: Sequence[tuple[str, int]], *, timeout_s: float
 ) -> bool:
     """Wait for a cluster state after ``version`` in which none of the (table uuid, shard number) shards is being
     opened.
@@ -102,7 +110,7 @@ async def wait_until_opened(
     raise ShardUnavailable(f"shard [{name}][{number}] is not available: it is still being opened after {wait_s:g} s")
 
 
-async def wait_until_reopened(cluster: ClusterService, uuids: Iterable[str]) -> None:
+async def wait_until_reopened(cluster: StateSource, uuids: Iterable[str]) -> None:
     """Wait while a starting node opens primaries of these tables or partitions, which may take minutes for old ones.
 
     New shards are not waited for. The caller has to deal with a shard that does not open.

@@ -30,6 +30,7 @@ from cratepy.resources.caches import Cache, CacheName
 from cratepy.resources.scheduler import Lane, Scheduler
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget, allow_for_values, budget_for_compiling
 from cratepy.runtime.clock import Clock
+from cratepy.shards.primary.primary_routing import StateSource
 from cratepy.sql.parse.literal_slots import SplitText
 from cratepy.sql.parse.parser import statement_too_long
 from cratepy.sql.plan.rollups.reading import follow_refreshes
@@ -63,13 +64,11 @@ class _Versions(NamedTuple):
     row_estimates: int
 
 
-class ClusterView(Protocol):
+class ClusterView(StateSource, Protocol):
     """The subset of ``cluster.service.ClusterService`` that sessions read."""
 
     @property
     def node_id(self) -> str: ...
-    @property
-    def state(self) -> ClusterState: ...
     @property
     def is_joined(self) -> bool:
         """Return True once this node has applied a committed cluster state since it started."""
@@ -81,9 +80,6 @@ class ClusterView(Protocol):
     @property
     def has_recovered(self) -> bool:
         """Return True once the shard copies that were recovering when this node joined are back."""
-
-    async def wait_for(self, predicate: Callable[[ClusterState], bool], *, timeout_s: float) -> ClusterState:
-        """Return the first state that satisfies the predicate. Raise RequestTimeout if none does in time."""
 
 
 class RowEstimates(Protocol):
