@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[1]
 JOB = yaml.safe_load((ROOT / ".github/workflows/gate.yml").read_text())["jobs"]["test"]
 SHARES = JOB["strategy"]["matrix"]["share"]
 #: These files import little, so they are collected quickly.
-FILES = [f"tests/test_{name}.py" for name in ("caches", "decisions", "future", "machine", "records", "shares", "tasks")]
+FILES = ["tests/resources", "tests/runtime", "tests/support", "tests/test_decisions.py", "tests/test_shares.py"]
 
 
 @dataclass(frozen=True)
