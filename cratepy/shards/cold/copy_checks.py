@@ -219,7 +219,16 @@ class CopyChecks:
         return "same machine" if is_older and not self._cluster.has_new_address else "elsewhere"
 
     def _list_locations(self) -> tuple[str, ...]:
-        voters = (node for node in self._cluster.state.nodes.values() if node.is_master_eligible)
+        """Return the fingerprints of the voters that are running.
+
+        After a start, the state still lists the nodes that have not joined again. In a copy, they have the original's
+        locations, and would make the copy pass for it.
+        """
+        find_running_process = self._cluster.transport.peer_ephemeral_id
+        nodes = self._cluster.state.nodes.values()
+        voters = (
+            node for node in nodes if node.is_master_eligible and find_running_process(node.id) == node.ephemeral_id
+        )
         return tuple(sorted({self._cluster.location.fingerprint, *(node.location for node in voters)} - {""}))
 
     def _confirm(self, owner: ColdOwner) -> ColdOwner:
