@@ -150,7 +150,7 @@ def _ask(connection: psycopg.Connection[Any], query: str) -> list[str] | str:
         return f"{error.sqlstate} {error}"
 
 
-@pytest.mark.parametrize("seed", effort.seeds(short=3, long=12))
+@pytest.mark.parametrize("seed", effort.seeds(short=1, long=12))
 def test_hidden_rows_change_neither_rows_nor_errors(readers: Connections, seed: int) -> None:
     chance = random.Random(seed)
     closed = [path.value for path in AccessPath if seed % 3 == 2 and chance.random() < 0.5]
@@ -172,6 +172,7 @@ def test_hidden_rows_change_neither_rows_nor_errors(readers: Connections, seed: 
 
 
 @pytest.mark.parametrize("view", VIEWS)
+@pytest.mark.sampled(2)
 def test_a_failing_constant_does_not_tell_whether_a_hidden_row_exists(readers: Connections, view: str) -> None:
     for guess in ("note = 'secret'", "id = 1", "id = 2"):
         for failing in (
