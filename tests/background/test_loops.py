@@ -44,7 +44,7 @@ def test_every_endless_loop_is_the_supervisors_or_is_listed():
     functions = read_functions()
     endless = {name for name, function in functions.items() if any(map(is_endless, walk_own_code(function)))}
     assert len(endless) > 10
-    assert {name for name in endless - STOPPING - HOSTS - NESTED if not name.startswith("background:")} == set()
+    assert {name for name in endless - STOPPING - HOSTS - NESTED if not name.startswith("runtime.background:")} == set()
     assert (STOPPING | HOSTS | NESTED) - functions.keys() == set()
 
 

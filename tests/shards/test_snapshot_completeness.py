@@ -16,7 +16,8 @@ import pytest
 
 from cratepy.model.catalog.catalog_objects import CatalogObject
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.commands import CreateSubscription
+from cratepy.model.catalog.shard_growth import ShardChoice, ShardGrowth
+from cratepy.model.cluster.commands import AdjustShards, CreateSubscription
 from cratepy.model.cluster.publications import PublisherAddress, Subscription
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.statements.session.session import Session
@@ -118,6 +119,10 @@ def recovery(tmp_path_factory: pytest.TempPathFactory) -> Recovery:
             id="1", name="upstream", owner="crate", address=address, publications=("feed",), is_enabled=False
         )
         await old.cluster.submit(CreateSubscription(subscription=subscription))
+        await old.sql("CREATE TABLE grown (day INT, v INT) PARTITIONED BY (day) WITH (auto_shards = true)")
+        (grown,) = [table.definition for table in old.cluster.state.tables.values() if table.definition.has_auto_shards]
+        growth = ShardGrowth(choice=ShardChoice(shards=2, reason="many rows", chosen_ms=1), id_layouts=grown.id_layouts)
+        await old.cluster.submit(AdjustShards(table_uuid=grown.uuid, version=grown.version, growth=growth))
         await old.sql(SNAPSHOT)
         copy = shutil.copytree(folder / "old" / "repositories", folder / "new" / "repositories", dirs_exist_ok=True)
         warnings = await _restore(new)

@@ -16,7 +16,7 @@ from tests.server.postgres.wire import SYNC, Wire, execute, parse, plain_bind
 _SELECT = '{"stmt": "select 1 as a"}'
 _INSERT = '{"stmt": "insert into t values ($1, $2)", "args": [1, "a"]}'
 _LOGIN = "http.login:HttpLogin.authenticate"
-_SESSION = "session.session:Session.__init__"
+_SESSION = "cratepy.statements.session.session:Session.__init__"
 
 
 @contextlib.contextmanager
@@ -61,10 +61,10 @@ def broken(target: str) -> Iterator[None]:
         ("GET", "/metrics", "http.connection:Access", 500),
         ("GET", "/health/ready", "http.connection:HttpConnection._render_readiness", 500),
         ("GET", "/_console/console.js", "http.connection:console_reply", 500),
-        ("GET", "/ping", "ingest.influx:reply_without_login", 500),
+        ("GET", "/ping", "cratepy.telemetry.ingest.influx:reply_without_login", 500),
         ("POST", "/_sql", "http.connection:HttpConnection._resume_session", 500),
         ("POST", "/_sql", "http.connection:HttpConnection._report_session", 500),
-        ("POST", "/write?db=t", "ingest.calls:Call.__init__", 503),
+        ("POST", "/write?db=t", "cratepy.telemetry.ingest.calls:Call.__init__", 503),
     ],
 )
 def test_a_bug_in_a_route_is_answered_and_the_connection_goes_on(
@@ -111,7 +111,7 @@ def test_a_bug_outside_the_routes_is_answered_before_the_connection_ends(
     [
         "cratepy.protocols.http.requests:RequestParser.feed",
         "http.fast_path:HttpFastPath.try_execute",
-        "session.session:Session.start",
+        "cratepy.statements.session.session:Session.start",
         "http.sql_reply:SqlReply.write_answer",
         "http.sql_reply:state_header",
     ],
@@ -161,9 +161,15 @@ def test_a_bug_in_the_startup_of_postgres_is_answered(target: str) -> None:
 @pytest.mark.parametrize(
     ("targets", "ending"),
     [
-        (["session.session:Session.start"], "ZI"),
+        (["cratepy.statements.session.session:Session.start"], "ZI"),
         (["postgres.extended_queries:ExtendedQuery.encode_result"], "ZI"),
-        (["postgres.extended_queries:ExtendedQuery.encode_result", "session.session:Session.fail"], ""),
+        (
+            [
+                "postgres.extended_queries:ExtendedQuery.encode_result",
+                "cratepy.statements.session.session:Session.fail",
+            ],
+            "",
+        ),
         (["cratepy.protocols.postgres.decoder:FrontendDecoder.feed"], "<closed>"),
     ],
 )

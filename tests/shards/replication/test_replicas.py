@@ -37,7 +37,7 @@ def test_a_replica_gets_the_definition_that_was_being_applied_while_it_opened():
         cluster.state = replace(state, tables={"uuid-t": replace(table, definition=newer)})
         return result
 
-    opened = SimpleNamespace(replication=SimpleNamespace(logged_seq_no=-1))
+    opened = SimpleNamespace(was_created=True, replication=SimpleNamespace(logged_seq_no=-1))
     store = SimpleNamespace(open_shard=lambda *_, **__: opened, update_definition=applied.append)
     workers = SimpleNamespace(run_shard_opener=run_shard_opener)
     host = ReplicaHost(cluster=cluster, store=store, workers=workers, readers=None, durability=None, clock=None)

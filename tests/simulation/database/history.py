@@ -45,7 +45,7 @@ _NETWORK_DELAY_S: Final = (0.0002, 0.005)
 _DISK_WATCH_S: Final = 0.5
 _SMALL_BUFFERS: Final = {"REFRESHED_BUFFER_ROWS_MAX": 0, "HEAD_ROWS_MAX": 8, "MERGE_SEGMENTS": 2}
 #: The packages whose modules nodes import on first use, and that have threads or locks.
-_LAZY_PACKAGES: Final = ("execution", "storage", "shards", "protocols")
+_LAZY_PACKAGES: Final = ("execution", "storage", "shards", "protocols", "telemetry")
 
 
 @dataclass

@@ -21,7 +21,7 @@ from cratepy.model.plan.promql import (
     String,
     Subquery,
     bind_execution,
-    needs_level_13,
+    has_recent_syntax,
     operands_of,
     type_of,
 )
@@ -263,7 +263,7 @@ def _bind_times(text: str) -> Node:
 def test_a_duration_may_be_an_expression(text: str, plain: str) -> None:
     assert _bind_times(text) == parse_query(plain)
     assert _bind_times(generalize_query(text).text) == parse_query(plain)
-    assert needs_level_13(parse_query(text))
+    assert has_recent_syntax(parse_query(text))
 
 
 def test_each_operator_that_trims_keeps_its_place() -> None:
@@ -274,8 +274,8 @@ def test_each_operator_that_trims_keeps_its_place() -> None:
         return own + [operator for operand in operands_of(node) for operator in list_operators(operand)]
 
     assert list_operators(tree) == [">/", ">", "<", "</", "<"]
-    assert needs_level_13(tree)
-    assert not needs_level_13(parse_query("a < rate(smoothed[5m] offset -1m)"))
+    assert has_recent_syntax(tree)
+    assert not has_recent_syntax(parse_query("a < rate(smoothed[5m] offset -1m)"))
 
 
 def test_only_some_functions_take_a_modifier() -> None:
