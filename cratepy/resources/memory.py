@@ -46,6 +46,8 @@ TEXT_BUILDS_MEMORY_FRACTION: Final = 4
 TEXT_BUILDS_BYTES_MAX: Final = 2 * 1024 * limits.MIB
 #: The interval at which a waiting thread measures the pressure again, and checks whether it should give up.
 _CHECK_INTERVAL_S: Final = 1.0
+#: How many such intervals a thread waits for a full node. It then goes on, because the memory may never come back.
+FULL_NODE_CHECKS_MAX: Final = 20
 
 
 class Use(StrEnum):
@@ -92,12 +94,19 @@ class Account:
         """Block the thread until it has the bytes, or half of the account if that is less. ``check`` may raise."""
         size_bytes = min(size_bytes, self.capacity_bytes // 2)
         with self._changed:
+            for _ in range(FULL_NODE_CHECKS_MAX):
+                if LEDGER.measure_pressure(size_bytes) <= CRITICAL_PRESSURE:
+                    break
+                self._changed.wait(_CHECK_INTERVAL_S)
+                check()
             while not self.try_reserve(size_bytes):
                 self._changed.wait(_CHECK_INTERVAL_S)
                 check()
         try:
             yield
         finally:
+            if LEDGER.measure_pressure() > MEDIUM_PRESSURE:
+                release_free_memory()  # The allocator would keep it from the next holder.
             self.release(size_bytes)
 
 
@@ -149,7 +158,9 @@ class Ledger:
     @property
     def promised_bytes(self) -> int:
         promises = [reference() for reference in self._promises]
-        return sum(promise.size_bytes for promise in promises if promise is not None)
+        # A build of a text index grows without asking again. On average, it has yet to take half of what it holds.
+        for_builds = self.accounts[Use.TEXT_INDEXES].reserved_bytes // 2
+        return for_builds + sum(promise.size_bytes for promise in promises if promise is not None)
 
     def measure_use(self) -> int:
         """Return the bytes that the process uses or has promised. This takes about 20 µs."""

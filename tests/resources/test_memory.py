@@ -80,3 +80,14 @@ def test_large_holders_take_turns_while_a_promise_fills_the_node(monkeypatch: py
         assert LEDGER.measure_pressure() == 0.7
         assert [account.try_reserve(size) for size in (30, 30, 5)] == [True, False, True]
     assert account.try_reserve(30)
+
+
+def test_a_build_waits_for_a_full_node_and_counts_toward_its_pressure(monkeypatch):
+    limit_memory(monkeypatch, 800 * limits.MIB)
+    monkeypatch.setattr(machine, "private_memory_bytes", lambda: 700 * limits.MIB)
+    monkeypatch.setattr("cratepy.resources.memory._CHECK_INTERVAL_S", 0)
+    checks = []
+    with hold_build_memory(20 * limits.MIB, lambda: checks.append(True)):
+        assert len(checks) == limits.FULL_NODE_CHECKS_MAX
+        assert LEDGER.measure_use() == 740 * limits.MIB
+    assert LEDGER.measure_use() == 700 * limits.MIB
