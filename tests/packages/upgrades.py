@@ -601,6 +601,20 @@ def test_cold_partitions_work_through_a_rolling_upgrade_and_their_repository_get
         assert cold_tables.list_kinds(store) == ["identity", "index"]
 
 
+def test_an_older_subscriber_can_restore_the_definition_of_an_agents_table(tmp_path):
+    subscribers = Cluster(tmp_path / "subscriber", size=1)
+    (subscriber,) = subscribers.nodes
+    subscriber.prefix = checked_out(LATEST_RELEASE, tmp_path / "old")
+    with Cluster(tmp_path / "publisher", size=1) as publishers, subscribers:
+        (publisher,) = publishers.nodes
+        assert send(publisher, "otlp", "shipped", [(FINE_NS, "a line")])[0] == 200
+        publisher.sql("CREATE PUBLICATION p FOR ALL TABLES")
+        connection = f"crate://127.0.0.1:{publisher.psql_port}?user=crate"
+        subscriber.sql(f"CREATE SUBSCRIPTION s CONNECTION '{connection}' PUBLICATION p")
+        [[definition]] = subscriber.sql("SHOW CREATE TABLE shipped.logs")["rows"]
+        assert subscriber.sql(definition.replace("shipped", "restored"))["rowcount"] == 1
+
+
 def test_tables_of_agents_grow_only_once_all_nodes_are_upgraded(tmp_path):
     def send_lines(node, schema, step):
         lines = [(FINE_NS + step, f"step {step}")] * 40

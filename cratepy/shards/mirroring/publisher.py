@@ -17,6 +17,7 @@ import msgspec
 from cratepy.errors import BadRequest, RelationUnknown
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.shard_growth import AUTO_SHARDS
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.partitions import full_definition, partitions_of
 from cratepy.model.cluster.publications import PublishedTables
@@ -35,6 +36,8 @@ class ListTables(msgspec.Struct, frozen=True, tag_field="$", tag="tables", kw_on
     publications: tuple[str, ...]
     #: The version of the table list that the subscriber has. The reply is nil if that version is still current.
     known_version: int = -1
+    #: Subscribers of 0.4.0 would copy that setting, and then refuse their own dumps.
+    knows_auto_shards: bool = False
 
 
 _decode_request: Final = make_json_decoder(ListTables | ReadChanges).decode
@@ -86,6 +89,8 @@ def _list_published_tables(state: ClusterState, request: ListTables, user: str) 
             tables += [table, *(state.tables[uuid].definition for uuid in partitions)]
         else:
             withheld += (*table.uuids, *table.rewritten_from)
+    if not request.knows_auto_shards:
+        tables = list(map(_omit_auto_shards, tables))
     return PublishedTables(
         cluster_uuid=state.coordination.cluster_uuid,
         version=state.version,
@@ -93,6 +98,11 @@ def _list_published_tables(state: ClusterState, request: ListTables, user: str) 
         withheld=tuple(withheld),
         unknown=tuple(name for name in request.publications if name not in state.publications),
     )
+
+
+def _omit_auto_shards(table: TableDefinition) -> TableDefinition:
+    settings = {name: value for name, value in table.settings.items() if name != AUTO_SHARDS}
+    return msgspec.structs.replace(table, settings=settings)
 
 
 def _check_readable(state: ClusterState, request: ReadChanges, user: str) -> None:

@@ -65,7 +65,7 @@ class Subscriber:
         if plan.is_enabled:
             client = await self._new_client(subscription)
             try:
-                published = await client.list_tables(ListTables(publications=plan.publications))
+                published = await client.list_tables(self._make_request(plan.publications))
             finally:
                 client.close()
         await self._cluster.submit(CreateSubscription(subscription=subscription, published=published))
@@ -127,7 +127,7 @@ class Subscriber:
         client = await self._get_client(subscription)
         if has_replacements(self._cluster.state, subscription.name):
             version = -1  # They begin and end with a synchronization.
-        published = await client.list_tables(ListTables(publications=subscription.publications, known_version=version))
+        published = await client.list_tables(self._make_request(subscription.publications, version))
         if published is None:
             return version
         may_stage = lowest_protocol_level(self._cluster) >= Capability.STAGED_SUBSCRIPTIONS
@@ -140,6 +140,10 @@ class Subscriber:
             table.subscription == subscription.name and table.expiry and table.expiry.due for table in tables
         )
         return -1 if is_expiring or self._get_problem(subscription) else published.version
+
+    def _make_request(self, publications: tuple[str, ...], known_version: int = -1) -> ListTables:
+        knows_auto_shards = self._cluster.state.all_nodes_have(Capability.AUTO_SHARDS)
+        return ListTables(publications=publications, known_version=known_version, knows_auto_shards=knows_auto_shards)
 
     def _get_problem(self, subscription: Subscription) -> str:
         """Return the problem that the cluster state currently records for the subscription."""
