@@ -184,6 +184,7 @@ class StatementServices:
             uploads=outside.uploads,
             sequences=sequences,
             dump_holds=self.dump_holds,
+            future_records=self.shards.replicator.future_records,
             rule_states=self.execution.rule_states,
             audit=AuditRecorder(clock),
         )

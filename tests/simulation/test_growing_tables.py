@@ -52,7 +52,8 @@ def encode_lines(name: str, after_s: float) -> bytes:
 
 
 @pytest.mark.parametrize("seed", effort.seeds(short=1, long=10))
-def test_a_table_of_logs_grows_and_stores_each_retry_once(seed: int) -> None:
+@pytest.mark.parametrize("ahead_s", [0, 9 * 3600], ids=["right clock", "wrong time zone"])
+def test_a_table_of_logs_grows_and_stores_each_retry_once(seed: int, ahead_s: int) -> None:
     async def script(cluster: Cluster) -> None:
         bodies = {"first": encode_lines("first", 0)}
         await send(cluster, bodies["first"])
@@ -61,7 +62,7 @@ def test_a_table_of_logs_grows_and_stores_each_retry_once(seed: int) -> None:
         while await list_shards(cluster, "logs") != [3, 3]:
             assert len(bodies) < 100
             name = f"request {len(bodies)}"
-            bodies[name] = encode_lines(name, cluster.world.now())
+            bodies[name] = encode_lines(name, cluster.world.now() + ahead_s)
             await send(cluster, bodies[name])
             await trio.sleep(0.2)
         [[reason]] = await cluster.sql("SELECT reason FROM sys.auto_shards WHERE partition_ident <> ''")

@@ -26,7 +26,7 @@ GROWTH_RESIZES_MAX: Final = 2
 GROWTH_RETRY_MS: Final = 3 * 3_600_000
 #: New partitions get fewer shards only if those would have been enough for this long, which includes the daily peak.
 GROWTH_SHRINK_AFTER_S: Final = 86_400.0
-#: A new layout of ids applies to records that are this much later, so that all nodes know it before they get one.
+#: A new layout of ids applies from this long after the latest record, so that all nodes know it before they need it.
 ID_LAYOUT_LEAD_S: Final = 120
 #: The layouts of ids that a table remembers.
 ID_LAYOUTS_MAX: Final = 16
@@ -44,6 +44,8 @@ class Round:
     spare_bytes: Mapping[str, int]
     now_s: float
     wall_ms: int
+    #: For each node, the latest future time of the log records that it has got for each table.
+    future_records_s: Sequence[Mapping[str, int]] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -206,5 +208,6 @@ def _extend_id_layouts(
     widest = max((shards, choose_routing_shards(entry, shards)) for entry, shards in written)
     if widest == (last.shards, last.routing_shards):
         return layouts
-    later = (*layouts[1:], IdLayout(now_s + ID_LAYOUT_LEAD_S, *widest))
+    latest_s = max([now_s, *(times.get(str(table.name), 0) for times in now.future_records_s)])
+    later = (*layouts[1:], IdLayout(latest_s + ID_LAYOUT_LEAD_S, *widest))
     return (layouts[0], *later[1 - ID_LAYOUTS_MAX :])

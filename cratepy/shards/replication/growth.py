@@ -11,6 +11,7 @@ import msgspec
 import trio
 
 from cratepy import limits
+from cratepy.cluster.growth.future_records import FutureRecords
 from cratepy.cluster.growth.loads import LoadHistory, ShardCounters
 from cratepy.cluster.growth.planner import GrowthPlanner, Round, is_growing
 from cratepy.cluster.growth.sizing import read_rate_per_shard
@@ -47,19 +48,29 @@ class NodeLoads(msgspec.Struct, frozen=True):
 
     shards: list[ShardCounters]
     spare_bytes: int
+    #: What :meth:`FutureRecords.list_latest` returns.
+    future_records_s: dict[str, int] = {}
 
 
 class GrowthService:
     """Reports this node's load and, while it is the master, gives tables the shards that their load needs."""
 
     def __init__(
-        self, *, cluster: ClusterService, store: ShardStore, workers: Workers, clock: Clock, balancer: Balancer
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        workers: Workers,
+        clock: Clock,
+        balancer: Balancer,
+        future_records: FutureRecords,
     ) -> None:
         self._cluster = cluster
         self._store = store
         self._workers = workers
         self._clock = clock
         self._balancer = balancer
+        self._future_records = future_records
         self._term = 0
         self._history = LoadHistory()
         self._planner = GrowthPlanner(clock.new_id)
@@ -84,8 +95,7 @@ class GrowthService:
         return until_state(self._cluster, lambda new: _read_interval_s(new) != interval_s, interval_s)
 
     async def _ask_nodes(self, state: ClusterState) -> dict[str, NodeLoads] | None:
-        """Return the reply of each data node, or None if one is missing. That node would look as if it had no work."""
-        node_ids = [node.id for node in state.nodes.values() if node.is_data]
+        """Return the reply of each node, or None if one is missing. That node would look as if it had no work."""
         replies: dict[str, NodeLoads] = {}
 
         async def ask(node_id: str) -> None:
@@ -98,9 +108,9 @@ class GrowthService:
                 )
 
         async with trio.open_nursery() as nursery:
-            for node_id in node_ids:
+            for node_id in state.nodes:
                 nursery.start_soon(ask, node_id)
-        return replies if len(replies) == len(node_ids) else None
+        return replies if len(replies) == len(state.nodes) else None
 
     async def _adjust(self, replies: dict[str, NodeLoads]) -> None:
         """Submit the commands that the loads call for, and tell the balancer which shards are busy."""
@@ -108,8 +118,16 @@ class GrowthService:
         now_s = self._clock.monotonic()
         reports = [report for reply in replies.values() for report in reply.shards]
         loads = await self._workers.compute(self._history.add_round, reports, now_s)
-        spare_bytes = {node_id: reply.spare_bytes for node_id, reply in replies.items()}
-        now = Round(state=state, loads=loads, spare_bytes=spare_bytes, now_s=now_s, wall_ms=self._clock.wall_ms())
+        data_nodes = {node.id for node in state.nodes.values() if node.is_data}
+        spare_bytes = {node_id: reply.spare_bytes for node_id, reply in replies.items() if node_id in data_nodes}
+        now = Round(
+            state=state,
+            loads=loads,
+            spare_bytes=spare_bytes,
+            now_s=now_s,
+            wall_ms=self._clock.wall_ms(),
+            future_records_s=[reply.future_records_s for reply in replies.values()],
+        )
         for command in await self._workers.compute(self._planner.plan, now):
             if isinstance(command, AdjustShards) and command.resize and (choice := command.growth.choice):
                 name = state.tables[command.table_uuid].definition.name
@@ -119,7 +137,9 @@ class GrowthService:
         self._balancer.set_loads({shard: load.rows_per_s / full_rate for shard, load in loads.items()})
 
     async def _on_read(self, _source: str, _request: ReadLoads) -> NodeLoads:
-        return await self._workers.run_file_io(self._measure, self._cluster.state)
+        loads = await self._workers.run_file_io(self._measure, self._cluster.state)
+        future_records_s = self._future_records.list_latest(self._clock.wall_ms() // 1000)
+        return msgspec.structs.replace(loads, future_records_s=future_records_s)
 
     def _measure(self, state: ClusterState) -> NodeLoads:
         reports = []

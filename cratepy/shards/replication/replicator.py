@@ -20,6 +20,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.allocation.shard_copies import MOVED
+from cratepy.cluster.growth.future_records import FutureRecords
 from cratepy.errors import CopiesBehind, CrateError, StaleRouting
 from cratepy.model.cluster.commands import CopyStale, StartedCopy
 from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, TableState
@@ -105,6 +106,7 @@ class Replicator:
             clock=clock,
             on_written=self._stale_copy_cleaner.add,
         )
+        self.future_records = FutureRecords()
         self._old_partitions = OldPartitions(clock)
         self._recovery_throttle = RecoveryThrottle(cluster)
         self._primaries: dict[_Key, _Primary] = {}
@@ -143,7 +145,12 @@ class Replicator:
         tasks = self._cluster.tasks
         balancer = Balancer(cluster=self._cluster, workers=self._workers)
         growth = GrowthService(
-            cluster=self._cluster, store=self._store, workers=self._workers, clock=self._clock, balancer=balancer
+            cluster=self._cluster,
+            store=self._store,
+            workers=self._workers,
+            clock=self._clock,
+            balancer=balancer,
+            future_records=self.future_records,
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reports.run)

@@ -24,6 +24,7 @@ import trio
 from msgspec.structs import replace
 
 from cratepy import limits
+from cratepy.cluster.growth.future_records import FutureRecords
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
     CLIENT_DISCONNECTED,
@@ -269,6 +270,7 @@ class SessionServices:
     #: The state of each group of rules, by its id.
     rule_states: dict[str, GroupState] = field(default_factory=dict)
     dump_holds: DumpHolds | None = None
+    future_records: FutureRecords = field(default_factory=FutureRecords)
     #: The bodies of the HTTP uploads in progress, shared with :class:`ExternalAccessPolicy`.
     uploads: dict[str, bytes] = field(default_factory=dict)
     #: The tables that this node's sessions have written in committed transaction blocks.

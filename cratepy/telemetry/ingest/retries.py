@@ -84,6 +84,10 @@ def _add_ids(batch: Batch, scope: IdScope) -> Batch:
 
 def _find_layout(session: Session, batch: Batch) -> tuple[int, int] | None:
     """Return the layout of the table that a batch has or will create, or None if a primary key gives the ids."""
+    assert batch.sent is not None
+    all_times = (times for times in (batch.sent.times_ns, batch.sent.observed_ns) if times is not None)
+    time_s = max(int(times.max(initial=0)) for times in all_times) // _NS_PER_S
+    session.services.future_records.add(batch.table, time_s, session.services.clock.wall_ms() // 1000)
     catalog = session_catalog(session)
     table = catalog.find((batch.table.schema, batch.table.name))
     if not isinstance(table, TableDefinition):
@@ -93,12 +97,8 @@ def _find_layout(session: Session, batch: Batch) -> tuple[int, int] | None:
         return None
     if not table.partitioned_by or table.clustered_by not in (None, "_id"):
         return 1, 1
-    chosen, *later = table.id_layouts
-    if later:
-        assert batch.sent is not None
-        all_times = (times for times in (batch.sent.times_ns, batch.sent.observed_ns) if times is not None)
-        time_s = max(int(times.max(initial=0)) for times in all_times) // _NS_PER_S
-        chosen = next((layout for layout in reversed(later) if layout.from_s <= time_s), chosen)
+    first, *later = table.id_layouts
+    chosen = next((layout for layout in reversed(later) if layout.from_s <= time_s), first)
     return chosen.shards, chosen.routing_shards
 
 
