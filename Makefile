@@ -179,8 +179,8 @@ clients: $(COMPILED) client-tools  ## drivers, ORMs, migration tools, data frame
 
 # Debian's packages are unpacked instead of installed, because installing them would start services.
 .drivers/prometheus .drivers/promtool: PACKAGE = prometheus
-.drivers/vmalert: PACKAGE = victoria-metrics
-.drivers/prometheus .drivers/promtool .drivers/vmalert:
+.drivers/vmalert .drivers/victoria-metrics: PACKAGE = victoria-metrics
+.drivers/prometheus .drivers/promtool .drivers/vmalert .drivers/victoria-metrics:
 	@mkdir -p $@.download && cd $@.download && apt-get download -qq $(PACKAGE) && dpkg -x $(PACKAGE)_*.deb .
 	@mv $@.download/usr/bin/$(@F) $@ && rm -r $@.download
 
@@ -244,7 +244,9 @@ layers: $(STAMP)  ## import-linter: packages import only downwards
 .drivers/py-spy: | $(STAMP)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --target $@ py-spy
 
-bench: $(COMPILED) .drivers/peers/.installed .drivers/py-spy $(if $(filter logs,$(or $(ARGS),logs)),.drivers/victoria-logs)  ## benchmarks against PostgreSQL and DuckDB in the same run (needs Debian's postgresql)
+bench: $(if $(filter-out month,$(or $(ARGS),all)),.drivers/peers/.installed)
+bench: $(if $(filter month,$(or $(ARGS),month)),$(if $(shell command -v victoria-metrics || command -v victoria-metrics-prod),,.drivers/victoria-metrics))
+bench: $(COMPILED) .drivers/py-spy $(if $(filter logs,$(or $(ARGS),logs)),.drivers/victoria-logs)  ## benchmarks against PostgreSQL and DuckDB in the same run (needs Debian's postgresql)
 	@$(BIN)/python -m benchmarks $(ARGS)
 
 bench-storage: $(STAMP)  ## storage against raw Arrow, DuckDB, SQLite: ARGS="insert get"; BENCH_ROWS=1000000 is a short run

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 _INSTALLED: Final = Path(__file__).parents[2] / ".drivers/py-spy/bin/py-spy"
-_DURATION_S: Final = 5
+_DURATION_S: Final = 3
 #: A stack belongs to the first stage that names one of its functions.
 _STAGES: Final = {
     "decompressing": ("decompress",),

@@ -6,7 +6,9 @@ up to 20 ms late, the counters are reset about every third day, and the pod is r
 
 from __future__ import annotations
 
+import functools
 import itertools
+import math
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -28,6 +30,8 @@ VARIANTS: Final = tuple(itertools.product(("/r0", "/r1", "/r2", "/r3"), ("200", 
 _JITTER_MS: Final = 20
 _HOURS_PER_RESET: Final = 72
 _HOURS_PER_POD: Final = 168
+#: The hours of a few hosts are joined into requests of this size, which makes loading cheaper.
+_REQUEST_SAMPLES_MIN: Final = 30_000
 
 
 @dataclass(frozen=True)
@@ -64,15 +68,34 @@ def generate(hosts: int, *, is_untidy: bool, hours: int = HOURS) -> Iterator[lis
         yield hour
 
 
+def generate_requests(hosts: int, *, is_untidy: bool, hours: int = HOURS) -> Iterator[list[SeriesHour]]:
+    """Yield the samples of each request, which has one or more whole hours."""
+    hours_per_request = math.ceil(_REQUEST_SAMPLES_MIN / count_samples(hosts, hours=1))
+    generated = generate(hosts, is_untidy=is_untidy, hours=hours)
+    while joined := list(itertools.islice(generated, hours_per_request)):
+        yield list(itertools.chain.from_iterable(joined))
+
+
+def count_samples(hosts: int, *, hours: int = HOURS) -> int:
+    """Return the number of samples, without the few staleness markers."""
+    return hosts * len(VARIANTS) * hours * SCRAPES_PER_HOUR
+
+
 def _encode_remote_write(hour: Sequence[SeriesHour]) -> bytes:
+    times_ms = np.concatenate([series.times_ms for series in hour])
+    values = np.concatenate([series.values for series in hour])
     encoded = []
-    for series in hour:
-        samples = encode_sample_fields(series.times_ms, series.values).tobytes()
+    for series, fields in zip(hour, encode_sample_fields(times_ms, values).reshape(len(hour), -1), strict=True):
+        samples = fields.tobytes()
         if series.is_last:
             samples += encode_sample_fields(series.times_ms[-1:] + 15_000, np.array([prometheus.STALE])).tobytes()
-        labels = prometheus.encode_labels({"__name__": "http_requests_total", **series.labels})
-        encoded.append(encode_fields((1, labels + samples)))
+        encoded.append(encode_fields((1, _encode_labels(*series.labels.items()) + samples)))
     return prometheus.compress(b"".join(encoded))
+
+
+@functools.cache
+def _encode_labels(*labels: tuple[str, str]) -> bytes:
+    return prometheus.encode_labels({"__name__": "http_requests_total", **dict(labels)})
 
 
 def _encode_otlp(hour: Sequence[SeriesHour]) -> bytes:

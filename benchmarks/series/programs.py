@@ -26,8 +26,11 @@ class Program:
     built: str | None = None
 
     def find(self) -> str | None:
-        built = shutil.which(_ROOT / self.built) if self.built else None
-        return str(built) if built else shutil.which(self.package) or shutil.which(self.upstream_name)
+        """Return the path of the program. One that the Makefile has unpacked serves if the PATH has none."""
+        names = [self.package, self.upstream_name, str(_ROOT / ".drivers" / self.package)]
+        if self.built:
+            names.insert(0, str(_ROOT / self.built))
+        return next(filter(None, map(shutil.which, names)), None)
 
 
 PROMETHEUS: Final = Program("prometheus", "prometheus")

@@ -87,5 +87,6 @@ def test_a_file_with_two_names_counts_once(tmp_path: Path) -> None:
 
 def test_missing_peers_are_named_before_anything_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(programs, "_ROOT", tmp_path)
     with pytest.raises(SystemExit, match="apt-get install --no-install-recommends victoria-metrics`"):
         report.run(Options(parts=["logs", "remote_write"], without=["Prometheus"]))
