@@ -54,6 +54,7 @@ from cratepy.runtime.loop_priority import LOOP_PRIORITY
 from cratepy.runtime.tasks import run_with_priority
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.client_tls import ClientCertificates, ClientTls
+from cratepy.server.auth.console_logins import ConsoleLogins
 from cratepy.server.auth.first_user import create_first_user, read_first_user
 from cratepy.server.auth.host_based import Rule, get_exposure_warning, read_rules
 from cratepy.server.free_memory import release_memory_periodically, sweep_periodically
@@ -521,6 +522,9 @@ class _Node:
             http_default_user=self._config.auth_trust_http_default_user,
             own_hosts=_own_hosts(self._config),
             outside=self._outside,
+            console_logins=ConsoleLogins(
+                self._cluster, services.clock, lifetime_s=self._config.auth_console_login_lifetime_s
+            ),
         )
         http = HttpServer(
             services,

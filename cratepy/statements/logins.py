@@ -20,6 +20,8 @@ class Login:
     user: str
     token: NamedToken | None = None
     valid_s: float = math.inf
+    #: The verifier of the password or token that the client has given, if one was checked.
+    verifier: str | None = None
 
 
 def admit(roles: Mapping[str, Role], user: str) -> Login:
@@ -45,7 +47,7 @@ def admit_by_secret(roles: Mapping[str, Role], user: str, token: NamedToken | No
     if valid_ms <= 0:
         secret = "The password" if token is None else f'Token "{token.name}"'
         raise Unauthorized(f'{secret} of user "{user}" has expired')
-    return Login(user, token, valid_ms / 1000)
+    return Login(user, token, valid_ms / 1000, role.password if token is None else token.verifier)
 
 
 class TokenIndex:

@@ -127,6 +127,7 @@ from cratepy.model.cluster.commands import (
     SetDumpHolds,
     ShardFailed,
     ShardsStarted,
+    StoreConsoleLogin,
     SwapTables,
     SyncSubscription,
     UpdateColdOwner,
@@ -274,6 +275,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return role_identities.create_role(state, command)
         case DropRole():
             return role_identities.drop_role(state, command)
+        case StoreConsoleLogin():
+            return replace(state, roles=roles.store_console_login(state.roles, command))
         case DropToken():
             return role_identities.drop_token(state, command)
         case AlterRole() | ChangePrivileges() | GrantRoles() | CreateToken():

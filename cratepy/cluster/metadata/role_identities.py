@@ -111,7 +111,10 @@ def drop_token(state: ClusterState, command: DropToken) -> ClusterState:
     remaining = roles.change_roles(state.roles, command)
     if remaining is state.roles:
         return state
-    token = state.roles[command.user].tokens[command.name]
+    token = state.roles[command.user].tokens.get(command.name)
+    if token is None:
+        # It was a login of the console, which no restore brings back.
+        return replace(state, roles=remaining)
     return replace(state, roles=remaining, revocations=state.revocations.add_tokens((token,)))
 
 
@@ -136,7 +139,7 @@ def restore_roles(state: ClusterState, command: BeginRestore) -> ClusterState:
         for token in list_restorable_tokens(state, saved, is_of_this_cluster=command.is_of_this_cluster):
             if len(tokens) < limits.TOKENS_PER_USER_MAX:
                 tokens.setdefault(token.name, token)
-        restored[saved.name] = replace(saved, id=role_id, tokens=tokens)
+        restored[saved.name] = replace(saved, id=role_id, tokens=tokens, console_logins={})
     return replace(state, roles={**state.roles, **restored}) if restored else state
 
 

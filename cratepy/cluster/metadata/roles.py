@@ -7,7 +7,7 @@ Privileges refer to relations by name, so they are updated when a relation is re
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import assert_never
+from typing import Final, assert_never
 
 import msgspec
 
@@ -33,7 +33,11 @@ from cratepy.model.cluster.commands import (
     DropRole,
     DropToken,
     GrantRoles,
+    StoreConsoleLogin,
 )
+
+#: The logins of the console that one user has at a time. One more ends the oldest.
+CONSOLE_LOGINS_PER_USER_MAX: Final = 32
 
 replace = msgspec.structs.replace
 Roles = dict[str, Role]
@@ -90,6 +94,8 @@ def _alter_role(roles: Roles, command: AlterRole) -> Roles:
     if command.jwt is not None or command.drops_jwt:
         jwt = command.jwt
     changed = replace(role, password=password, jwt=jwt, settings=settings)
+    if command.password is not None or not changed.can_login:
+        changed = replace(changed, console_logins={})
     return roles if changed == roles[role.name] else {**roles, role.name: changed}
 
 
@@ -112,7 +118,7 @@ def _create_token(roles: Roles, command: CreateToken) -> Roles:
     role, token = _get_role(roles, command.user), command.token
     if not role.is_user:
         raise UnsupportedFeature("Creating a token for a ROLE is not allowed")
-    if token.name in role.tokens:
+    if role.has_token_or_login(token.name):
         raise DuplicateObject(f"Token '{token.name}' of user '{role.name}' already exists")
     if len(role.tokens) >= limits.TOKENS_PER_USER_MAX:
         raise BadRequest(f"A user has at most {limits.TOKENS_PER_USER_MAX} tokens")
@@ -122,12 +128,28 @@ def _create_token(roles: Roles, command: CreateToken) -> Roles:
 
 def _drop_token(roles: Roles, command: DropToken) -> Roles:
     role = roles.get(command.user) if command.if_exists else _get_role(roles, command.user)
-    if role is None or command.name not in role.tokens:
+    if role is None or not role.has_token_or_login(command.name):
         if command.if_exists:
             return roles
         raise RoleUnknown(f"Token '{command.name}' of user '{command.user}' does not exist")
     kept = {name: token for name, token in role.tokens.items() if name != command.name}
-    return {**roles, role.name: replace(role, tokens=kept)}
+    logins = {
+        name: login for name, login in role.console_logins.items() if command.name not in (name, login.token_name)
+    }
+    return {**roles, role.name: replace(role, tokens=kept, console_logins=logins)}
+
+
+def store_console_login(roles: Roles, command: StoreConsoleLogin) -> Roles:
+    """Return the roles with a new login, and without its user's expired ones."""
+    role = _get_role(roles, command.user)
+    new = command.login
+    verifiers: dict[str | None, str | None] = {name: token.verifier for name, token in role.tokens.items()}
+    verifiers[None] = role.password
+    if verifiers.get(new.token_name) != command.verifier or not role.can_login:
+        raise VersionConflict(f"The credentials of user '{role.name}' were changed at the same time. Try again")
+    valid = [login for login in role.console_logins.values() if login.valid_until_ms > new.created_ms]
+    kept = [*valid, new][-CONSOLE_LOGINS_PER_USER_MAX:]
+    return {**roles, role.name: replace(role, console_logins={login.name: login for login in kept})}
 
 
 def _check_shared_salt(role: Role, verifier: str) -> None:

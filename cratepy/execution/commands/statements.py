@@ -127,6 +127,7 @@ from cratepy.model.cluster.commands import (
     SetDumpHolds,
     ShardFailed,
     ShardsStarted,
+    StoreConsoleLogin,
     SwapTables,
     SyncSubscription,
     UpdateColdOwner,
@@ -357,10 +358,10 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             return sum(
                 _count_role_changes(before.roles.get(name), after.roles.get(name)) for name in set(command.roles)
             )
-        case CreateRole() | AlterRole() | CreateToken():
+        case CreateRole() | AlterRole() | CreateToken() | StoreConsoleLogin():
             return 1
         case DropToken():
-            return int(command.user in before.roles and command.name in before.roles[command.user].tokens)
+            return int(command.user in before.roles and before.roles[command.user].has_token_or_login(command.name))
         case DropRole():
             return int(command.name in before.roles)
         case CreateSnapshotPolicy():

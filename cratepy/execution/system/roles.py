@@ -107,6 +107,15 @@ def _tokens(view: SystemView) -> Iterator[Row]:
                 "created_by": token.created_by,
                 "valid_until": token.valid_until_ms,
             }
+        for login in role.console_logins.values():
+            if login.valid_until_ms > view.context.now_ms:
+                yield {
+                    "name": login.name,
+                    "username": role.name,
+                    "created": login.created_ms,
+                    "created_by": role.name,
+                    "valid_until": login.valid_until_ms,
+                }
 
 
 def _roles(view: SystemView) -> Iterator[Row]:

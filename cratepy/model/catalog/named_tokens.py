@@ -19,3 +19,14 @@ class NamedToken(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     created_ms: int = 0
     created_by: str = ""
     valid_until_ms: int | None = None
+
+
+class ConsoleLogin(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+    """A login of the console. It is listed and dropped like a token, but ends with the secret that it was made from."""
+
+    name: str
+    digest: str
+    created_ms: int
+    valid_until_ms: int
+    #: The named token that the user has entered, or None if it was the password.
+    token_name: str | None = None

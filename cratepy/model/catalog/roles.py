@@ -18,7 +18,7 @@ from typing import Final, Literal
 import msgspec
 
 from cratepy.errors import MissingPrivilege, RelationUnknown, RoleUnknown, SchemaUnknown
-from cratepy.model.catalog.named_tokens import NamedToken
+from cratepy.model.catalog.named_tokens import ConsoleLogin, NamedToken
 from cratepy.model.catalog.names import AUDIT_LOG, SUPERUSER, RelationName
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.temporary_schemas import belongs_to, is_temporary
@@ -126,6 +126,8 @@ class Role(msgspec.Struct, frozen=True, kw_only=True):
     tokens: dict[str, NamedToken] = {}
     #: Tells the role from the earlier and later ones of its name. It is 0 for a role that an earlier version created.
     id: int = 0
+    #: The user's logins of the console by name, the oldest first.
+    console_logins: dict[str, ConsoleLogin] = {}
 
     @property
     def dropped_name(self) -> str:
@@ -136,6 +138,10 @@ class Role(msgspec.Struct, frozen=True, kw_only=True):
     def can_login(self) -> bool:
         """True for a user without NOLOGIN."""
         return self.is_user and not self.limits.is_locked
+
+    def has_token_or_login(self, name: str) -> bool:
+        """Return True if DROP TOKEN finds something of this name."""
+        return name in self.tokens or name in self.console_logins
 
     @property
     def first_verifier(self) -> str | None:

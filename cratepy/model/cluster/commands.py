@@ -16,7 +16,7 @@ from cratepy.model.catalog.expiry import Boundary, Removal, Seal
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition
 from cratepy.model.catalog.materialized_views import RefreshClaim
 from cratepy.model.catalog.mirrors import MirrorCheckpoint
-from cratepy.model.catalog.named_tokens import NamedToken
+from cratepy.model.catalog.named_tokens import ConsoleLogin, NamedToken
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.roles import JwtIdentity, Privilege, Role
 from cratepy.model.catalog.rollups import RollupProgress
@@ -433,6 +433,14 @@ class AlterRole(msgspec.Struct, frozen=True, tag_field="$", tag="alter_role", kw
 class CreateToken(msgspec.Struct, frozen=True, tag_field="$", tag="create_token", kw_only=True):
     user: str
     token: NamedToken
+
+
+class StoreConsoleLogin(msgspec.Struct, frozen=True, tag_field="$", tag="store_console_login", kw_only=True):
+    """Adds a login, if the password or token that the user has entered still has this ``verifier``."""
+
+    user: str
+    login: ConsoleLogin
+    verifier: str
 
 
 class DropToken(msgspec.Struct, frozen=True, tag_field="$", tag="drop_token", kw_only=True):
@@ -881,6 +889,7 @@ Command = (
     | AlterRole
     | CreateToken
     | DropToken
+    | StoreConsoleLogin
     | DropRole
     | ChangePrivileges
     | GrantRoles

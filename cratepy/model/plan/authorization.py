@@ -260,6 +260,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.RecordUpkeep()
             | commands.CorrectLastGood()
             | commands.RecordDataAge()
+            | commands.StoreConsoleLogin()
             | commands.RecordRetention()
             | commands.SetDumpHolds()
             | commands.EndRestore()

@@ -103,6 +103,7 @@ class NodeConfig:
     coordination: Mapping[str, float] = field(default_factory=dict)
     #: All ``auth.host_based.*`` settings, which decide who may connect and how. ``server.auth.host_based`` reads them.
     auth: Mapping[str, Any] = field(default_factory=dict)
+    auth_console_login_lifetime_s: float = 12 * 3600.0
     #: The user for an HTTP request that has no credentials.
     auth_trust_http_default_user: str = "crate"
     #: Additional host names under which a browser is trusted. ``*`` in a name matches any text.
@@ -634,6 +635,10 @@ _DECLARATIONS: Final = (
     _declare(
         "node.data", "node_data", _parse_boolean, "true",
         "Whether this node holds shards.",
+    ),
+    _declare(
+        "auth.console.login_lifetime", "auth_console_login_lifetime_s", _parse_duration_or_zero, "12h",
+        "How long the console remembers a login that was made at this node. With 0, it asks after every reload.",
     ),
     _declare(
         "auth.trust.http_default_user", "auth_trust_http_default_user", _parse_text, "crate",

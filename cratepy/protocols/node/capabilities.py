@@ -104,6 +104,7 @@ class Capability(IntEnum):
     UNCHANGED_SHARDS = 20  # Lists the manifests of its flushed primaries for a snapshot.
     SHARED_WRITES = 20  # Takes the rows of several tables in a ``NodeWrite``, and their partitions in one command.
     FRAGMENT_WARNINGS = 20  # Replies to ``job/fragment`` with the warnings of PromQL.
+    CONSOLE_LOGINS = 21  # Knows ``StoreConsoleLogin``, and keeps those logins in the cluster state.
 
 
 #: The protocol level of this node.

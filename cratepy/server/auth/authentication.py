@@ -32,6 +32,7 @@ from cratepy.protocols.postgres.scram import ScramServer
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.clock import Clock
+from cratepy.server.auth.console_logins import ConsoleLogins, LoginKey
 from cratepy.server.auth.host_based import DEFAULT_RULES, Client, Rule
 from cratepy.server.auth.refused_logins import RefusedLogins
 from cratepy.server.auth.tokens import TokenChecker
@@ -78,7 +79,9 @@ class Authenticator:
         http_default_user: str = SUPERUSER,
         own_hosts: Sequence[str] = (),
         outside: ExternalAccessPolicy | None = None,
+        console_logins: ConsoleLogins | None = None,
     ) -> None:
+        self.console_logins = console_logins
         self._roles = roles
         self._clock = clock
         self._rules = rules
@@ -172,6 +175,13 @@ class Authenticator:
         if (method := await self.select_method(client)) not in ("password", "trust"):
             raise Unauthorized(f'User "{user}" has to log in by {method}, not by a named token')
         return admit_by_secret(self._roles(), user, token, now_ms=self._clock.wall_ms())
+
+    async def check_console_login(self, client: Client, key: LoginKey, cookies: Sequence[str]) -> Login:
+        """Log a browser in by a stored login, where the rules accept a password. Raises Unauthorized."""
+        method = await self.select_method(client)
+        if self.console_logins is None or method not in ("password", "trust"):
+            raise Unauthorized(f'User "{client.user}" has to log in by {method}')
+        return await self.console_logins.admit(key, cookies)
 
     async def check_token(
         self, token: str, address: str, *, is_encrypted: bool, browser_host: str = "", is_other_user: bool = False

@@ -42,6 +42,7 @@ from cratepy.protocols.http.requests import (
 from cratepy.protocols.http.service_info import root_body
 from cratepy.protocols.http.statements import SqlRequest, has_query_flag, parse_body
 from cratepy.server.auth.authentication import Authenticator
+from cratepy.server.auth.console_logins import ConsoleLogins
 from cratepy.server.console.serving import console_reply, is_for_console
 from cratepy.server.http.agent_sessions import AgentSessions, open_session
 from cratepy.server.http.arguments import BulkArguments
@@ -49,6 +50,7 @@ from cratepy.server.http.blobs import BLOB_PATH, handle_blob_request
 from cratepy.server.http.closed_clients import CONTINUE, run_while_client_listens
 from cratepy.server.http.fast_path import HttpFastPath
 from cratepy.server.http.login import HttpLogin
+from cratepy.server.http.login_route import LOGIN_KEY_HEADER, LOGIN_PATH, log_out, refuse_login_request, remember_login
 from cratepy.server.http.readiness import LEVELS, unready_reason
 from cratepy.server.http.routes import find_endpoint
 from cratepy.server.http.sql_reply import SqlReply, state_header
@@ -334,6 +336,8 @@ class HttpConnection:
         if is_for_console(request):
             await self._write_reply(await trio.to_thread.run_sync(console_reply, request, extra))
             return request.is_kept_alive
+        if request.path == LOGIN_PATH and self._authenticator.console_logins is not None:
+            return await self._handle_login(request, self._authenticator.console_logins, extra)
         if (public := influx.reply_without_login(request, is_ready=self._settings.is_ready)) is not None:
             self._client.write(public.encode(request, extra))
             return request.is_kept_alive
@@ -359,6 +363,21 @@ class HttpConnection:
             await self._handle_metrics(request, user, extra)
         else:
             self._handle_page(request, extra)
+        return request.is_kept_alive
+
+    async def _handle_login(self, request: Request, logins: ConsoleLogins, extra: str) -> bool:
+        """Log the console in or out, and return like :meth:`_handle_request`."""
+        is_encrypted = self._client.is_encrypted
+        reply = refuse_login_request(request)
+        if reply is None and request.method == "DELETE":
+            reply = await log_out(request, logins, is_encrypted=is_encrypted)
+        elif reply is None:
+            # An earlier login neither helps nor hinders a new one.
+            headers = {name: value for name, value in request.headers.items() if name != LOGIN_KEY_HEADER}
+            if await self._log_in(msgspec.structs.replace(request, headers=headers)) is None:
+                return False
+            reply = await remember_login(request, self._login.last_login, logins, is_encrypted=is_encrypted)
+        self._client.write(reply.encode(request, extra))
         return request.is_kept_alive
 
     async def _handle_agent(self, endpoint: Endpoint, request: Request, user: str, extra: str) -> None:

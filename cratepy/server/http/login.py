@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import binascii
 from collections.abc import Callable, Mapping
+from typing import NamedTuple
 
 from cratepy.errors import CrateError, NotJoined, Unauthorized
 from cratepy.model.catalog.named_tokens import NamedToken
@@ -15,12 +16,36 @@ from cratepy.model.catalog.roles import Role, find_role_id
 from cratepy.model.token_secrets import TOKEN_PREFIX
 from cratepy.protocols.http.requests import Request, browser_host
 from cratepy.server.auth.authentication import Authenticator
+from cratepy.server.auth.console_logins import parse_key
 from cratepy.server.auth.host_based import Client
+from cratepy.server.http.login_route import LOGIN_KEY_HEADER, read_login_cookies
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.statements.audit.entries import Actor
 from cratepy.statements.logins import Login
 from cratepy.statements.session.registry import Identity
 from cratepy.statements.session.session import SessionServices
+
+
+class _Credentials(NamedTuple):
+    """All that a request's headers contribute to its authentication."""
+
+    authorization: str | None
+    #: The host name that a browser has requested, or "" for other clients.
+    host: str
+    #: The two halves of a login of the console.
+    key: str | None = None
+    cookies: tuple[str, ...] = ()
+
+    @property
+    def are_given(self) -> bool:
+        return self.authorization is not None or self.key is not None
+
+
+def _read_credentials(headers: Mapping[str, str]) -> _Credentials:
+    if LOGIN_KEY_HEADER in headers:
+        # The key takes precedence, because a browser adds a Basic login that it has cached on its own.
+        return _Credentials(None, browser_host(headers), headers[LOGIN_KEY_HEADER], read_login_cookies(headers))
+    return _Credentials(headers.get("authorization"), browser_host(headers))
 
 
 class HttpLogin:
@@ -42,9 +67,8 @@ class HttpLogin:
         self._services = services
         self._authenticator = authenticator
         self._on_login = on_login
-        #: The last successful login: (credentials, browser's host), the roles at that time, the login, and the expiry
-        #: time.
-        self._admitted: tuple[tuple[str | None, str], Mapping[str, Role], Login, float] | None = None
+        #: The last successful login: the credentials, the roles at that time, the login, and the expiry time.
+        self._admitted: tuple[_Credentials, Mapping[str, Role], Login, float] | None = None
         #: The user towards whose CONNECTION LIMIT this connection counts.
         self._counted_user: Identity | None = None
 
@@ -52,6 +76,12 @@ class HttpLogin:
     def token(self) -> NamedToken | None:
         """The named token by which the last request was authenticated, or None."""
         return None if self._admitted is None else self._admitted[2].token
+
+    @property
+    def last_login(self) -> Login:
+        """The login of the last request, which must have been authenticated."""
+        assert self._admitted is not None
+        return self._admitted[2]
 
     @property
     def is_current(self) -> bool:
@@ -72,23 +102,27 @@ class HttpLogin:
 
         Raises Unauthorized, TooManyConnections, or NotJoined while the node does not know the users yet.
         """
-        if not self._services.cluster.is_joined and "authorization" in headers:
+        claim = _read_credentials(headers)
+        if not self._services.cluster.is_joined and claim.are_given:
             raise NotJoined("node has not joined the cluster yet")
-        claim, roles = (headers.get("authorization"), browser_host(headers)), self._services.cluster.state.roles
+        roles = self._services.cluster.state.roles
         admitted, now = self._admitted, self._services.clock.monotonic()
         if admitted is None or admitted[0] != claim or admitted[1] is not roles or now >= admitted[3]:
             self._admitted = None
-            login = await self._admit(*claim)
+            login = await self._admit(claim)
             self._admitted = admitted = claim, roles, login, now + login.valid_s
             self._on_login()
         return admitted[2].user
 
-    async def _admit(self, header: str | None, host: str) -> Login:
+    async def _admit(self, credentials: _Credentials) -> Login:
         """Authenticate the client, count the connection for its user, and record the outcome in the audit log."""
         services, client = self._services, self._client
         self._claimed_user = ""
         try:
-            login = await self._log_in(header, host)
+            if credentials.key is None:
+                login = await self._log_in(credentials.authorization, credentials.host)
+            else:
+                login = await self._resume_login(credentials.key, credentials)
             self._claimed_user, current = login.user, services.cluster.state.roles
             if (identity := (login.user, find_role_id(current, login.user))) != self._counted_user:
                 self.close()
@@ -96,7 +130,7 @@ class HttpLogin:
                 self._counted_user = identity
         except CrateError as error:
             # A request without credentials is only a password prompt.
-            if header is not None or client.certified_name is not None:
+            if credentials.are_given or client.certified_name is not None:
                 services.audit.record_failed_login(
                     self._claimed_user, error, address=client.peer_address, protocol=self._protocol
                 )
@@ -138,13 +172,7 @@ class HttpLogin:
             name = client.certified_name
         if header is None or colon:
             self._claimed_user = name
-        claim = Client(
-            user=name,
-            address=client.peer_address,
-            protocol="http",
-            is_encrypted=client.is_encrypted,
-            is_other_user=client.is_other_user,
-        )
+        claim = self._claim_to_be(name)
         if password and (login := await self._authenticator.check_named_token(password, claim)) is not None:
             return login
         if not name and password and password.startswith(TOKEN_PREFIX):
@@ -156,6 +184,25 @@ class HttpLogin:
                 raise
             # What was taken for the user's name may be a password or another system's key, so no log may repeat it.
             raise Unauthorized("The credentials have to be user:password") from None
+
+    async def _resume_login(self, encoded_key: str, credentials: _Credentials) -> Login:
+        """Authenticate the console by the key and the cookie that ``/_login`` has given it. Raises Unauthorized."""
+        key = parse_key(encoded_key)
+        self._claimed_user = key.user
+        claim = self._claim_to_be(key.user)
+        if not key.name:
+            return await self._verify_claim(claim, None, host=credentials.host)
+        return await self._authenticator.check_console_login(claim, key, credentials.cookies)
+
+    def _claim_to_be(self, user: str) -> Client:
+        client = self._client
+        return Client(
+            user=user,
+            address=client.peer_address,
+            protocol="http",
+            is_encrypted=client.is_encrypted,
+            is_other_user=client.is_other_user,
+        )
 
     async def _verify_claim(self, claim: Client, password: str | None, *, host: str) -> Login:
         """Authenticate the claimed user with the method that the rules select. Raises Unauthorized."""
