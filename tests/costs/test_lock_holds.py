@@ -31,7 +31,7 @@ from cratepy.functions.registry import SCALARS, can_cast, resolve, resolve_aggre
 from cratepy.functions.scalar.json.json_documents import contains
 from cratepy.functions.scalar.text.code_points import NORMAL_FORMS
 from cratepy.functions.scalar.text.pattern_sizes import compile_bounded
-from cratepy.functions.scalar.text.patterns import find_matches
+from cratepy.functions.scalar.text.patterns import find_matches, matches_whole, regexp_replace
 from cratepy.functions.scalar.text.regex_translation import translate_pattern
 from cratepy.functions.signatures import Declaration
 from cratepy.functions.table_functions import TABLE_FUNCTIONS
@@ -258,6 +258,23 @@ def test_a_long_literal_matches_in_pieces(template: str) -> None:
 )
 def test_a_text_that_nearly_has_a_long_literal_everywhere_is_searched(pattern: str, text: str) -> None:
     assert find_matches(pattern, "", text) == []
+
+
+@pytest.mark.parametrize(("unit", "flags"), [("a", ""), ("ab", ""), ("A", "i"), ("É", "i")])
+def test_a_repeating_literal_behind_a_repetition_is_not_tried_where_it_is_missing(unit: str, flags: str) -> None:
+    pattern = rf"\w+{unit.lower() * 700}"
+    nearly = f"{unit * 699}_" * 100
+    assert find_matches(pattern, flags, nearly) == []
+    assert not matches_whole(f".*{pattern}.*", flags, nearly)
+    assert regexp_replace(nearly, pattern, "!", flags) == nearly
+    twice = f"x{unit * 700} y{unit * 1500} {nearly}"
+    assert [match[0][0] for match in find_matches(pattern, flags, twice)] == ["x", "y"]
+    assert regexp_replace(twice, pattern, "!", flags + "g") == f"! ! {nearly}"
+
+
+@pytest.mark.parametrize("template", ["x(?:{})?", "{}|x", "x(?!{})", "(?:{})*x", "(?<!{})x", "(y)?(?(1){}|x)"])
+def test_an_optional_long_literal_may_be_missing(template: str) -> None:
+    assert [match[0] for match in find_matches(template.format("a" * 700), "", "x x")] == ["x", "x"]
 
 
 def test_long_literals_are_found_in_both_directions() -> None:

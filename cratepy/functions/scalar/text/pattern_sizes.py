@@ -8,8 +8,11 @@ the package's own parse tree: a second parser could disagree with it about comme
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Callable
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 import regex
 from regex import _regex_core
@@ -29,6 +32,35 @@ _PARSER: Final[Any] = _regex_core
 #: The memory that compiling takes for one item of a pattern.
 ITEM_BYTES: Final = 400
 _pack_literal: Final[Any] = getattr(_PARSER.Sequence, "_flush_characters", None)
+#: For a pattern, the literal that each of its matches contains, if the package searches only for its start.
+_required_literals: Final[WeakKeyDictionary[regex.Pattern[str], Any]] = WeakKeyDictionary()
+#: That literal of the pattern which is being compiled.
+_shortened_literal: Final[ContextVar[Any]] = ContextVar("shortened_literal", default=None)
+
+
+def make_literal_test(expression: regex.Pattern[str], text: str) -> Callable[[int], bool] | None:
+    r"""Return a test whether the text has the pattern's long literal at or after an index, or None if it has none.
+
+    Without it, ``\w+`` followed by 700 a's would be tried at every position of a text that has only runs of 699.
+    """
+    literal = _required_literals.get(expression) if len(expression.pattern) > REGEX_LITERAL_CHARS_MAX else None
+    if literal is None:
+        return None
+    wanted = "".join(map(chr, literal.characters))
+    if literal.case_flags & regex.IGNORECASE:
+        wanted = _fold_case(wanted)
+        text = _fold_case(text)
+    if expression.flags & regex.REVERSE:
+        is_present = wanted in text
+        return lambda _index: is_present
+    return lambda index: text.find(wanted, index) >= 0
+
+
+def _fold_case(text: str) -> str:
+    """Return a text of the same length, in which letters that differ only in their case are equal."""
+    if text.isascii():
+        return text.lower()
+    return text.translate({ord(letter): letter.upper().casefold()[0] for letter in set(text)})
 
 
 def _choose_searched_string(literal: Any, reverse: bool) -> tuple[int, Any]:
@@ -40,9 +72,12 @@ def _choose_searched_string(literal: Any, reverse: bool) -> tuple[int, Any]:
     characters = literal.characters[::direction][:REGEX_SEARCHED_CHARS_MAX]
     text, length_min = "".join(map(chr, characters)), REGEX_PERIODIC_CHARS_MAX
     if literal.case_flags & regex.IGNORECASE:
-        text, length_min = "".join(letter.upper().casefold()[0] for letter in text), length_min // 2
+        text = _fold_case(text)
+        length_min //= 2
     first_ends = {text[end - step : end]: end for end in range(len(text), step - 1, -1)}
     length = max(length_min, *first_ends.values())
+    if length < len(literal.characters):
+        _shortened_literal.set(literal)
     return 0, _PARSER.String(characters[:length][::direction], literal.case_flags)
 
 
@@ -100,7 +135,11 @@ def compile_bounded(pattern: str, options: int = 0) -> tuple[regex.Pattern[str],
         if items > max(REGEX_EXPANDED_ITEMS_MAX, 2 * len(pattern)):
             raise regex.error(f"its repetitions expand to more than {REGEX_EXPANDED_ITEMS_MAX} items")
         check_result("a regular expression", 0, work_bytes=items * ITEM_BYTES)
-        return regex.compile(pattern, options, cache_pattern=False), items
+        _shortened_literal.set(None)
+        expression = regex.compile(pattern, options, cache_pattern=False)
+        if (literal := _shortened_literal.get()) is not None:
+            _required_literals[expression] = literal
+        return expression, items
     except RecursionError:
         raise regex.error("it is nested too deeply") from None
     except (ValueError, OverflowError, KeyError) as error:  # For example, flags that exclude each other.

@@ -15,7 +15,7 @@ from __future__ import annotations
 import functools
 import itertools
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, TypeVar
 
 import regex
@@ -23,7 +23,7 @@ import regex
 from cratepy import limits
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.text.pattern_kernels import match_with_re2, regex_match_kernel, regex_search_kernel
-from cratepy.functions.scalar.text.pattern_sizes import compile_bounded, estimate_cached_bytes
+from cratepy.functions.scalar.text.pattern_sizes import compile_bounded, estimate_cached_bytes, make_literal_test
 from cratepy.functions.scalar.text.regex_timeout import match_within
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.size_prediction import check_text_length
@@ -118,6 +118,9 @@ def match_with_limits(match: Callable[[float, bool], _T], pattern: str, text: st
 def matches_whole(pattern: str, flags: str, text: str) -> bool:
     """Return True if the regular expression matches the whole string."""
     expression = compile_regex(pattern, flags)
+    has_literal = make_literal_test(expression, text)
+    if has_literal is not None and not has_literal(0):
+        return False
     return match_with_limits(
         lambda s, c: expression.fullmatch(text, timeout=s, concurrent=c) is not None, pattern, text
     )
@@ -130,9 +133,15 @@ def find_matches(
     expression = compile_regex(pattern, flags)
     if start > len(text):
         return []
+    has_literal = make_literal_test(expression, text)
 
     def find(seconds: float, is_concurrent: bool) -> list[regex.Match[str]]:
-        matches = itertools.islice(expression.finditer(text, start, timeout=seconds, concurrent=is_concurrent), count)
+        matches: Iterator[regex.Match[str]] = expression.finditer(
+            text, start, timeout=seconds, concurrent=is_concurrent
+        )
+        if has_literal is not None:
+            matches = _stop_after_last_literal(matches, has_literal, start)
+        matches = itertools.islice(matches, count)
         found = list(itertools.islice(matches, _COUNTED_MATCHES))
         while more := list(itertools.islice(matches, _COUNTED_MATCHES)):
             work = len(more) * (_MATCH_BYTES + 64 * expression.groups)
@@ -141,6 +150,15 @@ def find_matches(
         return found
 
     return match_with_limits(find, pattern, text)
+
+
+def _stop_after_last_literal(
+    matches: Iterator[regex.Match[str]], has_literal: Callable[[int], bool], start: int
+) -> Iterator[regex.Match[str]]:
+    """Yield the matches, without searching a rest of the text that lacks the pattern's long literal."""
+    while has_literal(start) and (match := next(matches, None)) is not None:
+        yield match
+        start = match.end()
 
 
 def _matches(text: str, pattern: str) -> bool:
@@ -241,6 +259,10 @@ def regexp_replace(text: str, pattern: str, written: str, flags: str = "", *, st
         return "".join(part if isinstance(part, str) else match.group(part[0]) or "" for part in parts)
 
     count = 0 if "g" in flags else skipped + 1
+    if make_literal_test(expression, text) is not None:  # The count keeps it from searching past the last match.
+        count = len(find_matches(pattern, flags, text, start, count=count or None))
+        if not count:
+            return text
     return match_with_limits(
         lambda s, c: expression.sub(expanded, text, count, pos=start, timeout=s, concurrent=c), pattern, text
     )
