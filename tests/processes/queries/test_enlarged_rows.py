@@ -68,6 +68,18 @@ def test_a_parameter_that_is_too_long_to_be_copied_is_shared(node: Node, conditi
     assert peak() < _MEMORY_MIB
 
 
+@pytest.mark.parametrize(
+    ("call", "lengths"),
+    [("lag(word, 1, ?)", [33_000_000, 1, None]), ("lead(word, 1, ?) IGNORE NULLS", [3, 3, 33_000_000])],
+)
+def test_a_default_that_is_too_long_to_be_copied_is_shared(node: Node, call: str, lengths: list[int | None]) -> None:
+    words = "SELECT n, nullif(repeat('w', n), 'ww') AS word FROM generate_series(1, 3) a(n), t WHERE v = 1"
+    query = f"SELECT length({call} OVER (ORDER BY n)) FROM ({words}) AS words ORDER BY n"
+    with peak_memory_mib(node) as peak:
+        assert node.sql(query, ["a" * 33_000_000], timeout_s=300)["rows"] == [[length] for length in lengths]
+    assert peak() < _MEMORY_MIB
+
+
 @pytest.mark.long
 @pytest.mark.parametrize("item", ["repeat('x', 10000000)", "repeat('x', 10000000) || v"])
 def test_many_statements_with_long_constants_are_answered_or_refused(node: Node, item: str) -> None:

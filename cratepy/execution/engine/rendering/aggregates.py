@@ -505,14 +505,17 @@ def _render_over_frame(expression: Window, ctx: RenderContext) -> str:
         return render_aggregate(plain, ctx, over, keys=keys)
     template = declaration.sql
     assert isinstance(template, str)
-    # The engine takes only a literal as the default of lag and lead.
-    shares_constants = ctx.shares_constants
-    ctx.shares_constants &= len(expression.arguments) < 3
     arguments = [_render_offset(a, ctx) if i == 1 else render(a, ctx) for i, a in enumerate(expression.arguments)]
-    ctx.shares_constants = shares_constants
-    filled = template.format(*arguments, args=", ".join(arguments))
     nulls = " IGNORE NULLS" if expression.ignores_nulls else ""
-    return f"arrow_cast({filled}{nulls}{over}, '{arrow_name(expression.type)}')"
+    if ctx.shares_constants and len(arguments) == 3:
+        # The engine takes only a literal as the default of lag and lead, and a shared constant is none.
+        value, offset, default = arguments
+        shifted = f"{expression.function}({value}, {offset}){nulls}{over}"
+        marker = shifted if expression.ignores_nulls else f"{expression.function}(true, {offset}){over}"
+        call = f"CASE WHEN {marker} IS NULL THEN {default} ELSE {shifted} END"
+    else:
+        call = template.format(*arguments, args=", ".join(arguments)) + nulls + over
+    return f"arrow_cast({call}, '{arrow_name(expression.type)}')"
 
 
 def _render_evaluator_call(expression: Window, ctx: RenderContext) -> str:
