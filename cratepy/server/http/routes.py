@@ -1,4 +1,4 @@
-"""Lists the endpoints of agents and of Prometheus' API by path. Their decoders are imported on first use."""
+"""Lists the endpoints of agents and of the query APIs by path. Their decoders are imported on first use."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from cratepy.telemetry.ingest import arrow, grpc, influx, otlp, prometheus
 from cratepy.telemetry.ingest.elasticsearch import find_elasticsearch_endpoint
 from cratepy.telemetry.ingest.endpoint import Endpoint
 from cratepy.telemetry.ingest.shippers import find_shipper_endpoint
+from cratepy.telemetry.traces.routes import find_traces_endpoint
 
 ENDPOINTS: Final[Mapping[str, Endpoint]] = {
     "/write": influx.WRITE,
@@ -35,6 +36,7 @@ def find_endpoint(request: Request) -> Endpoint | None:
     return (
         ENDPOINTS.get(request.path)
         or find_api_endpoint(request)
+        or find_traces_endpoint(request)
         or find_shipper_endpoint(request)
         or find_elasticsearch_endpoint(request)
     )
