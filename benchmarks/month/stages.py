@@ -18,7 +18,7 @@ _STAGES: Final = {
     "selecting": ("select_series",),
     "labels": ("find_series",),
     "summaries": ("_read_summaries",),
-    "unpacking": ("read_floats",),
+    "unpacking": ("read_floats", "_read_streamed"),
     "thinning": ("thin",),
     "arranging": ("read_chunks",),
     "evaluating": ("run_on_samples", "run_second_stage"),

@@ -402,7 +402,7 @@ def test_samples_arrive_through_a_rolling_upgrade_and_go_into_heads_after_it(tmp
 
 def test_older_nodes_read_segments_with_summaries_and_share_long_ranges(tmp_path):
     # The two days of each counter lie in two partitions, so the nodes have to send samples to one another.
-    times_ms = range((START - 86_400) * 1000, (START + 86_400) * 1000, 30_000)
+    times_ms = range((START - 86_400) * 1000, (START + 86_400) * 1000, 8_000)
     chance = random.Random(0)
     counters = [itertools.accumulate(chance.random() for _ in times_ms) for _ in range(6)]
     series = [

@@ -18,7 +18,8 @@ def has_summaries(node) -> bool:
 
 if __name__ == "__main__":
     limits.SEGMENT_BLOCK_ROWS = 256
-    limits.LONG_RANGE_MS = 0
+    limits.LONG_SERIES_SAMPLES = -1
+    limits.LONG_RANGE_CACHE_SHARE = 1 / 50_000  # Only selectors of a few hundred samples are cached.
     limits.SUMMARY_ROWS_MIN = 4
     limits.SUMMARY_BYTES_SHARE = {"on": 100, "off": 0}[sys.argv[1]]
     sys.argv = sys.argv[sys.argv.index("cratepy") :]

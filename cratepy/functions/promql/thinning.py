@@ -27,14 +27,20 @@ import numpy as np
 from cratepy.errors import ThinnedSamplesOverlap
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import Floats, Indexes, Mask, expand_runs, owners_of
-from cratepy.functions.promql.series import Samples, merge_samples, order_by_series_and_time, without_markers
+from cratepy.functions.promql.series import (
+    STALE_BITS,
+    Samples,
+    merge_samples,
+    order_by_series_and_time,
+    without_markers,
+)
 from cratepy.functions.promql.sums import exact_sums
 from cratepy.functions.promql.windows import search_times
 
 #: Larger values are not added in advance. Their sum may overflow, or depend on the order as it does in Prometheus.
 _TERM_MAX: Final = 2.0**64
 #: Up to this many runs are searched one by one, which takes fewer calls than a bisection of all together.
-_FEW_RUNS: Final = 16
+_FEW_RUNS: Final = 64
 #: The number of samples that stand in for a summary.
 STAND_INS: Final = 4
 
@@ -105,12 +111,12 @@ SUMMARY_FIELDS: Final = len(Summaries._fields)
 def thin(runs: Samples, thinning: Thinning) -> Samples:
     """Return the samples that matter, with their weights. Each series of the argument is one run of floats."""
     need = thinning.need
-    if need is not Need.LATEST:
-        runs = without_markers(runs)
     values = runs.values
     if not len(values):
         return runs
-    bounds = _find_pieces(runs, thinning)
+    # No range contains a marker. Each becomes a piece that is then dropped, which saves a copy of all other samples.
+    markers = np.zeros(0, np.int64) if need is Need.LATEST else (values.view(np.int64) == STALE_BITS).nonzero()[0]
+    bounds = _find_pieces(runs, thinning, markers)
     starts = bounds[:-1]
     lasts = bounds[1:] - 1
     is_kept: np.ndarray = np.zeros(len(values), np.bool_)
@@ -124,8 +130,12 @@ def thin(runs: Samples, thinning: Thinning) -> Samples:
     if need is Need.LAST_TWO:
         is_kept[np.maximum(lasts - 1, starts)] = True
     if need not in (Need.EXTREMES, Need.SUM):
-        return _keep(runs, is_kept.nonzero()[0])
+        thinned = _keep(runs, is_kept.nonzero()[0])
+        return without_markers(thinned) if len(markers) else thinned
 
+    if len(markers):
+        values = values.copy()
+        values[markers] = 0  # NaN would slow the sums down.
     # The two samples that are left of a piece get its extremes, or the two parts of its sum.
     first_values = np.fmin.reduceat(values, starts)
     last_values = np.fmax.reduceat(values, starts)
@@ -141,10 +151,10 @@ def thin(runs: Samples, thinning: Thinning) -> Samples:
     places = kept.searchsorted(starts[is_replaced])
     thinned.values[places] = first_values[is_replaced]
     thinned.values[places + 1] = last_values[is_replaced]
-    return thinned
+    return without_markers(thinned) if len(markers) else thinned
 
 
-def _find_pieces(runs: Samples, thinning: Thinning) -> Indexes:
+def _find_pieces(runs: Samples, thinning: Thinning, markers: Indexes) -> Indexes:
     """Return where each piece starts, followed by the end of the last. No piece is empty."""
     offsets = runs.offsets
     first = runs.times.take(offsets[:-1], mode="clip")
@@ -161,7 +171,7 @@ def _find_pieces(runs: Samples, thinning: Thinning) -> Indexes:
         edges = thinning.edges[expand_runs(first_edges, counts)]
         cuts = [search_times(runs, owners_of(counts), edges, first=first, last=last)]
     is_bound: np.ndarray = np.zeros(len(runs.times) + 1, np.bool_)
-    is_bound[np.concatenate([offsets, *cuts])] = True
+    is_bound[np.concatenate([offsets, markers, markers + 1, *cuts])] = True
     return is_bound.nonzero()[0]
 
 

@@ -264,7 +264,7 @@ def unpack_numbers(packed: PackedNumbers, width: int, wanted: Sequence[range] | 
         return _unpack_planes(packed, width, wanted)
     integers = packed if isinstance(packed, Runs) else packed.integers
     exponents = None if isinstance(packed, Runs) else packed.exponents
-    offsets = [0, *accumulate(_list_planes(integers.lengths))]
+    offsets = [0, *accumulate(_list_planes(integers.lengths, range(integers.lengths.count)))]
     wanted = wanted or [range(offsets[-1])]
     runs, rows, kept = _widen_to_runs(wanted, offsets)
     if sum(map(len, runs)) <= _SINGLE_RUNS_MAX and width == 8:
@@ -278,6 +278,24 @@ def unpack_numbers(packed: PackedNumbers, width: int, wanted: Sequence[range] | 
     if isinstance(packed, Decimals) and packed.positions.count:
         _add_corrections(bits, packed, wanted)
     return bits
+
+
+def unpack_small_steps(packed: Planes, wanted: Sequence[range], *, step_bits: int) -> np.ndarray | None:
+    """Return the differences from some 64-bit numbers to their successors, in units of ``packed.factor``.
+
+    The caller knows that these are at least 0 and below ``2**step_bits``, so their higher planes are not needed. For
+    example, the times of a block take four planes because of the jumps between its series, but two within a series.
+    Return None if the numbers are packed in another way.
+    """
+    base, rest = divmod(packed.base, packed.factor)
+    step_max = 2**step_bits // packed.factor
+    has_wrapped = abs(packed.base) >= 2**62
+    if packed.first is None or not packed.planes or rest or has_wrapped or step_max >= 2**32 or step_bits > 62:
+        return None
+    width = 2 if step_max < 2**16 else 4
+    planes = [take_ranges(plane, wanted) for plane in _decompress_planes(packed, packed.count - 1, width)]
+    steps: np.ndarray = np.add(_join_planes(planes), base % 256**width, dtype=_UNSIGNED[width])
+    return steps
 
 
 def take_ranges(values: np.ndarray, wanted: Sequence[range] | None) -> np.ndarray:
@@ -314,11 +332,13 @@ def _widen_to_runs(wanted: Sequence[range], offsets: list[int]) -> tuple[list[ra
 def _add_corrections(bits: np.ndarray, packed: Decimals, wanted: Sequence[range]) -> None:
     """Correct the bits of the floats in some ranges, in place."""
     positions = _unpack_planes(packed.positions)
-    corrections = _unpack_planes(packed.corrections, bits.itemsize)
+    corrections = None
     done = 0
     for rows in wanted:
         first, end = np.asarray(positions.searchsorted((rows.start, rows.stop))).tolist()
         if first < end:
+            if corrections is None:
+                corrections = _unpack_planes(packed.corrections, bits.itemsize)
             bits[positions[first:end] + (done - rows.start)] += corrections[first:end]
         done += len(rows)
 
@@ -386,22 +406,24 @@ def _join_planes(planes: list[np.ndarray]) -> np.ndarray:
     return planes[0]
 
 
-def _list_planes(packed: Planes) -> list[int]:
-    """Return a parameter of all runs, modulo 2**64. For a few, Python is several times as fast as NumPy."""
-    if not packed.planes and packed.first is None:
-        return [packed.base & _LOW_64_BITS] * packed.count
+def _list_planes(packed: Planes, runs: Sequence[int]) -> list[int]:
+    """Return a parameter of some runs, modulo 2**64. For a few, Python is several times as fast as NumPy."""
+    first = packed.first
+    if not packed.planes and first is None:
+        return [packed.base & _LOW_64_BITS] * len(runs)
     if packed.count >= _FRAME_BYTES_MIN:
         listed: list[int] = _unpack_planes(packed).view(np.uint64).tolist()
-        return listed
-    count = packed.count - (packed.first is not None)
-    numbers = [packed.base] * count
-    factor = packed.factor
-    for plane in packed.planes:
-        numbers = [number + factor * byte for number, byte in zip(numbers, decompress(plane, count), strict=True)]
-        factor *= 256
-    if packed.first is not None:
-        numbers = list(accumulate(numbers, initial=packed.first))
-    return [number & _LOW_64_BITS for number in numbers]
+        return listed if len(runs) == len(listed) else [listed[run] for run in runs]
+    count = packed.count - (first is not None)
+    highest_first = [decompress(plane, count) for plane in reversed(packed.planes)]
+    numbers = []
+    for run in runs:
+        total = 0
+        for plane in highest_first:
+            total = 256 * total + (plane[run] if first is None else sum(plane[:run]))
+        base = packed.base if first is None else first + run * packed.base
+        numbers.append((base + packed.factor * total) & _LOW_64_BITS)
+    return numbers
 
 
 def _unpack_single_runs(
@@ -419,24 +441,27 @@ def _unpack_single_runs(
         values = _unpack_planes(residuals, 8, rows).view(np.uint64)
         base = 0
         scale = 1
-    firsts, slopes, factors = map(_list_planes, (packed.firsts, packed.slopes, packed.factors))
-    exponents = [_BITS] * len(firsts) if packed_exponents is None else _list_planes(packed_exponents)
+    indexes = list(chain.from_iterable(runs))
+    firsts = _list_planes(packed.firsts, indexes)
+    slopes = _list_planes(packed.slopes, indexes)
+    factors = _list_planes(packed.factors, indexes)
+    exponents = [_BITS] * len(indexes) if packed_exponents is None else _list_planes(packed_exponents, indexes)
     integers: np.ndarray = values.view(np.int64)
     floats: np.ndarray = values.view(np.float64)
     end = 0
-    for run in chain.from_iterable(runs):
+    for run, first, slope, factor, exponent in zip(indexes, firsts, slopes, factors, exponents, strict=True):
         start = end
         end += offsets[run + 1] - offsets[run]
         steps = values[start:end]
-        if factors[run] * scale != 1:
-            steps *= factors[run] * scale & _LOW_64_BITS
-        steps += (slopes[run] + factors[run] * base) & _LOW_64_BITS
-        steps[0] = firsts[run]
+        if factor * scale != 1:
+            steps *= factor * scale & _LOW_64_BITS
+        steps += (slope + factor * base) & _LOW_64_BITS
+        steps[0] = first
         np.add.accumulate(steps, out=steps)
-        if exponents[run] != _BITS:
+        if exponent != _BITS:
             floats[start:end] = integers[start:end]
-            if exponents[run]:
-                floats[start:end] /= _POWERS[exponents[run]]
+            if exponent:
+                floats[start:end] /= _POWERS[exponent]
     return integers
 
 

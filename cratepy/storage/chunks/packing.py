@@ -357,6 +357,15 @@ def unpack_ranges(
     chunk: ColumnChunk, sections: Sequence[Section], ranges: Sequence[range], *, storage_type: pa.DataType
 ) -> pa.Array | None:
     """Return ascending ranges of a packed chunk of fixed-width values, or None if it cannot be read in parts."""
+    found = unpack_range_bits(chunk, sections, ranges, width=storage_type.byte_width)
+    return None if found is None else from_numpy(found[0], storage_type, found[1])
+
+
+def unpack_range_bits(
+    chunk: ColumnChunk, sections: Sequence[Section], ranges: Sequence[range], *, width: int
+) -> tuple[np.ndarray, np.ndarray | None] | None:
+    """Do what :func:`unpack_ranges` does, but return integers of ``width`` bytes, and which of them are not NULL."""
+    kind = f"i{width}"
     numbers, *rest = sections[1:] if chunk.null_count and len(sections) > 1 else sections
     is_known = chunk.encoding in (Encoding.PLAIN, Encoding.DICTIONARY, Encoding.FRAME) and not chunk.step
     if not is_known or not chunk.width or not isinstance(numbers, Numbers):
@@ -369,8 +378,8 @@ def unpack_ranges(
         is_valid = take_ranges(bits, ranges)
         wanted = _skip_nulls(ranges, bits)
         if not wanted:
-            return pa.nulls(len(is_valid), storage_type)
-    values, kind = unpack_numbers(numbers.values, numbers.width, wanted), f"i{storage_type.byte_width}"
+            return np.zeros(len(is_valid), kind), is_valid
+    values = unpack_numbers(numbers.values, numbers.width, wanted)
     if chunk.encoding is Encoding.DICTIONARY:
         values = np.frombuffer(unpack_sections(rest), kind).take(values.view(f"u{numbers.width}"))
     elif chunk.encoding is Encoding.FRAME:
@@ -379,7 +388,7 @@ def unpack_ranges(
     if is_valid is not None:
         present, values = values, np.zeros(len(is_valid), kind)
         values[is_valid] = present
-    return from_numpy(values, storage_type, is_valid)
+    return values, is_valid
 
 
 def _skip_nulls(ranges: Sequence[range], is_valid: np.ndarray) -> list[range]:

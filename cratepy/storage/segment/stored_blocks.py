@@ -21,6 +21,7 @@ from cratepy.storage.chunks.decoding import chunk_reader, decode, decode_views, 
 from cratepy.storage.chunks.dictionary_arrays import expand, is_dictionary
 from cratepy.storage.chunks.dictionary_codes import Codes, has_codes, read_codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
+from cratepy.storage.chunks.packing import Section, read_sections
 from cratepy.storage.chunks.string_ranges import ReadStrings
 from cratepy.storage.chunks.unpacked_chunks import UnpackedChunks
 from cratepy.storage.io.hashing import checksum_of
@@ -218,6 +219,15 @@ class StoredBlock:
         values, is_valid = to_numpy(found)
         in_range: np.ndarray = positions - wanted.start
         return from_numpy(values[in_range], kind, None if is_valid is None else is_valid[in_range])
+
+    def open_packed(self, source: str, kind: pa.DataType) -> tuple[ColumnChunk, list[Section]] | None:
+        """Return the verified chunk of a column and its sections, or None unless it is packed and has this type."""
+        column_index = self._columns.column_indexes.get(source)
+        if column_index is None or self.schema.field(column_index).type != kind:
+            return None
+        chunk = self._verified_chunk(column_index)
+        sections = read_sections(self._columns.unpacked.read_stored(chunk)) if chunk.raw_size else None
+        return None if sections is None else (chunk, sections)
 
     def read_ranges(self, source: str, ranges: Sequence[range]) -> pa.Array:
         """Return ascending ranges of a stored column's rows in storage representation, and cache nothing."""

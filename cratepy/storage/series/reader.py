@@ -28,6 +28,7 @@ from cratepy.storage.series.head_runs import select_head_runs
 from cratepy.storage.series.label_lists import LabelLister
 from cratepy.storage.series.list_keys import ListKey
 from cratepy.storage.series.plain_rows import Candidates, list_candidates, select_rows
+from cratepy.storage.series.reading_modes import ReadAmount, ReadingMode, choose_mode
 from cratepy.storage.series.runs import Runs, find_runs
 from cratepy.storage.series.sample_rows import Positions, StoredRows
 from cratepy.storage.series.selectors import SeriesSelector
@@ -72,13 +73,15 @@ class SeriesReader:
     def select_series(self) -> list[Runs]:
         """Return the runs of the series that may match, within the selector's period. Those of heads come last."""
         found = []
-        for block, choice in self._open_blocks(self._choose_samples):
+        opened = self._open_blocks(self._choose_samples)
+        mode = self._choose_mode(opened)
+        for block, choice in opened:
             if isinstance(choice, BlockStretches):
-                runs = read_stretches(block, choice, self._selector)
+                runs = read_stretches(block, choice, self._selector, mode)
             else:
                 self._check()
                 rows = select_rows(block, choice, self._selector)
-                runs = None if rows is None else self._arrange(block, rows.positions, may_stream=True)
+                runs = None if rows is None else self._arrange(block, rows.positions, mode)
             if runs is not None:
                 found.append(runs)
         self._expect_columns(found)
@@ -119,12 +122,12 @@ class SeriesReader:
             if (rows := select_rows(block, choice, self._selector)) is not None:
                 yield block, rows
 
-    def _arrange(self, block: LiveBlock, positions: Positions, *, may_stream: bool = False) -> Runs:
+    def _arrange(self, block: LiveBlock, positions: Positions, mode: ReadingMode = ReadingMode.CACHE_BLOCKS) -> Runs:
         """Return some rows of a block as runs, which their keys have to tell."""
         columns = self._selector.columns
         row_count = block.row_count if positions is None else len(positions)
         # A list reads few rows and is often repeated, so it uses the caches however long its period is.
-        rows = open_rows(block, self._selector) if may_stream else StoredRows(block, columns.sources)
+        rows = open_rows(block, self._selector, mode)
         runs = find_runs(rows, positions, row_count, columns.keys)
         reserve("a PromQL query", 0, work_bytes=runs.held_bytes)
         return runs
@@ -141,6 +144,26 @@ class SeriesReader:
         if self._cold_shards:
             expect_reads([block for block, _ in opened], (), is_certain=True)
         return opened
+
+    def _choose_mode(self, opened: Sequence[tuple[LiveBlock, _Choice]]) -> ReadingMode:
+        if not opened:
+            return ReadingMode.CACHE_BLOCKS
+        amount = ReadAmount()
+        times = []
+        for block, choice in opened:
+            row_count = block.row_count
+            amount.block_rows += row_count
+            if isinstance(choice, BlockStretches):
+                amount.selected_rows += choice.row_count
+                amount.interval_count += choice.row_count - len(choice.stretches)
+                amount.interval_time += choice.total_time
+                times += [choice.first_time, choice.last_time]
+            else:
+                amount.selected_rows += row_count
+        duration = 0
+        if times:
+            duration = min(max(times), self._selector.last_time) - max(min(times), self._selector.first_time)
+        return choose_mode(amount, duration=duration, cache_bytes=self._shards[0].cache.bytes_max)
 
     def _open_shard(self, shard: Shard, choose: _Choose) -> list[tuple[LiveBlock, _Choice]]:
         choices: _Choices = {}

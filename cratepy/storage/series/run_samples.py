@@ -36,7 +36,9 @@ SAMPLE_BYTES: Final = 48
 _RUN_BYTES: Final = 120
 #: Fewer rows than this are joined with those of the next block, because thinning has a high fixed cost.
 #: Larger batches would not stay in the processor's cache.
-_BATCH_ROWS: Final = 32_768
+_BATCH_ROWS: Final = 131_072
+#: A batch holds the packed values of its blocks, and cannot be cancelled.
+_BATCH_BLOCKS: Final = 32
 #: Thinned samples may exceed the size of a chunk by this factor, before fewer series are read at a time.
 _EXCESS_MAX: Final = 4
 
@@ -79,24 +81,62 @@ class SelectedRuns:
 
 def read_floats(runs: Runs, given: SeriesInput) -> RunSamples:
     """Return all rows of some runs of floats. The selector's period has left no time that is NULL."""
+    if _is_streamed(runs):
+        return _read_streamed([(runs, given)])
     rows = runs.rows
-    value = _as_column(given.fields[0].expression)
-    marker = None if given.is_stale is None else _as_column(given.is_stale)
-    if isinstance(rows, StreamedRows) and runs.stretches is not None:
-        ranges = rows.list_ranges(runs.stretches)
-        times = rows.read_times(_as_column(given.time), runs.stretches, unit=1000 if given.time.type.has_micros else 1)
-        values, is_valid = rows.numbers_in(value, ranges)
-        is_stale = None if marker is None else rows.flags_in(marker, ranges)
-    else:
-        positions = runs.positions
-        times = to_milliseconds(rows.numbers(_as_column(given.time), positions)[0], given)
-        values, is_valid = rows.numbers(value, positions)
-        is_stale = None if marker is None else rows.flags(marker, positions)
+    positions = runs.positions
+    times = to_milliseconds(rows.numbers(_as_column(given.time), positions)[0], given)
+    values, is_valid = rows.numbers(_as_column(given.fields[0].expression), positions)
+    is_stale = None if given.is_stale is None else rows.flags(_as_column(given.is_stale), positions)
     values = values.astype(np.float64, copy=False)
     if is_stale is not None:
         # An export as text loses the bits of a NaN, so the column has the last word.
         values = np.where(is_stale, STALE, values)
         is_valid = None if is_valid is None else is_valid | is_stale
+    return RunSamples(times, values, is_valid)
+
+
+def _is_streamed(runs: Runs) -> bool:
+    return isinstance(runs.rows, StreamedRows) and runs.stretches is not None
+
+
+def _read_streamed(parts: Sequence[tuple[Runs, SeriesInput]]) -> RunSamples:
+    """Return all rows of the stretches of some blocks.
+
+    Each step is taken for all blocks before the next one, so that its code stays in the processor's caches.
+    """
+    offsets = [0, *accumulate([runs.row_count for runs, _ in parts])]
+    places = list(map(slice, offsets, offsets[1:]))
+    readers = []
+    markers = []
+    for (runs, given), place in zip(parts, places, strict=True):
+        rows = runs.rows
+        assert isinstance(rows, StreamedRows)
+        assert runs.stretches is not None
+        ranges = rows.list_ranges(runs.stretches)
+        readers.append(rows.prepare_numbers(_as_column(given.fields[0].expression), ranges))
+        if given.is_stale is not None and (is_stale := rows.flags_in(_as_column(given.is_stale), ranges)) is not None:
+            markers.append(is_stale.nonzero()[0] + place.start)
+
+    values: np.ndarray = np.empty(offsets[-1])
+    is_valid: np.ndarray | None = None
+    for read, place in zip(readers, places, strict=True):
+        values[place], is_present = read()
+        if is_present is not None:
+            if is_valid is None:
+                is_valid = np.ones(len(values), np.bool_)
+            is_valid[place] = is_present
+    for marked in markers:
+        values[marked] = STALE
+        if is_valid is not None:
+            is_valid[marked] = True
+
+    times: np.ndarray = np.empty(len(values), np.int64)
+    for (runs, given), place in zip(parts, places, strict=True):
+        assert isinstance(runs.rows, StreamedRows)
+        assert runs.stretches is not None
+        unit = 1000 if given.time.type.has_micros else 1
+        runs.rows.fill_times(times[place], _as_column(given.time), runs.stretches, unit=unit)
     return RunSamples(times, values, is_valid)
 
 
@@ -220,20 +260,21 @@ class ThinningReader:
 
     def _read_batches(self, wanted: np.ndarray) -> Iterator[tuple[np.ndarray, Samples]]:
         """Yield the numbers and the samples of some runs at a time, which are thinned together."""
-        batch: list[RunSamples] = []
+        batch = []
         first = 0
         row_count = 0
         for runs, given, places in self._selected.split(wanted):
-            self._context.check()
-            batch.append(read_floats(runs, given))
-            row_count += len(batch[-1].times)
-            if row_count >= _BATCH_ROWS or places.stop == len(wanted):
+            batch.append((runs, given))
+            row_count += runs.row_count
+            if row_count >= _BATCH_ROWS or len(batch) == _BATCH_BLOCKS or places.stop == len(wanted):
+                self._context.check()
+                if all(_is_streamed(part) for part, _ in batch):
+                    rows = _read_streamed(batch)
+                else:
+                    rows = join_samples([read_floats(*part) for part in batch])
                 numbers = wanted[first : places.stop]
                 runs_as_series = Labels(len(numbers), {})
-                yield (
-                    numbers,
-                    order_samples(runs_as_series, to_offsets(self._selected.lengths[numbers]), join_samples(batch)),
-                )
+                yield numbers, order_samples(runs_as_series, to_offsets(self._selected.lengths[numbers]), rows)
                 batch = []
                 first = places.stop
                 row_count = 0

@@ -7,7 +7,7 @@ the label ``job`` of the column of labels.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Mapping, Sequence
-from typing import Any, Final
+from typing import Any
 
 import msgspec
 import numpy as np
@@ -20,9 +20,6 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.blocks import Layout
 from cratepy.types.data_types import TEXT, DataType
-
-#: A longer period is read past the caches. That of a dashboard of the last day, with its windows, is shorter.
-LONG_RANGE_MS: Final = 36 * 3_600_000
 
 #: Returns a mask of the values that pass, or None if it cannot tell. They are as stored or as executed, or NULL.
 Evaluate = Callable[[pa.Array], np.ndarray | None]
@@ -113,12 +110,6 @@ class SeriesSelector(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def period(self) -> ColumnRange:
         return ColumnRange(self.columns.time_source, self.first_time, self.last_time, is_null=False)
-
-    @property
-    def is_long(self) -> bool:
-        """True if the period is read past the caches, and thinned."""
-        ticks_per_ms = 1000 if self.columns.time.type.has_micros else 1
-        return self.last_time - self.first_time > LONG_RANGE_MS * ticks_per_ms
 
     def overlaps(self, first_time: int, last_time: int) -> bool:
         """Return True if the period has any of the times from the first to the last."""

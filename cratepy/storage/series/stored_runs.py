@@ -19,6 +19,7 @@ from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.series_directory import STRING, SeriesDirectory, Stretches, expand_ranges
+from cratepy.storage.series.reading_modes import ReadingMode
 from cratepy.storage.series.runs import KnownSeries, Runs, count_kept_rows, make_known_runs
 from cratepy.storage.series.selectors import SeriesCondition, SeriesSelector, is_read_as_text
 from cratepy.storage.series.series_selection import SegmentSeries
@@ -40,6 +41,9 @@ class BlockStretches(msgspec.Struct, frozen=True):
     stretches: Stretches
     first_time: int
     last_time: int
+    row_count: int
+    #: The times from the first to the last row of each stretch, added up.
+    total_time: int
 
 
 def search_directory(live: SearchableSegment, selector: SeriesSelector, layout: Layout) -> SegmentSeries | None:
@@ -110,13 +114,16 @@ def _find_stretches(
         index = bisect_right(block_starts, first_rows[first]) - 1
         end = bisect_left(first_rows, block_starts[index + 1], first)
         in_block = Stretches(table[:, first:end])
-        first_times, last_times = in_block.time_bounds.tolist()
-        blocks.append(BlockStretches(index, in_block, min(first_times), max(last_times)))
+        lengths, first_times, last_times = in_block.table[2:5].tolist()
+        total_time = sum(last_times) - sum(first_times)
+        blocks.append(BlockStretches(index, in_block, min(first_times), max(last_times), sum(lengths), total_time))
         first = end
     return blocks, name_bytes + table.nbytes + _BLOCK_BYTES * len(blocks)
 
 
-def read_stretches(block: LiveBlock, selected: BlockStretches, selector: SeriesSelector) -> Runs | None:
+def read_stretches(
+    block: LiveBlock, selected: BlockStretches, selector: SeriesSelector, mode: ReadingMode
+) -> Runs | None:
     """Return a run for each of a block's stretches that has live rows in the period, or None if none has."""
     spend_work(_BLOCK_NS)
     stretches = selected.stretches
@@ -126,7 +133,7 @@ def read_stretches(block: LiveBlock, selected: BlockStretches, selector: SeriesS
         stretches = stretches.take(overlaps)
         if not len(stretches):
             return None
-    rows = open_rows(block, selector, stretches)
+    rows = open_rows(block, selector, mode, selected.stretches)
     if not has_all_times and block.selection is None and isinstance(rows, StreamedRows):
         stretches = _cut_to_period(rows, stretches, selector)
         if not len(stretches):
@@ -159,7 +166,8 @@ def read_stretches(block: LiveBlock, selected: BlockStretches, selector: SeriesS
 
 def _cut_to_period(rows: StreamedRows, stretches: Stretches, selector: SeriesSelector) -> Stretches:
     """Return what the period leaves of a block's stretches. Unlike positions, this takes no memory for each row."""
-    times = rows.read_times(selector.columns.time, stretches, unit=1)
+    times: np.ndarray = np.empty(stretches.lengths.sum(), np.int64)
+    rows.fill_times(times, selector.columns.time, stretches, unit=1)
     starts = stretches.lengths.cumsum() - stretches.lengths
     skipped = np.add.reduceat(times < selector.first_time, starts, dtype=np.int32)
     lengths = np.add.reduceat(times <= selector.last_time, starts, dtype=np.int32) - skipped

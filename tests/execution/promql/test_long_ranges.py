@@ -9,14 +9,16 @@ import math
 import random
 from collections import Counter
 from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
 import pytest
 
 from cratepy.functions.promql import thinning
+from cratepy.storage.chunks import packing
 from cratepy.storage.chunks.unpacked_chunks import UnpackedChunks
-from cratepy.storage.series import run_samples
+from cratepy.storage.series import run_samples, streamed_rows
 from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, array_of
 from tests import effort
 from tests.named_limits import limits
@@ -45,20 +47,24 @@ def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 128)
     monkeypatch.setattr(limits, "SUMMARY_ROWS_MIN", 4)
     monkeypatch.setattr(limits, "SUMMARY_BYTES_SHARE", 100)
+    monkeypatch.setattr(limits, "LONG_SERIES_SAMPLES", 50)
+    monkeypatch.setattr(limits, "LONG_RANGE_CACHE_SHARE", 0)
     counted = Counter[str]()
 
     def watch(module: Any, name: str, key: str, measure: Any) -> None:
         function = getattr(module, name)
 
-        def watched(*arguments: Any) -> Any:
-            result = function(*arguments)
+        def watched(*arguments: Any, **options: Any) -> Any:
+            result = function(*arguments, **options)
             counted[key] += measure(result)
             return result
 
         monkeypatch.setattr(module, name, watched)
 
     watch(run_samples, "place_stand_ins", "summaries", lambda placed: len(placed[0]) // thinning.STAND_INS)
-    watch(run_samples, "read_floats", "rows", lambda rows: len(rows.times))
+    watch(run_samples, "_read_streamed", "rows", lambda rows: len(rows.times))
+    watch(packing, "unpack_numbers", "unpacked", len)
+    watch(streamed_rows, "unpack_small_steps", "steps", lambda steps: steps is not None)
     watch(thinning, "_can_merge", "merges", bool)
     watch(thinning, "_can_merge", "refusals", lambda can_merge: not can_merge)
     watch(UnpackedChunks, "get", "cached chunks", lambda _: 1)
@@ -104,7 +110,9 @@ async def _compare(node: Process, query: str, start: int = _END, step_minutes: i
     text = f"SELECT labels['pod'], time, value FROM promql('{query}', {start}, {_END}, '{step_minutes}m')"
     found = await node.sql(text)
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(limits, "LONG_RANGE_MS", math.inf)
+        patch.setattr(limits, "LONG_RANGE_CACHE_SHARE", 1)
+        assert repr(await node.sql(text)) == repr(found), f"with cached stretches: {text}"
+        patch.setattr(limits, "LONG_SERIES_SAMPLES", math.inf)
         wanted = await node.sql(text)
     assert wanted, text
     assert [row[:2] for row in found] == [row[:2] for row in wanted], text
@@ -135,6 +143,7 @@ def test_every_function_agrees_with_all_samples(
     monkeypatch.setattr(limits, "PROMQL_CHUNK_VALUES", (60, 500_000, 300)[seed % 3])
     run_scenario(partial(_compare_random_queries, seed=seed), seed=seed, nodes=nodes)
     assert counts["summaries"]
+    assert counts["rows"]
     assert not counts["refusals"]
 
 
@@ -160,16 +169,73 @@ def test_a_window_unpacks_only_the_stretches_at_its_edges_and_caches_none(counts
     run_scenario(scenario, nodes=1)
 
 
+def test_a_small_panel_is_unpacked_once_and_a_large_one_each_time(
+    counts: Counter[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 1_024)
+    monkeypatch.setattr(limits, "COLUMN_CACHE_BYTES_MAX", limits.MIB)
+    monkeypatch.setattr(limits, "LONG_RANGE_CACHE_SHARE", 16_000 / limits.COLUMN_CACHE_BYTES_MAX)  # One series fits.
+
+    async def scenario(world: World) -> None:
+        node = await _load(world, _list_counters())
+
+        async def count_unpacked(selector: str, shift: int) -> int:
+            counts.clear()
+            assert await node.sql(
+                f"SELECT * FROM promql('rate({selector}[1h])', {_START + shift}, {_END - shift}, '1h')"
+            )
+            return counts["unpacked"]
+
+        assert await count_unpacked('a{pod="p1"}', 3 * _HOUR) > 500
+        for _ in range(3):
+            assert await count_unpacked("a", 0) > 1_500
+        assert await count_unpacked('a{pod="p1"}', 2 * _HOUR) == 0
+
+    run_scenario(scenario, nodes=1)
+
+
+@pytest.mark.parametrize(("interval_us", "tick_us"), [(15 * 10**6, 1_000), (15 * 10**6, 1), (600 * 10**6, 20_000)])
+def test_jittered_times_are_exact(
+    interval_us: int, tick_us: int, counts: Counter[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 1_024)
+    chance = random.Random(0)
+    rows = [
+        (_START * 1000 + 7 + scrape * interval_us + chance.randrange(200) * tick_us, number)
+        for number, count in enumerate((700, 1, 900, 1_500))
+        for scrape in range(count)
+    ]
+
+    async def scenario(world: World) -> None:
+        node = find_master(world)
+        await node.sql(_CREATE.format(shards=1))
+        texts = [(datetime(1970, 1, 1, tzinfo=UTC) + timedelta(microseconds=time)).isoformat() for time, _ in rows]
+        await node.sql(
+            "INSERT INTO prometheus.samples (time, metric, labels, series_id, value) "
+            "SELECT at::timestamptz(6), 'a', {pod = 'p' || number}, number, 1 FROM unnest($1, $2) AS t (at, number)",
+            (texts, [number for _, number in rows]),
+            (array_of(TEXT), array_of(BIGINT)),
+        )
+        await node.sql("OPTIMIZE TABLE prometheus.samples WITH (max_num_segments = 1)")
+        end = _START + 1_300 * interval_us // 1000
+        for start in (_START - 1, _START + 100 * interval_us // 1000):
+            found = await node.sql(f"SELECT labels['pod'], time::bigint FROM promql('a[{end - start}ms]', {end})")
+            assert found == [(f"p{number}", time // 1000) for time, number in rows if start < time // 1000 <= end]
+        assert counts["steps"]
+
+    run_scenario(scenario, nodes=1)
+
+
 def test_nodes_send_thinned_samples_unless_two_have_the_same_series(counts: Counter[str]) -> None:
     async def scenario(world: World) -> None:
         node = await _load(world, _list_counters())
         for function in ("increase", "sum_over_time"):
             await _compare(node, f"{function}(a[60h])", _START, 700)
-        assert counts["merges"] == 2
+        assert counts["merges"] == 4
         await _insert(node, _list_counters()[::97], id_offset=10)
         for function in ("increase", "count_over_time"):
             await _compare(node, f"{function}(a[4d])")
-        assert counts["refusals"] == 2
+        assert counts["refusals"] == 4
 
     run_scenario(scenario, nodes=3)
 

@@ -30,7 +30,7 @@ def assert_equal(found: Vector, wanted: Vector, name: str, rows: np.ndarray | sl
     np.testing.assert_allclose(*values, rtol=1e-13, err_msg=name)
 
 
-@pytest.mark.parametrize("count", [3, 60])
+@pytest.mark.parametrize("count", [3, 70])
 @pytest.mark.parametrize("seed", effort.seeds(short=6, long=300))
 def test_thinning_changes_no_result(seed: int, count: int) -> None:
     chance = np.random.default_rng(seed)
