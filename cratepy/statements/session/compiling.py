@@ -10,7 +10,7 @@ of a node share one compiler, and use it only on the event loop.
 from __future__ import annotations
 
 import copy
-from collections.abc import Awaitable, Callable, Mapping, Sequence, Set
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence, Set
 from functools import partial
 from itertools import repeat
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
@@ -132,11 +132,35 @@ class OffLoop(Protocol):
     def __call__(self, text: str, work: Callable[[], _T], /) -> Awaitable[_T]: ...
 
 
+class _SizeRecorder(Mapping[str, int]):
+    """The estimated rows by table uuid. It notes the tables whose sizes one compilation has asked for."""
+
+    def __init__(self, rows: Mapping[str, int]) -> None:
+        self._rows = rows
+        self.asked: set[str] = set()
+
+    def __getitem__(self, table_uuid: str) -> int:
+        self.asked.add(table_uuid)
+        return self._rows[table_uuid]
+
+    def __contains__(self, table_uuid: object) -> bool:
+        # That a size is known stays true however much the table grows.
+        return table_uuid in self._rows or super().__contains__(table_uuid)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self._rows)
+
+    def __len__(self) -> int:
+        return len(self._rows)
+
+
 @dataclass(slots=True)
 class _Basis:
     """What a plan was made from, apart from its text and the session."""
 
     reads: StateReads
+    #: The uuids of the tables whose sizes the planner has asked for. It asks for statistics only together with those.
+    sized_tables: Set[str]
     #: True if :func:`_for_state` brings the plan up to date after a refresh of a rollup.
     follows_refreshes: bool
     protocol_level: int
@@ -229,7 +253,8 @@ class Compiler:
         busy_nodes = self._get_busy_nodes()
         view = msgspec.structs.replace(view, target=make_target(level))
         recorder = StateRecorder(state)
-        compile_text = partial(self._compile_uncached, view=view, state=recorder.state)
+        sizes = _SizeRecorder({} if self._row_counts is None else self._row_counts.rows)
+        compile_text = partial(self._compile_uncached, view=view, state=recorder.state, sizes=sizes)
         work = partial(compile_text, text, parameter_types)
         try:
             compiled = _only_statement(await self.run(text, work, off_loop))
@@ -247,7 +272,7 @@ class Compiler:
 
         # Cache the plan for this very text.
         follows_refreshes = type(compiled.plan) in (QueryPlan, InsertPlan)
-        basis = _Basis(recorder.list_reads(), follows_refreshes, level, busy_nodes, versions)
+        basis = _Basis(recorder.list_reads(), frozenset(sizes.asked), follows_refreshes, level, busy_nodes, versions)
         size = 1 + basis.reads.count_records() // PLAN_CACHE_RECORDS_PER_ENTRY
         self._plans.put((text, parameter_types, view_key, searches), _CachedPlan(compiled, basis), size=size)
 
@@ -269,7 +294,9 @@ class Compiler:
                 coarse = msgspec.structs.replace(view, has_exact_times=False)
                 template = await self.run(text, partial(make, partial(compile_text, view=coarse), coarse), off_loop)
             # Compiling the template may have read more of the state.
-            wider = _Basis(recorder.list_reads(), follows_refreshes, level, busy_nodes, versions)
+            wider = _Basis(
+                recorder.list_reads(), frozenset(sizes.asked), follows_refreshes, level, busy_nodes, versions
+            )
             self._templates.add(split, scope, template, partial(self._holds, wider))
             return Declined(
                 template.reason if isinstance(template, Refusal) else "the template was made from this query"
@@ -326,8 +353,7 @@ class Compiler:
         if basis.versions == self._versions:
             return True
         estimate_versions = {} if self._row_counts is None else self._row_counts.table_versions
-        table_uuids, _ = basis.reads.tables
-        newest_estimate = max(map(estimate_versions.get, table_uuids, repeat(0)), default=0)
+        newest_estimate = max(map(estimate_versions.get, basis.sized_tables, repeat(0)), default=0)
         if (
             basis.protocol_level != self.protocol_level()
             or (basis.busy_nodes != self._get_busy_nodes() and _has_replicas(basis.reads))
@@ -385,7 +411,13 @@ class Compiler:
             budget.is_cancelled = True
 
     def _compile_uncached(
-        self, text: str, parameter_types: Sequence[DataType | None], *, view: SessionView, state: ClusterState
+        self,
+        text: str,
+        parameter_types: Sequence[DataType | None],
+        *,
+        view: SessionView,
+        state: ClusterState,
+        sizes: Mapping[str, int],
     ) -> list[CompiledStatement]:
         def new_id() -> str:
             state.look_up(identify_state)  # An id is for one change of the state.
@@ -399,7 +431,7 @@ class Compiler:
             handler_id=self._cluster.node_id,
             fold=self._fold,
             new_id=new_id,
-            estimates={} if self._row_counts is None else self._row_counts.rows,
+            estimates=sizes,
             busy_nodes=self._get_busy_nodes(),
         )
 

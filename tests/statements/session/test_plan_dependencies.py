@@ -239,9 +239,9 @@ class Node:
             commands.EndRefresh(view_oid=view.oid, claim_id=claim.id, ended_ms=now_ms, progress=progress, error=error)
         )
 
-    def resize(self, name: str, rows: int) -> None:
+    def resize(self, name: str, rows: int, schema: str = "doc") -> None:
         """Change a table's estimated size, as ``RowCounts`` does."""
-        uuid = self._find(name).uuid
+        uuid = self._find(name, schema).uuid
         self.counts.version += 1
         self.counts.rows[uuid], self.counts.table_versions[uuid] = rows, self.counts.version
 
@@ -497,3 +497,19 @@ def test_a_busy_node_outdates_only_the_plans_that_could_avoid_it(table: str, rep
     node.switch_busy_node()
     assert trio.run(session.compile, text).plan == node.compile_anew(text, SessionView()).plan
     assert node.compilations == compilations
+
+
+def test_a_table_that_grows_outdates_only_the_plans_that_were_chosen_by_its_size() -> None:
+    node = Node()
+    node.switch_node()
+    node.run('CREATE TABLE prometheus.samples ("time" TIMESTAMPTZ, metric TEXT, labels OBJECT, value DOUBLE)')
+    unaffected = (
+        "SELECT * FROM promql('sum(rate(a[1m])) / sum(b)')",
+        "INSERT INTO prometheus.samples (value) VALUES (1)",
+    )
+    join = "SELECT x.metric FROM prometheus.samples x JOIN prometheus.samples y ON x.value = y.value"
+    node.resize("samples", 10, "prometheus")
+    assert not any(map(node.reuses, (*unaffected, join)))
+    node.resize("samples", 10**8, "prometheus")
+    assert all(map(node.reuses, unaffected))
+    assert not node.reuses(join)
