@@ -49,7 +49,7 @@ def parse_options(parts: Collection[str]) -> Options:
     add("--alone", dest="without", action="store_const", const=peers, help="leave all other servers out")
     add("--no-install", dest="is_installed", action="store_false", help="run the working tree in this environment")
     add("--commit", help="run this version of cratepy instead of the working tree")
-    add("--against", metavar="COMMIT", help="also run this version of cratepy, in a column of its own")
+    add("--against", metavar="COMMIT", help="also run this version of cratepy, and compare new searches after the day")
     add("--data", type=lambda text: Path(text).resolve(), help="keep the servers' files in this directory")
     if parser.parse_args().quick:
         parser.set_defaults(**_QUICK)

@@ -19,6 +19,7 @@ from benchmarks.live.day import Outcome
 from benchmarks.live.log_traffic import LINES, SEARCH
 from benchmarks.live.options import Options
 from benchmarks.live.plan import Plan, make_plan
+from benchmarks.logs import new_searches
 from benchmarks.logs.stores import VictoriaLogs
 from benchmarks.promql.report import PEERS, check_answers
 from benchmarks.series import programs
@@ -76,8 +77,11 @@ def run(options: Options | None = None) -> list[Claim]:
     claims = []
     with tempfile.TemporaryDirectory(prefix="bench-") as temporary:
         options = replace(options, data=options.data or Path(temporary))
-        for part in options.parts:
-            rows = list(PARTS[part](options))
+        parts = [PARTS[name] for name in options.parts]
+        if _day in parts and options.against is not None:
+            parts.insert(parts.index(_day) + 1, _new_searches)
+        for part in parts:
+            rows = list(part(options))
             print_table(rows)
             claims += filter(None, (row.make_claim() for row in rows))
     return claims
@@ -159,6 +163,17 @@ def _day(options: Options) -> Iterator[Row]:
         asked = len(outcomes[OURS].answers)
         equal = {OURS: asked - len(differences)}
         yield Row("panels and rules whose answers agree", "", equal, Aim(bound=asked, is_upper_bound=False))
+    if options.against is not None:
+        cpu_us = {name: outcomes[name].past_sample_cpu_us for name in (OURS, options.against)}
+        yield Row("writing a sample", "CPU µs", cpu_us, Aim(bound=1.05, peer=options.against))
+
+
+def _new_searches(options: Options) -> Iterator[Row]:
+    """Measure searches of logs whose texts the node has not seen, beside the version of ``--against``."""
+    assert options.against is not None
+    aim = Aim(bound=new_searches.AIM, peer=options.against)
+    for title, ours, earlier in new_searches.measure(options, against=options.against):
+        yield Row(f"a new search: {title}", "CPU ms", {OURS: ours, options.against: earlier}, aim)
 
 
 def _describe_day(plan: Plan, peers: Sequence[str], *, has_log_server: bool) -> None:

@@ -22,7 +22,7 @@ from benchmarks.size.report import print_row
 
 _EARLIER: Final = "0.4.0"
 _EARLIER_COMMIT: Final = "134a4804"
-_AIM: Final = 0.6
+AIM: Final = 0.6
 #: The first texts load the code, fill the caches and make the template.
 _UNTIMED_TEXTS: Final = 8
 _NEWEST: Final = "SELECT * FROM otel.logs WHERE {} ORDER BY time DESC LIMIT 100"
@@ -38,20 +38,29 @@ _CONDITIONS: Final = {
 
 
 def run(options: Options) -> Iterator[Claim]:
-    """Ask both versions the same searches in turns. Raises WrongData if they find different rows."""
+    """Print the times of both versions, and yield a claim for each search."""
+    print_row("CPU ms of a search with a new text", (OURS, _EARLIER, "ratio"))
+    for title, ours, earlier in measure(options, against=_EARLIER_COMMIT):
+        print_row(f"  {title}", (f"{ours:.1f}", f"{earlier:.1f}", f"{ours / earlier:.2f}"))
+        yield Claim(f"a new search: {title}", ours, earlier, "CPU ms", _EARLIER, AIM, True)
+
+
+def measure(options: Options, *, against: str) -> Iterator[tuple[str, float, float]]:
+    """Yield the title of each search, with its processor milliseconds in this version and in the commit ``against``.
+
+    The versions take turns. Raises WrongData if they find different rows.
+    """
     start_ms = (int(time.time()) - 2_000) * 1000
     with contextlib.ExitStack() as stack:
         sessions = {
             name: stack.enter_context(_serve_lines(commit, start_ms, requests=max(8, round(100 * options.size))))
-            for name, commit in ((OURS, options.commit), (_EARLIER, _EARLIER_COMMIT))
+            for name, commit in ((OURS, options.commit), (against, against))
         }
-        print_row("CPU ms of a search with a new text", (*sessions, "ratio"))
         for view, statement in (("newest 100", _NEWEST), ("histogram", _HISTOGRAM)):
             for name, (condition, is_common) in _CONDITIONS.items():
                 _search(sessions, statement.format(condition), start_ms, is_common=is_common)
                 ours, earlier = (session.take_timing().later_cpu_ms for session in sessions.values())
-                print_row(f"  {view}, {name}", (f"{ours:.1f}", f"{earlier:.1f}", f"{ours / earlier:.2f}"))
-                yield Claim(f"a new search: {view}, {name}", ours, earlier, "CPU ms", _EARLIER, _AIM, True)
+                yield f"{view}, {name}", ours, earlier
 
 
 @contextlib.contextmanager
