@@ -19,6 +19,8 @@ from cratepy import limits
 GIVE_WAY_SHARE: Final = 0.4
 #: How long at once a thread stands still if no client waits for its work. A whole dashboard fits into that.
 GIVE_WAY_PATIENT_S: Final = 0.25
+#: How long after a panel's answer such a thread still waits, because the browser is about to send the next panel.
+GIVE_WAY_NEXT_PANEL_S: Final = 0.005
 #: The turns for which the event loop is watched after a thread has last offered that.
 GIVE_WAY_WATCHED_TURNS: Final = 200
 
@@ -45,6 +47,9 @@ class LoopPriority:
         self._set_watching: Callable[[bool], None] = lambda _is_watching: None
         #: The turns for which the loop is still watched unless a thread asks again.
         self._turns_left = 0
+        #: The panels that are being answered, and the time until which a further one is expected.
+        self._panel_count = 0
+        self._next_panel_by = -float("inf")
 
     def attach(self, set_watching: Callable[[bool], None]) -> None:
         """Call this on the loop. Any thread may use the function to have this instrument added or removed soon."""
@@ -80,6 +85,18 @@ class LoopPriority:
         finally:
             self._credit.is_patient = False
 
+    def begin_panel(self) -> None:
+        """Keep patient threads waiting, even while the loop sleeps because another thread computes the panel."""
+        self._panel_count += 1
+
+    def end_panel(self) -> None:
+        """Undo :meth:`begin_panel`. Call both on the loop."""
+        self._next_panel_by = time.monotonic() + GIVE_WAY_NEXT_PANEL_S
+        self._panel_count -= 1
+
+    def _waits_for_dashboard(self) -> bool:
+        return self._credit.is_patient and (self._panel_count > 0 or time.monotonic() < self._next_panel_by)
+
     def give_way(self) -> None:
         """Wait while the loop is working, but only for a share of this thread's time. On the loop, do nothing."""
         if threading.get_ident() == self._loop_thread:
@@ -87,7 +104,8 @@ class LoopPriority:
         turns_left, self._turns_left = self._turns_left, GIVE_WAY_WATCHED_TURNS
         if turns_left <= 0:
             self._set_watching(True)
-        if (working := self._working) is None:
+        working = self._working
+        if working is None and not self._waits_for_dashboard():
             return
         credit, now = self._credit, time.monotonic()
         if now < credit.at + limits.THREAD_SWITCH_S and credit.left_s < limits.THREAD_SWITCH_S:
@@ -96,8 +114,10 @@ class LoopPriority:
         credit.left_s = min(credit.left_s + (now - credit.at) * GIVE_WAY_SHARE, credit_s_max)
         credit.at = now
         if credit.left_s >= limits.THREAD_SWITCH_S:
-            if working.acquire(timeout=credit.left_s):
+            if working is not None and working.acquire(timeout=credit.left_s):
                 working.release()
+            while self._waits_for_dashboard() and time.monotonic() < now + credit.left_s:
+                time.sleep(GIVE_WAY_NEXT_PANEL_S)
             credit.left_s -= time.monotonic() - now
 
 

@@ -61,3 +61,24 @@ def test_a_patient_thread_waits_out_a_burst_that_another_does_not(monkeypatch):
         finally:
             priority.after_run()
         patient.result(30)
+
+
+def test_a_patient_thread_waits_for_panels_while_the_loop_sleeps_but_only_for_its_share(monkeypatch):
+    priority = LoopPriority()
+
+    def give_way_patiently():
+        with priority.being_patient():
+            priority.give_way()
+
+    priority.begin_panel()
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(give_way_patiently).result(30)
+    monkeypatch.setattr(limits, "GIVE_WAY_PATIENT_S", 60)
+    priority.begin_panel()
+    with ThreadPoolExecutor(2) as pool:
+        patient = pool.submit(give_way_patiently)
+        pool.submit(priority.give_way).result(30)
+        priority.end_panel()
+        assert not wait([patient], 0.05).done
+        priority.end_panel()
+        patient.result(30)

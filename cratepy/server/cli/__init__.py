@@ -48,6 +48,9 @@ POSTGRES_IMPORT_BATCH_ROWS: Final = 250_000
 #: New containers that start a garbage collection. At Python's 700, the rows of each bulk request are traversed and
 #: promoted although they die with it.
 GC_YOUNG_OBJECTS: Final = 10_000
+#: The thresholds of the older generations. With Python's 10 and 10, one pause traverses the survivors of eleven
+#: collections, which takes a third of a dashboard's time. Here they are three, and full collections are as rare.
+_GC_OLDER_THRESHOLDS: Final = (2, 32)
 #: How long ``cratepy rules`` waits for the answer to one statement.
 RULE_FILE_TIMEOUT_S: Final = 120.0
 #: The C library's allocator gets an arena for each thread that can compute, but at least this many.
@@ -342,7 +345,7 @@ def _run_node(
     LEDGER.open(machine.memory_bytes(limit=config.memory_limit))
     import_packages_first()
     gc.freeze()
-    gc.set_threshold(GC_YOUNG_OBJECTS)
+    gc.set_threshold(GC_YOUNG_OBJECTS, *_GC_OLDER_THRESHOLDS)
     gc.enable()
     if assignment is not None:
         own_name = format_process_name(name, assignment.number)

@@ -144,6 +144,7 @@ class _Column:
 
     def find_codes(self, rows: np.ndarray, located: dict[int, np.ndarray]) -> np.ndarray:
         """Return the index of each row's value, or -1. ``located`` keeps what the labels of one object share."""
+        give_way()
         if id(self.change_rows) not in located:
             located[id(self.change_rows)] = self.change_rows.searchsorted(rows, side="right") - 1
         codes: np.ndarray = np.full(len(self.change_rows), -1, np.int32)
@@ -201,6 +202,7 @@ class _Builder:
         labels, changes, count = dict[str, _Values](), list[np.ndarray](), 0
         for positions, texts in self._read_changes(source):
             for name, label in split_labels(texts).items():
+                give_way()
                 values = labels.get(name) or labels.setdefault(name, _Values(STRING))
                 values.add(label.rows + count, label.values)
                 values.type = values.type if label.is_text else JSON_TEXT
@@ -219,12 +221,12 @@ class _Builder:
         """Yield for each block where a column gets another value, and those values. Stop at too many stretches."""
         spare = self._stretches_max - self.stretch_count
         for block, bounds in zip(self._blocks, self._bounds, strict=True):
-            give_way()
             chunk = block.chunk_metadata(source)
             is_split = chunk is not None and chunk.encoding is Encoding.OBJECT
             is_first: np.ndarray = np.zeros(block.row_count, bool)
             is_first[0] = True
             for part in [*stored_subcolumns(block, source), source + SHAPES_SUFFIX] if is_split else [source]:
+                give_way()
                 array = block.batch_with_dictionaries([part]).column(0)
                 is_first[1:] |= find_changes(array)
                 if (added := np.count_nonzero(is_first) - np.count_nonzero(is_first[bounds])) > spare:

@@ -14,6 +14,7 @@ from cratepy.model.plan.promql import String, type_of
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.protocols.promql.numbers import print_value
 from cratepy.protocols.promql.parameters import invalid_parameter
+from cratepy.runtime.loop_priority import LOOP_PRIORITY
 from cratepy.sql.promql.generic_queries import GenericQuery, generalize_query
 from cratepy.sql.promql.sources import find_schemas_for_any_name
 from cratepy.telemetry.api.api_calls import ApiCall, Arguments, run_step, write_schema_option
@@ -82,7 +83,11 @@ async def _run_query(
         listed = ", ".join(f"${len(arguments) + 1 + index}" for index in range(len(values)))
         text = write_statement(generic, f"{options}, label_values => [{listed}]")
         arguments += [(TEXT, value) for value in values]
-    await api.stream(text, arguments, consume, shown=shown)
+    LOOP_PRIORITY.begin_panel()
+    try:
+        await api.stream(text, arguments, consume, shown=shown)
+    finally:
+        LOOP_PRIORITY.end_panel()
 
 
 async def _add_series(items: ListReply, batch: pa.RecordBatch, *, is_instant: bool) -> bool:

@@ -25,7 +25,7 @@ _PATH: Final = re.compile(
     r"|(?P<resource>query|query_range|query_exemplars|series|labels|metadata|rules|alerts|status/(?:buildinfo|tsdb)))",
     re.DOTALL,
 )
-#: Arrow imports the last one when it first converts an array of NumPy.
+#: Arrow imports numpy.ma when it first converts an array of NumPy, and the writing of a head needs numpy.random.
 _MODULES: Final = (
     "cratepy.telemetry.api.handlers",
     "cratepy.execution.promql.selectors",
@@ -33,6 +33,7 @@ _MODULES: Final = (
     "cratepy.sql.promql.rule_scopes",
     "promql_parser",
     "numpy.ma",
+    "numpy.random",
 )
 #: The status and Prometheus' type for each class of errors. The first match counts, and all others are "execution".
 _ERROR_TYPES: Final[tuple[tuple[int, str, tuple[type[CrateError], ...]], ...]] = (
