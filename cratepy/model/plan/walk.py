@@ -101,12 +101,12 @@ def _list_children(expression: Expression) -> tuple[Expression, ...]:
     The items of an IN list of literals are omitted.
     """
     match expression:
+        case Cast():  # This is the most frequent, and each pattern that does not match takes time.
+            return (expression.argument,)
         case Literal() | Column() | OuterColumn() | Parameter() | SubqueryValue():
             return ()
         case Call():
             return expression.arguments
-        case Cast():
-            return (expression.argument,)
         case Case():
             branches = tuple(part for branch in expression.branches for part in (branch.condition, branch.value))
             return (*branches, expression.default)

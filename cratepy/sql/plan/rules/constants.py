@@ -30,6 +30,7 @@ from cratepy.model.plan.expressions import (
     Expression,
     InList,
     Literal,
+    Parameter,
     is_null_literal,
     operands,
 )
@@ -72,7 +73,8 @@ def fold_constants(relation: Relation, fold: Fold) -> Relation:
             return _fold_lazy(expression, values, fold)
         return map_child_expressions(expression, replaced)
 
-    return simplify_booleans(_map_operands(relation, replaced))
+    folded = _map_operands(relation, replaced)
+    return relation if folded is relation else simplify_booleans(folded)
 
 
 def _map_operands(relation: Relation, change: Callable[[Expression], Expression]) -> Relation:
@@ -168,8 +170,10 @@ def simplify_booleans(relation: Relation) -> Relation:
 def simplify_node(expression: Expression) -> Expression:
     """Simplify one expression node using its constant operands. Its children must already be simplified."""
     match expression:
-        case Column() | Literal():  # Most nodes are these, and each pattern that does not match takes time.
+        case Column() | Literal() | Parameter():  # Most nodes are these, and each pattern that fails takes time.
             return expression
+        case Cast():
+            return Literal(None, expression.type) if is_null_literal(expression.argument) else expression
         case Call(function="op_and", arguments=(left, right)):
             return _simplify_and_or(expression, left, right, neutral=TRUE, absorbing=FALSE)
         case Call(function="op_or", arguments=(left, right)):
@@ -198,8 +202,6 @@ def simplify_node(expression: Expression) -> Expression:
             return Call("op_=", (expression.operand, only), BOOLEAN)
         case InList(items=()):
             return FALSE
-        case Cast(argument=Literal(value=None), type=target):
-            return Literal(None, target)
         case _:
             return expression
 
