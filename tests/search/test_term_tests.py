@@ -78,3 +78,13 @@ def test_arrays_and_words_agree_with_the_definition(seed: int, monkeypatch: pyte
                 scalars = scalar_texts.list_json_scalars(pieces[0]) if is_json else pieces
                 hashes = {word for piece in scalars for word in hash_words(piece).tolist()}
                 assert hashes.issuperset(hash_listed_words(term.ascii_words)), (text, values[row])
+
+
+@pytest.mark.parametrize(
+    "text", ["0", "7", "07", "70", "128", "300", "9223372036854775808", "9" * 30, "7*", "-7", "7e"]
+)
+@pytest.mark.parametrize("kind", [pa.int8(), pa.int64()])
+def test_integers_are_compared_as_if_they_were_printed(text, kind):
+    values = pa.array([7, None, 0, 7, -7, 70, 17, 44, -(2 ** (kind.bit_width - 1))], kind)[1:]
+    found = match_values(values, get_term(text, True), is_json=False)
+    assert found.tolist() == [has_term(value, text, True) for value in values.to_pylist()]

@@ -28,6 +28,7 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import JSON_KINDS
 from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.fixed_width import to_numpy
 from cratepy.types.memory_checks import reserve
 
 _CASE_BIT: Final = 0x20
@@ -115,6 +116,8 @@ def match_values(values: pa.Array, term: SearchTerm, *, is_json: bool) -> np.nda
     is_number = pa.types.is_integer(values.type)
     if values.null_count == len(values) or (is_number and not term.may_be_in_number):
         return found
+    if is_number and term.is_anchor and term.anchor.isdigit():
+        return _match_integers(values, term.anchor)
     if (is_json or is_number) and _are_repeated(values):
         values = values.dictionary_encode()
     if pa.types.is_dictionary(values.type):
@@ -125,6 +128,19 @@ def match_values(values: pa.Array, term: SearchTerm, *, is_json: bool) -> np.nda
         for texts in _list_candidate_scalars(piece, term) if is_json else (piece,):
             found[texts.rows[_match_texts(texts, term)]] = True
     return found
+
+
+def _match_integers(values: pa.Array, digits: bytes) -> np.ndarray:
+    """Return a mask of the integers whose one word is these digits, without printing them. The word of -7 is 7."""
+    numbers, is_valid = to_numpy(values)
+    wanted = int(digits)
+    bounds = np.iinfo(numbers.dtype)
+    found: np.ndarray = np.zeros(len(values), bool)
+    if b"%d" % wanted == digits:  # No integer is printed as 007.
+        for signed in (wanted, -wanted):
+            if bounds.min <= signed <= bounds.max:
+                found |= numbers == signed
+    return found if is_valid is None else found & is_valid
 
 
 def _are_repeated(values: pa.Array) -> bool:

@@ -273,6 +273,8 @@ class JsonLines:
 
 def _json_column(array: pa.Array, data_type: DataType, convert: Convert | None) -> list[Any]:
     """Convert an Arrow column to a list of values that orjson serializes correctly."""
+    if array.null_count == len(array):
+        return [None] * len(array)
     definition = definition_of(data_type)
     is_long = len(array) > _FEW_ROWS or convert is document_to_json
     if is_long and convert is definition.to_json and definition.column_to_json is not None:

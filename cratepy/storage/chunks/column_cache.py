@@ -128,6 +128,8 @@ def live_rows(segment: BlockStarts, index: int, deletes: BitMap) -> np.ndarray |
 def take_rows(array: pa.Array, positions: np.ndarray) -> pa.Array:
     """Return the rows at ``positions`` of an array in execution representation."""
     kind = array.type
+    if array.null_count == len(array):
+        return pa.nulls(len(positions), kind)  # Most columns of a log record are like this.
     if is_fixed_width(kind) and not array.null_count:
         return from_numpy(view_numbers(array).take(positions), kind)  # Arrow's kernel has a fixed overhead of 20 µs.
     if kind == pa.string_view():

@@ -174,8 +174,12 @@ def to_array(vector: Vector, kind: pa.DataType) -> pa.Array:
     values, is_valid, dictionary = vector.values, vector.is_valid, vector.dictionary
     if vector.array is not None:
         return vector.array
-    if is_valid is not None and is_valid.all():
-        is_valid = None
+    if is_valid is not None:
+        valid_count = np.count_nonzero(is_valid)
+        if valid_count == len(is_valid):
+            is_valid = None
+        elif not valid_count:
+            return pa.nulls(len(values), kind)
     if dictionary is None:
         if values.dtype.kind != "b":
             assert values.itemsize == kind.byte_width, (values.dtype, kind)

@@ -69,7 +69,9 @@ def plan_term_tests(request: ScanRequest) -> TermTests | None:
     if not conditions or is_closed(AccessPath.TERM_TESTS, request.context):
         return None
     uses_filters = not is_closed(AccessPath.WORD_FILTERS, request.context)
-    return TermTests(Combination("and", tuple(conditions.values())), sum(conditions), uses_filters)
+    # In `4007 service:api`, the one field comes first, so all columns are searched only in the rows that it leaves.
+    ordered = sorted(conditions.values(), key=lambda condition: len(_list_tests(condition)))
+    return TermTests(Combination("and", tuple(ordered)), sum(conditions), uses_filters)
 
 
 def _list_tests(condition: TermCondition) -> list[TermTest | None]:
