@@ -15,12 +15,16 @@ from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.labels import NAME
 from cratepy.functions.promql.series import Context
 from cratepy.model.plan.relations import SeriesInput
-from cratepy.storage.series.runs import keep_runs_with_values
+from cratepy.storage.series.runs import Runs, keep_runs_with_values
 
 
 def split_fields(given: SeriesInput, stored: NumberedRuns, context: Context) -> NumberedRuns:
     """Return the runs of each field with the input that reads it, given the stored series with their tags."""
     tags = stored.labels
+    if len(given.fields) == 1 and all(_has_values_in_all(runs, given) for runs, _ in stored.parts):
+        # A panel names one metric, which all hosts report. The stored series then only need that name.
+        names = pa.array([given.fields[0].name] * tags.count, pa.string())
+        return NumberedRuns(stored.parts, stored.series, label_sets.with_column(tags, NAME, names))
     field_inputs = [replace(given, fields=(field,)) for field in given.fields]
     field_count = len(field_inputs)
     field_parts = []
@@ -45,3 +49,7 @@ def split_fields(given: SeriesInput, stored: NumberedRuns, context: Context) -> 
     names = np.array([field.name for field in given.fields], object)[used_ids % field_count]
     labels = label_sets.with_column(label_sets.take(tags, used_ids // field_count), NAME, pa.array(names, pa.string()))
     return NumberedRuns(field_parts, np.asarray(used_ids.searchsorted(all_ids)), labels)
+
+
+def _has_values_in_all(runs: Runs, given: SeriesInput) -> bool:
+    return keep_runs_with_values(runs, as_column(given.fields[0].expression))[0] is runs

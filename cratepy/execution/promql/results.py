@@ -40,7 +40,8 @@ _LABEL_COPIES, _MEASURED_SERIES_MIN = 3, 1_000
 _TIMES: Final = arrow_type(array_of(BIGINT))
 _VALUES: Final = arrow_type(array_of(DOUBLE))
 _TEXTS: Final = arrow_type(array_of(TEXT))
-_NO_HISTOGRAMS: Final = (pa.nulls(FEW_SERIES, _TIMES), pa.nulls(FEW_SERIES, _TEXTS))
+#: The two columns of histograms in a result that has none, by the number of its series.
+_NO_HISTOGRAMS: Final = [[pa.nulls(count, _TIMES), pa.nulls(count, _TEXTS)] for count in range(FEW_SERIES + 1)]
 
 
 def build_result_batches(samples: Samples, operator: SeriesEvaluation, context: Context) -> list[pa.RecordBatch]:
@@ -159,7 +160,7 @@ def _to_lists(samples: Samples, items: pa.Array, kind: pa.DataType) -> pa.Array:
 
 def _make_no_histograms(count: int) -> list[pa.Array]:
     if count <= FEW_SERIES:
-        return [nulls.slice(0, count) for nulls in _NO_HISTOGRAMS]
+        return _NO_HISTOGRAMS[count]
     return [pa.nulls(count, kind) for kind in (_TIMES, _TEXTS)]
 
 

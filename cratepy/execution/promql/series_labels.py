@@ -100,7 +100,9 @@ def _number_once_in_each_origin(
     given: SeriesInput, parts: Sequence[Runs], statement: StatementContext, context: Context
 ) -> tuple[np.ndarray, Labels]:
     """Do what :func:`number_series` does for known runs, but read a series in only one of the blocks of a segment."""
-    if len({runs.rows.origin for runs in parts}) == len(parts):
+    if sum([len(runs.starts) for runs in parts]) <= FEW_SERIES or len({runs.rows.origin for runs in parts}) == len(
+        parts
+    ):
         return number_series(given, parts, statement, context)
     origins = label_sets.number_keys([runs.rows.origin for runs in parts])
     run_counts = [len(runs.starts) for runs in parts]

@@ -39,7 +39,7 @@ def owners_of(lengths: Indexes) -> Indexes:
 def expand_runs(starts: Indexes, lengths: Indexes) -> Indexes:
     """Return the indexes of all elements of the runs, one run after the other."""
     offsets = to_offsets(lengths)
-    return np.arange(offsets[-1]) + np.repeat(starts - offsets[:-1], lengths)
+    return np.arange(offsets.item(-1)) + (starts - offsets[:-1]).repeat(lengths)
 
 
 def chunks(count: int, *, cells_each: int) -> Iterator[slice]:

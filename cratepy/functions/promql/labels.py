@@ -11,6 +11,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import field
+from operator import lt
 from typing import Any, Final, TypeVar
 
 import numpy as np
@@ -248,7 +249,9 @@ def _pick_columns(labels: Labels, names: Sequence[str]) -> Labels:
         return labels
     if (sets := find_dicts(labels)) is not None:
         picked = [{name: label_set[name] for name in names if name in label_set} for label_set in sets]
-        return Labels(labels.count, _ListedColumns(names, picked))
+        # Without the metric's name, the series of a panel are usually still in order, and need not be sorted again.
+        keys = [tuple(label_set.items()) for label_set in picked]
+        return Labels(labels.count, _ListedColumns(names, picked), is_sorted=all(map(lt, keys, keys[1:])))
     identity = None if labels.identity is None else ("columns", labels.identity, *names)
     return Labels(labels.count, {name: labels.columns[name] for name in names}, identity=identity)
 
@@ -272,6 +275,13 @@ def group(labels: Labels) -> tuple[Indexes, Indexes]:
     if labels.is_sorted:
         return np.arange(labels.count), np.arange(labels.count)
     return remember(labels, "groups", lambda: _find_groups(labels), lambda found: 2 * found[0].nbytes)
+
+
+def agree_in(labels: Labels, names: Collection[str]) -> bool:
+    """Return True if all label sets have the same values of the named labels."""
+    if (sets := find_dicts(labels)) is not None:
+        return len({tuple(map(label_set.get, names)) for label_set in sets}) <= 1
+    return len(group(keep(labels, names))[1]) <= 1
 
 
 def number_keys(keys: Iterable[Hashable]) -> Indexes:
@@ -336,7 +346,7 @@ def order(labels: Labels) -> Indexes:
 
 def _find_order(labels: Labels) -> Indexes:
     if labels.count <= FEW_SERIES:
-        label_lists = [list(label_set.items()) for label_set in to_dicts(labels)]
+        label_lists = [list(label_set.items()) for label_set in find_dicts(labels) or to_dicts(labels)]
         return _freeze(np.array(sorted(range(labels.count), key=label_lists.__getitem__), np.int64))
     names = sorted(labels.columns)
     # The names do not matter if all series have the same. A missing label shows as a separator without a value.

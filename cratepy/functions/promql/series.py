@@ -36,7 +36,9 @@ class Steps:
 
     @property
     def times(self) -> Indexes:
-        return self.start_ms + self.step_ms * np.arange(self.count)
+        if not self.step_ms:
+            return np.full(self.count, self.start_ms, np.int64)
+        return np.arange(self.start_ms, self.start_ms + self.step_ms * self.count, self.step_ms, np.int64)
 
 
 @dataclass(frozen=True, slots=True)
@@ -199,14 +201,18 @@ def filter_samples(samples: Samples, is_kept: Mask) -> Samples:
 
 def without_markers(samples: Samples) -> Samples:
     """Drop the staleness markers, which no range contains."""
-    is_kept = samples.values.view(np.int64) != STALE_BITS
-    return samples if is_kept.all() else filter_samples(samples, is_kept)
+    is_marker = samples.values.view(np.int64) == STALE_BITS
+    return filter_samples(samples, ~is_marker) if np.count_nonzero(is_marker) else samples
 
 
 def to_samples(vector: Vector, steps: Steps) -> Samples:
     """Turn the result of a subquery into samples at the times of its steps."""
     occupied = vector.occupied
-    times = np.broadcast_to(steps.times, occupied.shape)[occupied]
+    times = steps.times[np.newaxis].repeat(len(occupied), axis=0)
+    if vector.histograms is None and 0 < np.count_nonzero(occupied) == occupied.size:
+        # Every series has a value at every step, so the matrix is the samples.
+        return Samples(vector.labels, np.arange(0, times.size + 1, steps.count), times.ravel(), vector.values.flatten())
+    times = times[occupied]
     offsets = to_offsets(occupied.sum(axis=1))
     if vector.histograms is None:
         return Samples(vector.labels, offsets, times, vector.values[occupied])
@@ -242,7 +248,10 @@ def relabel(vector: Vector, labels: Labels) -> Vector:
 
 def compact(vector: Vector) -> Vector:
     """Drop the series that have nothing at any step."""
-    is_used = vector.occupied.any(axis=1)
+    occupied = vector.occupied
+    if np.count_nonzero(occupied[:, -1:]) == len(occupied):
+        return vector  # All series have a value at the last step.
+    is_used = occupied.any(axis=1)
     return vector if is_used.all() else take(vector, is_used.nonzero()[0])
 
 
@@ -261,13 +270,12 @@ def concat(vectors: Sequence[Vector], step_count: int) -> Vector:
 
 def drop_name(vector: Vector) -> Vector:
     """Remove the metric's name from a vector with distinct label sets. Raises PromqlEvaluationError if two collide."""
-    dropped = label_sets.keep(vector.labels, METRIC_LABELS)
-    if not dropped.columns:
+    if METRIC_LABELS.isdisjoint(vector.labels.columns):
         return vector
-    result = relabel(vector, label_sets.drop(vector.labels, METRIC_LABELS))
-    if len(label_sets.group(dropped)[1]) <= 1:
-        # All series are of one metric.
-        return result
+    labels = label_sets.drop(vector.labels, METRIC_LABELS)
+    result = relabel(vector, labels)
+    if label_sets.agree_in(vector.labels, METRIC_LABELS):
+        return result  # All series are of one metric.
     return merge_duplicates(result)
 
 

@@ -6,6 +6,7 @@ on how much the ranges overlap.
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final
@@ -60,16 +61,17 @@ def split_series(samples: Samples, step_count: int, context: Context) -> Iterato
     start, count, offsets = 0, samples.labels.count, samples.offsets
     while start < count:
         context.check()
-        fitting = int(offsets.searchsorted(offsets[start] + limits.PROMQL_CHUNK_SAMPLES, "right")) - 1
+        first = offsets.item(start)
+        fitting = bisect_right(offsets.data, first + limits.PROMQL_CHUNK_SAMPLES) - 1
         end = min(start + size, max(start + 1, fitting))
-        some = slice(offsets[start], offsets[end])
+        some = slice(first, offsets.item(end))
         cells = samples.histograms and HistogramCells(samples.histograms.slots[some], samples.histograms.table)
         spend_work(
             _WINDOW_NS * (end - start) * step_count
             if cells is None
             else _HISTOGRAM_NS * max(len(cells.slots), (end - start) * step_count)
         )
-        own_offsets = offsets[start : end + 1] - offsets[start]
+        own_offsets = offsets[start : end + 1] - first if first else offsets[start : end + 1]
         weights = None if samples.weights is None else samples.weights[some]
         yield (
             slice(start, end),
@@ -103,7 +105,9 @@ def find_after(samples: Samples, edges: Indexes) -> Indexes:
     Only the wrong guesses are searched for, which costs ten times as much.
     """
     times, offsets = samples.times, samples.offsets
-    if len(offsets) == 2 or (len(offsets) - 1) * (len(edges) + _SEARCH_EDGES) <= _GUESSING_EDGES:
+    if len(offsets) == 2:
+        return times.searchsorted(edges, "right")[np.newaxis]
+    if (len(offsets) - 1) * (len(edges) + _SEARCH_EDGES) <= _GUESSING_EDGES:
         spans = pairwise(offsets.tolist())
         return np.array([times[start:end].searchsorted(edges, "right") for start, end in spans]) + offsets[:-1, None]
     starts, lengths = offsets[:-1], np.diff(offsets)

@@ -6,6 +6,7 @@ series while keeping their order otherwise. Only the series whose times then tur
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
@@ -101,6 +102,13 @@ class SortedRows:
         """
         starts: np.ndarray = self.starts[self.series.searchsorted(numbers)]
         return starts
+
+    def get_rows(self, number: int) -> np.ndarray:
+        """Return the head's rows of one series, in the order of their times."""
+        series = self.series.data
+        first = bisect_left(series, number)
+        end = first + (first < len(series) and series[first] == number)
+        return self.rows[self.starts.item(first) : self.starts.item(end)]
 
     def read_numbers(self, source: str, positions: np.ndarray) -> tuple[np.ndarray, np.ndarray | None] | None:
         """Return a point column of numbers, times or booleans at some positions, as stored, and a mask of the values

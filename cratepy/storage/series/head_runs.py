@@ -9,6 +9,7 @@ from typing import Final
 import numpy as np
 from pyroaring import BitMap
 
+from cratepy.functions.promql.labels import FEW_SERIES
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.chunks.column_cache import ColumnCache
@@ -92,6 +93,8 @@ def _list_rows(
 ) -> tuple[np.ndarray, np.ndarray]:
     """Return the head's rows of some series, series by series, and how many each has. Ranges come with deletes."""
     spend_work((_RANGE_NS + _SERIES_NS * len(numbers)) * len(ranges))
+    if len(numbers) * len(ranges) <= FEW_SERIES and all(deletes is None for _, deletes in ranges):
+        return _slice_rows([sorted_rows for sorted_rows, _ in ranges], numbers)
     # The rows of a series end where those of the next number would start.
     wanted = np.array([numbers, numbers + 1], np.int32)
     bounds = np.array([sorted_rows.find_starts(wanted) for sorted_rows, _ in ranges], np.int64)
@@ -119,3 +122,16 @@ def _list_rows(
         # The rows are ordered by range and then by series, and have to be so by series and then by range.
         rows = rows[expand_ranges((ends - lengths).T.ravel(), lengths.T.ravel())]
     return rows, np.add.reduce(lengths)
+
+
+def _slice_rows(ranges: Sequence[SortedRows], numbers: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """Do what :func:`_list_rows` does for the few series of a host's panel, with two calls of NumPy and not twenty."""
+    slices = []
+    lengths = []
+    for number in numbers.tolist():
+        of_series = [sorted_rows.get_rows(number) for sorted_rows in ranges]
+        slices += of_series
+        lengths.append(sum(map(len, of_series)))
+    spend_work(_ROW_NS * sum(lengths))
+    reserve("a PromQL query", 0, work_bytes=2 * sum(lengths) * np.dtype(np.int64).itemsize)
+    return np.concatenate(slices, dtype=np.int64), np.array(lengths, np.int64)

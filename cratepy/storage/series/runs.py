@@ -108,11 +108,13 @@ def make_known_runs(rows: SampleRows, positions: Positions, lengths: np.ndarray,
     if np.count_nonzero(lengths) < len(lengths):
         known = known.take(lengths > 0)
         lengths = lengths[lengths > 0]
-    return Runs(rows, positions, lengths.cumsum() - lengths, lengths, known)
+    return Runs(rows, positions, np.add.accumulate(lengths) - lengths, lengths, known)
 
 
 def count_kept_rows(kept: np.ndarray, lengths: np.ndarray) -> np.ndarray:
     """Return the lengths that consecutive runs have once only the rows with these ascending indexes are left."""
+    if len(lengths) == 1:
+        return np.array([len(kept)])
     kept_lengths = np.asarray(kept.searchsorted(lengths.cumsum()))
     kept_lengths[1:] -= kept_lengths[:-1].copy()
     return kept_lengths
