@@ -165,7 +165,7 @@ class ShardCore:
         self.buffer_bytes_max = limits.SHARD_BUFFER_BYTES_MAX
         #: True once a buffer of this copy has had a head, for which the store grants a larger quota.
         self.has_had_head = False
-        #: True while the segment of a frozen head or of lines of logs is being written, which takes seconds.
+        #: True while the segment of a frozen head or of lines of logs is being written or committed.
         self.is_writing_buffer = False
         #: True while another copy of the shard reports that :attr:`is_buffer_full`.
         self.is_other_copy_full = False

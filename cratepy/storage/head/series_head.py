@@ -18,7 +18,7 @@ lock, and any thread may read. A row is complete before ``row_count`` includes i
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 from typing import Final
 
 import msgspec
@@ -73,6 +73,14 @@ class PreparedRows(msgspec.Struct, frozen=True):
     times: np.ndarray
 
 
+class QueriedMetric(msgspec.Struct, frozen=True):
+    """Says what the queries of a metric will read once their head has become a segment."""
+
+    sources: Sequence[str]
+    #: Takes that live segment and the table's layout, and returns the indexes of the blocks that have the metric.
+    find_blocks: Callable[..., Sequence[int]]
+
+
 class SeriesHead:
     """The series and the samples that one write buffer has received as ``SeriesRows``."""
 
@@ -98,6 +106,7 @@ class SeriesHead:
         "labels",
         "last_seq_no",
         "points",
+        "queried_metrics",
         "row_count",
         "series",
         "tested",
@@ -121,6 +130,8 @@ class SeriesHead:
         self.labels = LabelIndex(self.series)
         #: The columns, each with a label or None, by which queries have looked for series here.
         self.tested: set[tuple[str, str | None]] = set()
+        #: The metrics of which queries have read samples here.
+        self.queried_metrics: dict[Hashable, QueriedMetric] = {}
         self._numbers = SeriesNumbers()
         self._row_numbers: np.ndarray = np.zeros(0, np.int32)
         #: By the first number of an id, its latest time.

@@ -30,7 +30,7 @@ from typing import Final
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.errors import CopiesBehind, DiskFull, SegmentBuildFailed
+from cratepy.errors import CircuitBreaking, CopiesBehind, DiskFull, SegmentBuildFailed
 from cratepy.runtime.loop_priority import LOOP_PRIORITY
 from cratepy.storage import recovery
 from cratepy.storage.buffer.buffered_segment import LiveRange
@@ -43,6 +43,7 @@ from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
 from cratepy.storage.maintenance import segment_files
 from cratepy.storage.maintenance.head_contents import HeadContents
+from cratepy.storage.maintenance.preloading import preload_queried_blocks
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
 from cratepy.storage.segment.segment import LiveSegment, Segment
@@ -152,7 +153,7 @@ class ShardMaintainer:
 
     @contextmanager
     def _allow_refreshes(self) -> Iterator[None]:
-        """Give up the turn during the block, in which the caller only reads the rows of the frozen buffer."""
+        """Give up the turn during the block, in which the caller only reads the frozen buffer or commits segments."""
         self._core.is_writing_buffer = True
         self._turn_lock.release()
         try:
@@ -408,7 +409,11 @@ class ShardMaintainer:
         write = partial(segment_files.write_head, core.files, core.directory, contents, layout=layout)
         # A small segment is built under a lock of the whole node, with which a thread must not stand still for long.
         with LOOP_PRIORITY.being_patient() if contents.row_count > limits.SEGMENT_BLOCK_ROWS else nullcontext():
-            return self._write_segment(write, contents.row_count), contents.find_order()
+            segment = self._write_segment(write, contents.row_count)
+            if segment is not None:
+                with suppress(CircuitBreaking):  # The segment does not depend on this.
+                    preload_queried_blocks(frozen.head, segment, layout, core.cache, core.health.fail_with)
+            return segment, contents.find_order()
 
     def _write_segment(self, write: Callable[..., Segment], rows: int) -> Segment | None:
         """Write and index the next segment unless it would have no rows. Remove its files on failure."""
@@ -479,7 +484,15 @@ class ShardMaintainer:
             kept = core.tombstones
             tombstones = Tombstones(kept.entries(), known_from=kept.known_from)
 
+        has_head = not core.is_idle and core.state.active.head is not None
         self._build_locked(before_freeze=next_generation)
+        # Syncing a head's segment and removing its translog take long, and every dashboard needs a refresh.
+        with self._allow_refreshes() if has_head else nullcontext():
+            self._commit(flushed_seq_no, operations, tombstones)
+
+    def _commit(self, flushed_seq_no: int, operations: int, tombstones: Tombstones) -> None:
+        """Make the segments durable, and remove the generations of the translog that have so many operations."""
+        core = self._core
         try:
             core.manifest = segment_files.commit(
                 core.files,

@@ -14,21 +14,26 @@ from cratepy.resources.work_budget import spend_work
 from cratepy.storage.buffer.buffered_segment import SearchableSegment
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.head_segment import HeadSegment
-from cratepy.storage.head.series_head import SeriesHead
+from cratepy.storage.head.series_head import QueriedMetric, SeriesHead
 from cratepy.storage.head.sorted_rows import SortedRows
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.series_directory import expand_ranges
 from cratepy.storage.series.head_samples import HeadSamples
 from cratepy.storage.series.head_selection import find_series, list_keys, narrow_series
 from cratepy.storage.series.runs import KnownSeries, Runs, count_kept_rows, make_known_runs
-from cratepy.storage.series.selectors import SeriesColumns, SeriesSelector
+from cratepy.storage.series.selectors import SeriesColumns, SeriesCondition, SeriesSelector, ValueTest
+from cratepy.storage.series.series_selection import SegmentSeries
 from cratepy.types.data_types import TypeKind
 from cratepy.types.memory_checks import reserve
 
+#: The metrics that a head remembers as queried, so that their blocks are unpacked when it is written.
+HEAD_QUERIED_METRICS_MAX: Final = 512
 #: Rough times in nanoseconds: for a range, for a series in it, and for listing a row and testing its time.
 _RANGE_NS: Final = 5_000
 _SERIES_NS: Final = 50
 _ROW_NS: Final = 12
+#: A longer pattern for the names of metrics is not worth keeping for as long as a head lives.
+_REMEMBERED_CHARS_MAX: Final = 1_000
 #: Stands in the place of a deleted row.
 _DELETED: Final = -1
 
@@ -65,6 +70,7 @@ def select_head_runs(
     if not _has_columns(head, columns, layout):
         return None
 
+    _note_metric(head, selector)
     rows, lengths = _list_rows(overlapping, numbers)
     if has_other_rows:
         kept = (selector.mask_times(head.times[rows]) & (rows != _DELETED)).nonzero()[0]
@@ -75,6 +81,28 @@ def select_head_runs(
     return [
         make_known_runs(HeadSamples(head, rows, columns.sources), None, lengths, KnownSeries(numbers, layout.types))
     ]
+
+
+def _note_metric(head: SeriesHead, selector: SeriesSelector) -> None:
+    """Remember a selector's metric without its labels, because the next viewer will choose another host."""
+    name_tests = [test for test in selector.tests if test.label is None]
+    # In line protocol, the metric is the column that is read.
+    key = (*[test.name for test in name_tests], *selector.columns.types)
+    if key in head.queried_metrics or len(head.queried_metrics) >= HEAD_QUERIED_METRICS_MAX:
+        return
+    if sum([len(str(test.name)) for test in name_tests]) <= _REMEMBERED_CHARS_MAX:
+        head.queried_metrics[key] = QueriedMetric(list(selector.columns.types), partial(_find_blocks, name_tests))
+
+
+def _find_blocks(tests: Sequence[ValueTest], live: SearchableSegment, layout: Layout) -> list[int]:
+    """Return the blocks of a segment whose series pass some tests, or none if it has no directory that can tell."""
+    if live.segment.directory is None:
+        return []
+    selection = SegmentSeries(live, live.segment.directory, layout, ())
+    if not selection.select_by_all([SeriesCondition(1 << number, ((test,),)) for number, test in enumerate(tests)]):
+        return []
+    indexes = np.searchsorted(live.segment.starts, selection.stretches.first_rows, "right") - 1
+    return list(np.unique(indexes).tolist())
 
 
 def _has_columns(head: SeriesHead, columns: SeriesColumns, layout: Layout) -> bool:

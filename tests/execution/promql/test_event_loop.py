@@ -17,6 +17,7 @@ from cratepy.shards.lifecycle.workers import Workers
 from cratepy.statements.session.session import Session
 from cratepy.storage.head import sorted_rows
 from cratepy.storage.head.series_codes import SeriesCodes
+from cratepy.storage.read.scanning import LiveBlock
 from cratepy.types.data_types import TEXT
 from tests.named_limits import limits
 from tests.privileges.node import start_node
@@ -200,3 +201,31 @@ def test_the_first_panel_finds_an_unsearched_head_sorted_and_coded(monkeypatch: 
 
     with inserting_into_heads():
         run_scenario(scenario, nodes=1)
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+def test_a_panel_unpacks_nothing_after_its_head_is_written(has_room, tmp_path, monkeypatch):
+    monkeypatch.setattr(limits, "SEGMENT_BLOCK_ROWS", 600)
+    if not has_room:
+        monkeypatch.setattr(limits, "HEAD_PRELOAD_CACHE_FRACTION", 2**60)
+    missed, unpack_few = [], LiveBlock._unpack_few
+    monkeypatch.setattr(LiveBlock, "_unpack_few", lambda *given: (missed.append(given[1]), unpack_few(*given))[1])
+
+    async def script(node):
+        async def count_misses(metric, host):
+            missed.clear()
+            assert await node.sql(f"""SELECT value FROM promql('{metric}{{host="h{host}"}}', 90000)""") == [
+                (39 * host,)
+            ]
+            return len(missed)
+
+        await node.sql(f"{_CREATE.replace('3 SHARDS', '1 SHARDS')} WITH (sort_key = 'metric, series_id, time')")
+        for statement in (_FILL, _FILL.replace("'a'", "'b'").replace(", host, at", ", host + 100, at"), _REFRESH):
+            await node.sql(statement)
+        assert not await count_misses("a", 2)
+        await node.sql("OPTIMIZE TABLE prometheus.samples WITH (only_expunge_deletes = true, flush = true)")
+        assert bool(await count_misses("a", 29)) != has_room
+        assert await count_misses("b", 29)  # Nobody has asked for this metric.
+
+    with inserting_into_heads():
+        run_local_script(script, tmp_path)

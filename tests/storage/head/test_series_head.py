@@ -255,25 +255,26 @@ def test_a_written_head_is_freed_without_a_garbage_collection() -> None:
         gc.enable()
 
 
-def test_writes_and_refreshes_go_on_while_a_head_is_written_and_a_delete_waits_to_be_seen() -> None:
+@pytest.mark.parametrize("step", ["write_head", "commit"])
+def test_writes_and_refreshes_go_on_while_a_head_is_written_and_a_delete_waits_to_be_seen(step: str) -> None:
     disk = SimulatedDisk()
     shard = open_samples(disk)
     shard.write(scrape([1, 2], 1))
     shard.flush()
     shard.write(scrape([1, 2], 2))
-    is_writing, may_finish, write_head = threading.Event(), threading.Event(), segment_files.write_head
+    is_writing, may_finish, run_step = threading.Event(), threading.Event(), getattr(segment_files, step)
 
     def write_slowly(*arguments: Any, **options: Any) -> Any:
         is_writing.set()
         may_finish.wait()
-        return write_head(*arguments, **options)
+        return run_step(*arguments, **options)
 
-    with mock.patch.object(segment_files, "write_head", write_slowly), ThreadPoolExecutor(2) as threads:
+    with mock.patch.object(segment_files, step, write_slowly), ThreadPoolExecutor(2) as threads:
         flush = threads.submit(shard.flush)
         try:
             is_writing.wait()
             shard.write(scrape([1], 3))
-            shard.refresh()
+            threads.submit(shard.refresh).result(60)
             assert list_samples(shard) == [(1, 1.0), (1, 2.0), (1, 3.0), (2, 1.0), (2, 2.0)]
             shard.write(delete(*scrape([2], 1).ids, *scrape([2], 2).ids))
             refresh = threads.submit(shard.refresh)

@@ -156,7 +156,8 @@ class Twins:
         self.primary.replication.pin_files()
 
     def run(self, steps: int) -> None:
-        with mock.patch.object(segment_files, "write_head", self._write_head_slowly(segment_files.write_head)):
+        slow_steps = {name: self._write_head_slowly(getattr(segment_files, name)) for name in ("write_head", "commit")}
+        with mock.patch.multiple(segment_files, **slow_steps):
             for step in self.chance.choices(list(_STEPS), list(_STEPS.values()), k=steps):
                 getattr(self, step)()
             self._catch_up()
@@ -325,7 +326,7 @@ class Twins:
         self.chance.choice((shard.build_segment, shard.flush, shard.flush, shard.merge))()
 
     def _write_head_slowly(self, write_head: Any) -> Any:
-        """Return a function that writes a head after the primary has taken more rows, and perhaps a refresh."""
+        """Return a function that writes or commits a head after the primary has taken more rows and refreshes."""
 
         def write(*arguments: Any, **options: Any) -> Any:
             if self.primary._core.is_writing_buffer and not self.primary.is_closed:
