@@ -513,3 +513,19 @@ def test_a_table_that_grows_outdates_only_the_plans_that_were_chosen_by_its_size
     node.resize("samples", 10**8, "prometheus")
     assert all(map(node.reuses, unaffected))
     assert not node.reuses(join)
+
+
+def test_on_a_cluster_the_panel_of_a_host_is_a_small_query_however_large_its_tables_grow() -> None:
+    node = Node()
+    node.run('CREATE TABLE prometheus.samples ("time" TIMESTAMPTZ, metric TEXT, labels OBJECT, value DOUBLE)')
+    node.run('CREATE TABLE otel.metrics ("time" TIMESTAMPTZ, metric TEXT, kind TEXT) WITH (number_of_replicas = 0)')
+    panel = "SELECT * FROM promql('rate(a{instance=$1}[1m])', label_values => ['web1'])"
+    overview = """SELECT * FROM promql('count({job="node"})')"""
+    reused = []
+    for rows in (10, 10**8):
+        node.resize("samples", rows, "prometheus")
+        node.resize("metrics", rows, "otel")
+        reused.append([node.reuses(text) for text in (panel, overview)])
+    assert reused == [[False, False], [True, False]]
+    plans = [node.compile_anew(text, SessionView()).plan for text in (panel, overview)]
+    assert [plan.phases[0].output.is_small for plan in plans] == [True, False]

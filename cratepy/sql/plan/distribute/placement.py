@@ -11,7 +11,7 @@ allow it (:mod:`cratepy.sql.plan.distribute.locality`).
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence, Set
+from collections.abc import Iterator, Sequence, Set
 from operator import attrgetter
 from typing import Final
 
@@ -25,7 +25,16 @@ from cratepy.model.cluster.copy_selection import choose_copies_to_read
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.plan.expressions import Window
 from cratepy.model.plan.plans import ShardSource
-from cratepy.model.plan.relations import Aggregation, Join, Relation, Scan, SeriesEvaluation, WindowCalculation
+from cratepy.model.plan.promql import list_selectors
+from cratepy.model.plan.relations import (
+    OTLP_POINTS,
+    Aggregation,
+    Join,
+    Relation,
+    Scan,
+    SeriesEvaluation,
+    WindowCalculation,
+)
 from cratepy.model.plan.walk import column_ids, operators
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try, note_path, take_path
 from cratepy.plan_analysis.partition_pruning import remaining_partitions
@@ -55,8 +64,11 @@ class Placement:
         if scans or len(read) > 1:  # On one node, sizes decide only the order of joins.
             are_known = all(scan.table_uuid in estimates.table_rows for scan in read)
             take_path(AccessPath.TABLE_SIZES, paths, unless="" if are_known else "the size of a table is not known yet")
+        # A plan that asks for no size or statistics need not be compiled again when those arrive or change.
+        narrow = {id(scan) for step in steps if isinstance(step, SeriesEvaluation) for scan in _list_narrow_scans(step)}
+        others = [scan for scan in scans if id(scan) not in narrow]
         #: The tables that are read on as many nodes as possible.
-        self._spread = {s.table_uuid for s in scans if estimates.should_spread(s) and not is_lookup(s, estimates)}
+        self._spread = {s.table_uuid for s in others if estimates.should_spread(s) and not is_lookup(s, estimates)}
         #: True if the query reads small tables, or looks up few rows of large ones, and nothing else.
         self.reads_few_rows = bool(scans) and not self._spread
         #: For each column id, the number of operators that join, group or partition their rows by it.
@@ -64,7 +76,7 @@ class Placement:
         #: For the tables whose copies were chosen together, the numbers of the shards that each node reads.
         self._aligned: dict[str, dict[str, list[int]]] = {}
         if self.key_uses and may_try(AccessPath.COLOCATION, paths):
-            scans.sort(key=lambda scan: -(estimates.rows(scan) or 0))
+            scans.sort(key=lambda scan: 0 if id(scan) in narrow else -(estimates.rows(scan) or 0))
             self._align_copies([scan for scan in scans if _is_routed_by(scan, self.key_uses.keys(), state)], scans)
 
     def choose_sources(self, scan: Scan) -> tuple[ShardSource, ...]:
@@ -136,6 +148,20 @@ class Placement:
                 return None
             routings.append(replace(routing, copies=copies))
         return replace(common, routing=tuple(routings))
+
+
+def _list_narrow_scans(evaluation: SeriesEvaluation) -> Iterator[Relation]:
+    """Yield the inputs that read a small part of their tables, as is plain from their selectors.
+
+    Those name a metric and a host. For OTLP the metric is enough: its name is computed, so the scan has no condition
+    that statistics could judge, and every panel reads that table in case it has the metric.
+    """
+    selectors = {selector.number: selector for selector, _ in list_selectors(evaluation.expression)}
+    for child, given in zip(evaluation.children, evaluation.inputs, strict=False):
+        selector = selectors[given.selector]
+        fixed_labels = {matcher.name for matcher in selector.matchers if matcher.operator == "=" and matcher.value}
+        if selector.metric is not None and (given.layout == OTLP_POINTS or fixed_labels & {"instance", "host"}):
+            yield child
 
 
 def _find_key_ids(step: Relation) -> frozenset[int]:
