@@ -29,6 +29,9 @@ class Allowance:
         self.used_bytes = self._reserved_bytes = 0
         #: True while a decoder runs on the event loop. What it builds then also stands for the work that it does.
         self.announces_work = False
+        #: True once a decoder has built something that it can do without, and True if it then has to.
+        self.has_optional_parts = False
+        self.omits_optional_parts = False
 
     @property
     def is_short(self) -> bool:

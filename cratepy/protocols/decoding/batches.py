@@ -94,6 +94,8 @@ class SentRecords:
     observed_ns: np.ndarray | None = None
     #: The sender's own ids, if some records have one.
     ids: Sequence[str | None] | None = None
+    #: If records with ids have got details from their lines, the rows without those, as every version reads them.
+    identifying_rows: pa.RecordBatch | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -35,8 +35,11 @@ class ReadContext:
     allowance: Allowance = field(default_factory=Allowance)
     #: False if only the fields of records are read, and not their bodies.
     reads_bodies: bool = True
+    #: False if the table might refuse the details of a line. See :mod:`cratepy.protocols.log_reader.details`.
+    reads_details: bool = True
     #: The arrival of a shipper's record is close to its time, and so is better than a guess. That of a file is not.
     is_file: bool = False
+    is_syslog_file: bool = False
     is_fluent_bit: bool = False
     #: The zone of times that name none, or None for UTC.
     zone: TimeZone | None = None

@@ -5,6 +5,8 @@ a record that has a time, a severity and a plain message costs only one look at 
 
 For example, ``{"ts": 1772359200, "msg": "WARN disk is full", "host": "a"}`` gets its time and its body from fields, and
 its severity from the body. Only ``host`` remains as an attribute.
+
+A retry of a record with an id is recognized by these values, so they must never change. See ``details.py``.
 """
 
 from __future__ import annotations
@@ -53,6 +55,10 @@ class ReadRecords:
     severity_numbers: list[int | None]
     trace_ids: list[str | None]
     span_ids: list[str | None]
+    #: The indexes of the records that have the fields of syslog or of the journal.
+    relayed: set[int]
+    #: True if the services that the bodies name have been given to the records.
+    has_adopted_services: bool = False
 
     def merge_body_fields(self) -> list[Fields]:
         """Add the fields of each body to its record's attributes, without replacing any, and return the attributes."""
@@ -108,6 +114,7 @@ def _take_bodies(
 
 def _adopt_services(read: ReadRecords) -> None:
     """Give the records without a service the one that their body names."""
+    read.has_adopted_services = True
     for index, fields in read.body_fields.items():
         service = usual.find_service(fields)
         if service and not usual.find_service(read.attributes[index]):
@@ -129,6 +136,9 @@ def read_records(
     ``present`` has at least the names of the attributes. ``severities`` are for the records whose attributes have none.
     """
     present = set[str]().union(*attributes) if present is None else present
+    relayed = set[int]()
+    for names in filter(present.issuperset, usual.RELAY_FIELDS):
+        relayed.update(compress(count(), map(names.issubset, attributes)))
     texts = _take_severities(attributes, present)
     if severities is not None and None in texts:
         texts = [text or shared for text, shared in zip(texts, severities, strict=True)]
@@ -142,6 +152,7 @@ def read_records(
         sent_ns=times_ns,
         severity_texts=texts,
         severity_numbers=[],
+        relayed=relayed,
         trace_ids=take_field(attributes, present, usual.TRACE_FIELDS, partial(usual.read_ids, 32)),
         span_ids=take_field(attributes, present, usual.SPAN_FIELDS, partial(usual.read_ids, 16)),
     )

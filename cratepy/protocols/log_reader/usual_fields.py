@@ -38,6 +38,16 @@ MOVED_SEVERITY_FIELDS: Final = (
     *("detected_level", "syslogseverity-text", "PRIORITY"),
 )
 SEVERITY_FIELDS: Final = (*MOVED_SEVERITY_FIELDS, *KEPT_SEVERITY_FIELDS)
+#: The rarer names of syslog's level, such as those of rsyslog and Beats. They stay attributes.
+SYSLOG_SEVERITY_FIELDS: Final = (
+    *("syslogseverity", "syslog_severity", "severity_label", "syslog.severity", "syslog.severity_label"),
+    *("log.syslog.severity.name", "log.syslog.severity.code"),
+)
+#: A record with all fields of one of these sets has been relayed by the journal, syslog-ng or rsyslog.
+RELAY_FIELDS: Final = tuple(
+    frozenset(names.split())
+    for names in ("PRIORITY", "LEVEL PROGRAM", "syslogseverity-text", "syslogtag", "facility", "severity host app")
+)
 #: Only a record with one of these fields gets a severity from :func:`imply_severity`.
 IMPLYING_FIELDS: Final = ("ctx", "@mt", "@i", "M")
 #: These fields often mean something else, so they count only if they name a severity.
@@ -49,6 +59,11 @@ SERVICE_FIELDS: Final = (
     *("compose_service", "kubernetes.container.name", "kubernetes.container_name", "container.name", "container_name"),
     *("container", "SYSLOG_IDENTIFIER", "PROGRAM", "programname", "program", "job"),
 )
+#: The fields that are read from a line of an access log, and from the header of syslog.
+ACCESS_FIELDS: Final = (
+    "remote_addr", "remote_user", "method", "path", "protocol", "status", "bytes", "referer", "user_agent",
+)  # fmt: skip
+SYSLOG_FIELDS: Final = ("host", "program", "pid", "message_id", "structured_data")
 #: The fields of a document that describe its origin and not its event. They go to the resource.
 _RESOURCE_FIELDS: Final = frozenset({*SERVICE_FIELDS, "host", "hostname", "HOST", "_HOSTNAME", "fromhost"})
 _RESOURCE_PREFIXES: Final = (

@@ -192,6 +192,10 @@ class RecordCollector:
         table_rows.shared.extend([shared] * len(rows))
         table_rows.positions.extend(range(self.count + 1, self.advance(len(rows)) + 1))
 
+    def get_shared_rows(self, table: FixedTable) -> list[Row]:
+        """Return the ``shared`` columns of each row that has been added. The caller may replace the list's items."""
+        return self._tables[table.name].shared
+
     def add_rows(self, table: FixedTable, rows: list[Row], positions: list[int]) -> None:
         """Add all records of a table at once as rows. They have got their positions from :meth:`advance`."""
         self._tables[table.name] = _TableRows(table, rows, [_NOTHING_SHARED] * len(rows), positions)

@@ -24,7 +24,7 @@ import numpy as np
 import trio
 
 from cratepy import limits
-from cratepy.errors import CircuitBreaking, CrateError, TooManyRequests
+from cratepy.errors import BodyTooLarge, CircuitBreaking, CrateError, TooManyRequests
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.decoding.allowances import Allowance
@@ -280,7 +280,15 @@ class Call:
                 load.release(self.allowance)
             finally:
                 self.allowance.announces_work = False
-        decoded = await self.decode(decoder, predict=None)
+        try:
+            decoded = await self.decode(decoder, predict=None)
+        except BodyTooLarge:
+            if not self.allowance.has_optional_parts:
+                raise
+            # Shippers drop a request that is too large, so its lines are rather stored without their details.
+            load.release(self.allowance)
+            self.allowance.omits_optional_parts = True
+            decoded = await self.decode(decoder, predict=None)
         if not is_loaded:
             await trio.to_thread.run_sync(lazy_compute.load)
             load.loaded_decoders.add(decoder.__code__)
@@ -387,6 +395,8 @@ class Call:
         A row that the node can never have the memory to write is refused. Raises like :meth:`decode`.
         """
         self.outcome = outcome = outcome or Outcome()
+        if self.allowance.omits_optional_parts:
+            outcome.warnings.append("The lines were stored without some of their fields, for lack of memory. Send less")
         outcome.total = outcome.refused + sum(len(batch.rows) for batch in given)
         given = await refuse_future_rows(self.session, await identify_records(self.session, given), outcome)
         if self._quota is not None:

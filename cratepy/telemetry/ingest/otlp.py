@@ -11,15 +11,12 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.errors import CrateError
-from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.settings.cluster_settings import READ_LOG_BODIES
-from cratepy.protocols.decoding.batches import Batch, Outcome, TableBatch, table_name
+from cratepy.protocols.decoding.batches import Batch, Outcome, TableBatch
 from cratepy.protocols.http.requests import BodyRefused, Refusal, Request
-from cratepy.protocols.log_reader.context import is_log_table
 from cratepy.telemetry.decoders.otlp.replies import encode_export_response, encode_status
 from cratepy.telemetry.ingest.calls import Call
 from cratepy.telemetry.ingest.endpoint import Endpoint, Reply
-from cratepy.telemetry.ingest.tables import session_catalog
+from cratepy.telemetry.ingest.log_tables import choose_log_reading
 
 _DEFAULT_SCHEMA: Final = "otel"
 _PROTOBUF: Final = "application/x-protobuf"
@@ -32,15 +29,6 @@ def choose_schema(call: Call) -> str:
     return call.query.get("schema") or call.read_header("default-schema") or _DEFAULT_SCHEMA
 
 
-def reads_log_bodies(call: Call, schema: str) -> bool:
-    """Return True unless the setting forbids it, or the user's own table of logs could refuse what a body gives."""
-    catalog, name = session_catalog(call.session), table_name(schema, "logs")
-    if catalog.state.setting(READ_LOG_BODIES) is False:
-        return False
-    table = catalog.find((name.schema, name.name))
-    return not isinstance(table, TableDefinition) or is_log_table(table)
-
-
 async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_field: str) -> Reply:
     """Write the records of one request, and report those that were refused."""
     media_type = _read_media_type(call.request)
@@ -50,7 +38,7 @@ async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_fi
     call.check_may_write(schema)
     keys = call.find_keys(schema, [table])
     may_lose_deltas = signal == "metrics" and "point_id" not in keys.get(table, ("point_id",))
-    reads_bodies = signal == "logs" and reads_log_bodies(call, schema)
+    reads_bodies, reads_details = choose_log_reading(call, schema) if signal == "logs" else (False, False)
 
     def decode(body: bytes) -> tuple[list[Batch], Outcome]:
         from cratepy.telemetry.decoders.otlp.decoder import decode_export_request
@@ -64,6 +52,7 @@ async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_fi
             allowance=call.allowance,
             keys=keys,
             reads_bodies=reads_bodies,
+            reads_details=reads_details,
             cache=call.known_series,
             tuples_max=0 if may_lose_deltas else limits.FEW_ROWS_MAX,
         )

@@ -148,7 +148,7 @@ def make_record_ids(batch: TableBatch, scope: IdScope) -> RecordIds | None:
     if len(with_ids):
         order = np.arange(count)
         order[with_ids] = count + np.arange(len(with_ids))
-        digests = _digest_records(key, sent, expand_rows(batch.rows), with_ids)
+        digests = _digest_records(key, sent, sent.identifying_rows or expand_rows(batch.rows), with_ids)
         ids = pa.concat_arrays([ids, make_digest_ids(digests, times_s[with_ids])]).take(order)
     return RecordIds(positions=positions, ids=ids)
 

@@ -18,7 +18,8 @@ from cratepy.telemetry.decoders.compression import decompress
 from cratepy.telemetry.decoders.shippers.parameters import Target, read_field_names
 from cratepy.telemetry.ingest.calls import Call
 from cratepy.telemetry.ingest.endpoint import Endpoint, Reply
-from cratepy.telemetry.ingest.otlp import choose_schema, reads_log_bodies
+from cratepy.telemetry.ingest.log_tables import choose_log_reading
+from cratepy.telemetry.ingest.otlp import choose_schema
 
 #: The optional beginning of every path of a shipper.
 SCHEMA_PREFIX: Final = r"(?:/schemas/(?P<schema>[^/,]+))?"
@@ -44,6 +45,7 @@ def find_target(call: Call) -> Target:
     assert prefix is not None
     schema = prefix["schema"] or choose_schema(call)
     call.check_may_write(schema)
+    reading = choose_log_reading(call, schema)
     return Target(
         schema=schema,
         now_us=call.arrival_us,
@@ -52,7 +54,8 @@ def find_target(call: Call) -> Target:
         tuples_max=limits.FEW_ROWS_MAX,
         context=(request.path, request.query, request.headers.get("x-scope-orgid", "")),
         shares_times=is_rsyslog(request) or "syslog-ng" in request.headers.get("user-agent", ""),
-        reads_bodies=reads_log_bodies(call, schema),
+        reads_bodies=reading.reads_bodies,
+        reads_details=reading.reads_details,
         is_fluent_bit="fluent-bit" in request.headers.get("user-agent", "").lower(),
     )
 

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 import trio
 
+from cratepy.protocols.decoding.allowances import Allowance
 from cratepy.protocols.decoding.batches import TupleBatch
 from cratepy.protocols.http.requests import Request
 from cratepy.resources.work_budget import is_on_event_loop
@@ -90,3 +91,27 @@ def test_only_little_work_stays_on_the_event_loop(read: Callable[..., Any], body
     assert (has_stayed, rows) == (stays, wanted)
     assert is_tuples or not stays
     assert (load.decoded.reserved_bytes, load.turns.held) == (0, 0)
+
+
+def test_a_request_without_memory_for_the_details_of_its_lines_is_decoded_without_them() -> None:
+    line = b'192.0.2.7 - - [23/Mar/2026:09:00:01 +0000] "GET /%b HTTP/1.1" 200 9\n' % (b"a" * 2_000)
+    request = Request(
+        method="POST", path="/", query="", headers={}, body=line * 2_000, is_kept_alive=True, is_http_1_0=False
+    )
+
+    async def has_details(bytes_max: int) -> bool:
+        load = IngestLoad()
+        session = Session(Fakes().services(), user="crate", aborts_transactions=False, protocol="http")
+        call = Call(request, session, load, body_bytes_max=8 * limits.MIB)
+        call.allowance.bytes_max = bytes_max
+        target = Target(schema="otel", now_us=18 * 10**14, allowance=call.allowance, keys={})
+        with load.admit(call):
+            (batch,), _ = await call.decode_logs(lambda data: _read_lines(data, target))
+        assert (len(batch.rows), load.decoded.reserved_bytes, load.turns.held) == (2_000, 0, 0)
+        return "status" in batch.flat.keys["attributes"]
+
+    plain = Target(schema="otel", now_us=18 * 10**14, allowance=Allowance(), keys={}, reads_details=False)
+    _read_lines(request.body, plain)
+    needed_bytes = plain.allowance.used_bytes + len(request.body) + 2 * limits.MIB
+    assert not trio.run(has_details, needed_bytes)
+    assert trio.run(has_details, 2 * needed_bytes)

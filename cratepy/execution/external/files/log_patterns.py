@@ -1,8 +1,4 @@
-"""Defines the regular expressions of well-known logs, and takes columns from lines with such an expression.
-
-The access log is Apache's common and combined format, which nginx also writes. Syslog is RFC 3164, also with the times
-of RFC 3339 that rsyslog and journalctl write, and RFC 5424.
-"""
+"""Takes columns from lines with a regular expression, which is the user's own or that of a well-known log."""
 
 from __future__ import annotations
 
@@ -13,6 +9,8 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
+from cratepy.protocols.log_reader.known_logs import ACCESS_LOG, FACILITIES, RFC_3164, RFC_5424
+from cratepy.protocols.log_reader.usual_fields import ACCESS_FIELDS, SYSLOG_FIELDS
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import BIGINT, TEXT, TIMESTAMPTZ, DataType, with_micros
 
@@ -40,35 +38,13 @@ LOG_LINE: Final = "^(?:{})".format(
     )
 )
 
-_QUOTED: Final = r'(?:[^"\\]|\\.)*'
-#: A line may begin with the name of a virtual host.
-_ACCESS_LOG: Final = (
-    r"^(?:\S+ )?(?P<remote_addr>[^\s-]\S*) \S+ (?P<remote_user>[^\[]+) \[(?P<time>\d\d/\w{3}/\d{4}:[^\]]+)\] "
-    rf'"(?:(?P<method>[A-Z-]+) (?P<path>{_QUOTED}?)(?: (?P<protocol>HTTP/[\d.]+))?|{_QUOTED})" '
-    rf'(?P<status>\d\d\d|-) (?P<bytes>\d{{1,18}}|-)(?: "(?P<referer>{_QUOTED})" "(?P<user_agent>{_QUOTED})"| |$)'
-)
-_PRIORITY: Final = r"<(?P<priority>19[01]|1[0-8]\d|\d\d?)>"
-_RFC_3164: Final = (
-    rf"^(?:{_PRIORITY})?(?P<time>[A-Z][a-z]{{2}} [ \d]?\d {_CLOCK}(?:\.\d+)?|\d{{4}}-\d\d-\d\dT{_CLOCK}\S*) "
-    r"(?:(?P<host>\S*[^\s:]) +)?(?:(?P<program>[^\s\[:]+)(?:\[(?P<pid>\d+)\])?:(?: |$))?(?P<message>.*)"
-)
-_RFC_5424: Final = (
-    rf"^{_PRIORITY}1 (?P<time>\S+) (?P<host>\S+) (?P<program>\S+) (?P<pid>\S+) (?P<message_id>\S+) "
-    rf'(?P<structured_data>-|(?:\[(?:[^\]"]|"{_QUOTED}")*\])+)(?: \x{{FEFF}}?(?P<message>.*)|$)'
-)
 #: The expressions of each name that the option ``pattern`` takes. The first that matches a line is used.
-KNOWN_PATTERNS: Final = {"access_log": (_ACCESS_LOG,), "syslog": (_RFC_5424, _RFC_3164)}
+KNOWN_PATTERNS: Final = {"access_log": (ACCESS_LOG,), "syslog": (RFC_5424, RFC_3164)}
 _KNOWN_COLUMNS: Final = {
-    "access_log": (
-        TIME, "remote_addr", "remote_user", "method", "path", "protocol", "status", "bytes", "referer", "user_agent",
-    ),
-    "syslog": (TIME, "facility", "severity", "host", "program", "pid", "message_id", "structured_data", MESSAGE),
-}  # fmt: skip
+    "access_log": (TIME, *ACCESS_FIELDS),
+    "syslog": (TIME, "facility", "severity", *SYSLOG_FIELDS, MESSAGE),
+}
 _KNOWN_TYPES: Final = {TIME: TIME_TYPE, "status": BIGINT, "bytes": BIGINT}
-_FACILITIES: Final = (
-    "kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp", "ntp",
-    "audit", "alert", "clock", *(f"local{number}" for number in range(8)),
-)  # fmt: skip
 _SEVERITIES: Final = ("emerg", "alert", "crit", "err", "warning", "notice", "info", "debug")
 #: The tokens of a regular expression in which a parenthesis can occur: a quotation, an escape, a class or a group.
 _TOKEN: Final = re.compile(
@@ -120,7 +96,7 @@ def extract_groups(lines: pa.Array, pattern: str) -> tuple[dict[str, pa.Array], 
 def _split_priorities(priorities: pa.Array) -> Iterator[tuple[str, pa.Array]]:
     """Yield the names of the facilities and of the severities that syslog's priorities combine (RFC 5424, 6.2.1)."""
     numbers = priorities.cast(pa.int64())
-    yield "facility", pa.array(_FACILITIES).take(pc.shift_right(numbers, 3))
+    yield "facility", pa.array(FACILITIES).take(pc.shift_right(numbers, 3))
     yield "severity", pa.array(_SEVERITIES).take(pc.bit_wise_and(numbers, 7))
 
 

@@ -26,11 +26,12 @@ from cratepy.execution.external.files.file_columns import parse_csv_strings
 from cratepy.execution.external.files.formats.line_records import RECORD_TRACE_LINE, split_lines
 from cratepy.execution.external.files.formats.parsed_block import Chunk, ParsedBlock
 from cratepy.execution.external.files.line_rows import parse_lines
-from cratepy.execution.external.files.log_patterns import MESSAGE, TIME_TYPE, extract_groups
+from cratepy.execution.external.files.log_patterns import KNOWN_PATTERNS, MESSAGE, TIME_TYPE, extract_groups
 from cratepy.execution.external.files.options import CopyOptions
 from cratepy.protocols.log_reader import usual_fields as usual
 from cratepy.protocols.log_reader.bodies import decode_object, read_scalar
 from cratepy.protocols.log_reader.context import FieldNames, ReadContext
+from cratepy.protocols.log_reader.details import extend_resource, find_details
 from cratepy.protocols.log_reader.fields import Fields
 from cratepy.protocols.log_reader.records import ReadRecords, read_documents
 from cratepy.types import lazy_compute as pc
@@ -71,13 +72,13 @@ def parse_log_records(chunk: Chunk, options: CopyOptions) -> ParsedBlock:
     texts.insert(0, chunk.record_before)
     values: list[Fields | None] = [decode_object(text) for text in texts]
     is_plain = [value is None and chunk.line_format is not None for value in values]
-    if options.pattern:
+    if options.pattern and not (_is_left_to_reader(options) and options.keeps_unmatched):
         _match_pattern(texts, values, options, parsed)
-    read = _read_fields(values, texts, chunk, options, parsed)
+    read, line_resources = _read_fields(values, texts, chunk, options, parsed)
     if None in read.times_ns[1:]:
         continued = _continue_records(read, is_plain, parsed)
         _warn_of_missing_times(read, [] if options.multiline else continued, parsed)
-    columns = _build_columns(read, options)
+    columns = _build_columns(read, line_resources, options)
     parsed.targets = tuple(columns)
     parsed.columns = [column[1:] for column in columns.values()]
     return parsed
@@ -85,11 +86,12 @@ def parse_log_records(chunk: Chunk, options: CopyOptions) -> ParsedBlock:
 
 def _read_fields(
     values: list[Fields | None], texts: list[str], chunk: Chunk, options: CopyOptions, parsed: ParsedBlock
-) -> ReadRecords:
-    """Find the time, message and severity of each record, and warn of what had to be guessed."""
+) -> tuple[ReadRecords, dict[int, Fields]]:
+    """Return the records and the fields for their resources, and warn of what had to be guessed."""
     context = ReadContext(
         now_us=options.now_ms * 1000,
         is_file=True,
+        is_syslog_file=options.pattern == "syslog",
         zone=options.zone,
         date_order=options.date_order,
         year=options.year,
@@ -101,12 +103,14 @@ def _read_fields(
         message=(options.message_field,) if options.message_field else (),
     )
     read = read_documents(values, texts.__getitem__, names, context)
+    details = find_details(read, context)
+    details.add_to(read)
     parsed.warnings |= {f".{doubt}": _DOUBTS[doubt] for doubt in sorted(context.doubts)}
-    return read
+    return read, details.resources
 
 
-def _build_columns(read: ReadRecords, options: CopyOptions) -> dict[str, Any]:
-    services, resources = _take_resources(read, options.service)
+def _build_columns(read: ReadRecords, line_resources: dict[int, Fields], options: CopyOptions) -> dict[str, Any]:
+    services, resources = _take_resources(read, line_resources, options.service)
     times = pa.array([time_ns // 1000 if time_ns else options.now_ms * 1000 for time_ns in read.times_ns], MICROS.arrow)
     return {
         "time": pc.binary_join_element_wise(times.cast(pa.string()), "Z", ""),
@@ -168,13 +172,18 @@ def _spell_rows(names: Sequence[str], columns: list[list[Any]], options: CopyOpt
     return [_encode({key: value for key, value in row if value is not None}).decode() for row in rows]
 
 
+def _is_left_to_reader(options: CopyOptions) -> bool:
+    """Return True for a well-known pattern, whose fields the reader finds itself, unless one is to be the message."""
+    return options.pattern in KNOWN_PATTERNS and options.message_field is None
+
+
 def _match_pattern(texts: list[str], values: list[Fields | None], options: CopyOptions, parsed: ParsedBlock) -> None:
     """Give each plain record that matches the pattern its groups as fields. Its message stays the whole record."""
     assert options.pattern
     groups, is_matched = extract_groups(pa.array([text.partition("\n")[0] for text in texts]), options.pattern)
     rows = zip(is_matched.to_pylist(), *(group.to_pylist() for group in groups.values()), strict=True)
     for index, (matches, *row) in enumerate(rows):
-        if matches and values[index] is None:
+        if matches and values[index] is None and not _is_left_to_reader(options):
             fields = {name: read_scalar(text) for name, text in zip(groups, row, strict=True) if text is not None}
             values[index] = fields | {MESSAGE: texts[index]}
         elif index and not matches and not options.keeps_unmatched:
@@ -216,10 +225,15 @@ def _warn_of_missing_times(read: ReadRecords, continued: list[int], parsed: Pars
         )
 
 
-def _take_resources(read: ReadRecords, default_service: str | None) -> tuple[list[str | None], list[Fields]]:
+def _take_resources(
+    read: ReadRecords, line_resources: dict[int, Fields], default_service: str | None
+) -> tuple[list[str | None], list[Fields]]:
     """Take the fields of each record's resource out of its attributes. Return the services and the resources."""
     shared = set(filter(usual.is_resource_field, read.names))
     resources = [{name: fields.pop(name) for name in sorted(shared.intersection(fields))} for fields in read.attributes]
+    for index, fields in line_resources.items():
+        resources[index], displaced = extend_resource(resources[index], fields)
+        read.body_fields[index] = displaced | read.body_fields[index]
     services = [(usual.find_service(resource) if resource else None) or default_service for resource in resources]
     for resource, service in zip(resources, services, strict=True):
         if service is not None:

@@ -45,7 +45,7 @@ from cratepy.telemetry.decoders.otlp.attributes import (
     describe_resource,
     list_point_attributes,
 )
-from cratepy.telemetry.decoders.otlp.log_bodies import UnreadRows, add_severities
+from cratepy.telemetry.decoders.otlp.log_bodies import UnreadRows, complete_columns
 from cratepy.telemetry.decoders.otlp.log_columns import decode_log_columns
 from cratepy.telemetry.decoders.otlp.point_series import PointSeries
 from cratepy.telemetry.decoders.otlp.tables import LOGS, METRICS, SPANS
@@ -95,6 +95,7 @@ def decode_export_request(
     cache: KnownSeries = NO_CACHE,
     tuples_max: int = 0,
     reads_bodies: bool = True,
+    reads_details: bool = True,
 ) -> tuple[list[Batch], Outcome]:
     """Return the batch for the signal's table in the schema, and an outcome that counts the invalid records.
 
@@ -103,7 +104,9 @@ def decode_export_request(
     lacks the memory for it.
     """
     records = RecordCollector(schema, _TABLES[signal], allowance or Allowance())
-    context = ReadContext(now_us=now_us, allowance=records.allowance, reads_bodies=reads_bodies)
+    context = ReadContext(
+        now_us=now_us, allowance=records.allowance, reads_bodies=reads_bodies, reads_details=reads_details
+    )
     # Only rows are compared for equal keys, which a user's own table of logs may have.
     is_columnar = signal == "logs" and not is_json and not LOGS.find_key(keys or {})
     if is_columnar and (found := _add_log_columns(body, records, cache, context)) is not None:
@@ -225,7 +228,7 @@ def _add_log_columns(
     if (columns := decode_log_columns(body, list_origins, records.allowance, now_us=context.now_us)) is None:
         return None
     given_times_ns = columns.times_ns | columns.observed_ns  # Zero where the sender has given neither time.
-    if (rows := add_severities(columns.rows, given_times_ns, context)) is None:
+    if (rows := complete_columns(columns.rows, given_times_ns, context)) is None:
         records.allowance.used_bytes -= columns.rows.nbytes
         return None
     flat = columns.flat
@@ -240,7 +243,7 @@ def _add_logs(
     reader: MessageReader, scopes: Iterable[_Scope], records: RecordCollector, context: ReadContext
 ) -> np.ndarray:
     """Add the log records, and return the times and the observed times that the sender has given the valid ones."""
-    times_ns, unread = list[int](), UnreadRows(context)
+    times_ns, unread = list[int](), UnreadRows(records, context)
     for parts, origin, _ in scopes:
         for part in parts:
             try:

@@ -30,6 +30,7 @@ class Target:
     shares_times: bool = False
     #: False if nothing is to be taken from the bodies of the records.
     reads_bodies: bool = True
+    reads_details: bool = True
     is_fluent_bit: bool = False
 
 

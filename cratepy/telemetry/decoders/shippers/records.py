@@ -7,6 +7,7 @@ from dataclasses import replace
 from itertools import repeat
 from typing import Any, Final
 
+import msgspec
 import numpy as np
 import pyarrow as pa
 
@@ -23,6 +24,7 @@ from cratepy.protocols.decoding.batches import (
 )
 from cratepy.protocols.log_reader import usual_fields as usual
 from cratepy.protocols.log_reader.context import ReadContext
+from cratepy.protocols.log_reader.details import extend_resource, find_details
 from cratepy.protocols.log_reader.fields import Fields, has_long_number, spell_long_integers
 from cratepy.protocols.log_reader.records import ReadRecords
 from cratepy.telemetry.decoders.fixed_tables import JSON_FACTOR, ColumnRows, InvalidRecord, RecordCollector, encode_json
@@ -48,6 +50,7 @@ class LogRecords:
             now_us=target.now_us,
             allowance=target.allowance,
             reads_bodies=target.reads_bodies,
+            reads_details=target.reads_details,
             is_fluent_bit=target.is_fluent_bit,
         )
         self._target = target
@@ -65,6 +68,10 @@ class LogRecords:
         self._resources: list[bytes] = []
         self._services: list[str | None] = []
         self._severities: list[str | None] = []
+        #: What the fields of a line make of a resource: the number of another one, and attributes.
+        self._extended: dict[tuple[int, bytes], tuple[int, Fields]] = {}
+        #: For the stretches of records that have both ids and details: their columns and resources without the details.
+        self._without_details: list[tuple[slice, dict[str, list[Any]], Sequence[int]]] = []
         self._attribute_examples, self._resource_examples = (ObjectExamples(self.allowance) for _ in range(2))
 
     def add_resource(self, fields: Fields) -> int:
@@ -87,6 +94,11 @@ class LogRecords:
 
     def add(self, read: ReadRecords, *, origins: Sequence[int], ids: Sequence[str | None] | None = None) -> None:
         """Add the next records. ``origins`` has the numbers of their resources."""
+        if details := find_details(read, self.context):
+            if ids and any(ids):
+                self._keep_without_details(read, origins)
+            details.add_to(read)
+            origins = self._extend_resources(read, origins, details.resources)
         attributes, count = read.merge_body_fields(), len(origins)
         last = self._collector.advance(count)
         columns = self._columns
@@ -108,6 +120,33 @@ class LogRecords:
         self._ids += ids or repeat(None, count)
         self._origins += origins
         self._positions += range(last - count + 1, last + 1)
+
+    def _keep_without_details(self, read: ReadRecords, origins: Sequence[int]) -> None:
+        """Remember the values of the next records that their details may change."""
+        attributes = _encode_objects(read.merge_body_fields())
+        self.allowance.take(JSON_FACTOR * sum(map(len, attributes)) + sum(map(len, read.bodies)))
+        columns: dict[str, list[Any]] = {
+            "attributes": attributes,
+            "severity_text": read.severity_texts.copy(),
+            "severity_number": read.severity_numbers.copy(),
+            "trace_id": read.trace_ids.copy(),
+            "span_id": read.span_ids.copy(),
+        }
+        start = len(self._origins)
+        self._without_details.append((slice(start, start + len(origins)), columns, origins))
+
+    def _extend_resources(self, read: ReadRecords, origins: Sequence[int], resources: dict[int, Fields]) -> list[int]:
+        """Return the numbers of the records' resources after the fields of their lines have been added to those."""
+        extended = list(origins)
+        for index, fields in resources.items():
+            key = origins[index], encode_json(fields)
+            if key not in self._extended:
+                resource, displaced = extend_resource(msgspec.json.decode(self._resources[origins[index]]), fields)
+                self._extended[key] = self.add_resource(resource), displaced
+            extended[index], displaced = self._extended[key]
+            if displaced:
+                read.body_fields[index] = displaced | read.body_fields[index]
+        return extended
 
     def refuse(self, error: InvalidRecord | CrateError) -> None:
         """Count the next record as refused."""
@@ -133,11 +172,30 @@ class LogRecords:
             return built, self.outcome  # An equal request can have the next lines.
         (batch,) = built
         assert batch.positions is not None
+        identifying_rows = self._build_identifying_rows()
         if len(batch.positions) < len(times_ns):
             kept = np.array(self._positions).searchsorted(batch.positions).tolist()
             times_ns, ids = [times_ns[index] for index in kept], ids and [ids[index] for index in kept]
-        sent = SentRecords(digest=digest_request(body, *target.context), times_ns=np.array(times_ns, np.int64), ids=ids)
+            identifying_rows = identifying_rows and identifying_rows.take(kept)
+        sent = SentRecords(
+            digest=digest_request(body, *target.context),
+            times_ns=np.array(times_ns, np.int64),
+            ids=ids,
+            identifying_rows=identifying_rows,
+        )
         return [replace(batch, sent=sent)], self.outcome
+
+    def _build_identifying_rows(self) -> pa.RecordBatch | None:
+        """Return the ``identifying_rows`` of `SentRecords`. Their times do not count."""
+        if not self._without_details:
+            return None
+        columns = {name: values.copy() for name, values in self._columns.items()}
+        origins = self._origins.copy()
+        for stretch, kept_columns, kept_origins in self._without_details:
+            origins[stretch] = kept_origins
+            for name, values in kept_columns.items():
+                columns[name][stretch] = values
+        return self._build_columns([0] * len(origins), columns, origins)
 
     def _build_batches(self, times_us: list[int]) -> list[Batch]:
         target, collector = self._target, self._collector
@@ -152,7 +210,8 @@ class LogRecords:
         elif times_us and collector.is_small(tuples_max):
             return [collector.make_tuples(LOGS, self._list_columns(times_us), self._positions)]
         elif times_us:
-            batch, positions = self._build_columns(times_us), np.array(self._positions)
+            batch = self._build_columns(times_us, self._columns, self._origins)
+            positions = np.array(self._positions)
             collector.add_columns(
                 LOGS, ColumnRows(rows=batch, positions=positions, conflicts=np.arange(0), flat=self._describe(batch))
             )
@@ -166,17 +225,19 @@ class LogRecords:
             "scope": [b"{}"] * len(times_us),
         }
 
-    def _build_columns(self, times_us: list[int]) -> pa.RecordBatch:
-        origins = np.array(self._origins, np.int32)
+    def _build_columns(
+        self, times_us: list[int], columns: dict[str, list[Any]], resource_numbers: list[int]
+    ) -> pa.RecordBatch:
+        origins = np.array(resource_numbers, np.int32)
         services = pa.array(self._services, pa.string()).dictionary_encode()
         arrays = {
             "time": pa.array(times_us, LOGS.columns["time"].arrow),
             "service": services.take(origins),
             "resource": json_column(self._resources, origins),
             "scope": json_column([b"{}"], np.zeros_like(origins)),
-            "attributes": json_column(self._columns["attributes"], np.arange(len(origins), dtype=np.int32)),
+            "attributes": json_column(columns["attributes"], np.arange(len(origins), dtype=np.int32)),
         }
-        for name, values in self._columns.items():
+        for name, values in columns.items():
             if name not in arrays:
                 arrays[name] = pa.array(values, LOGS.columns[name].arrow)
         used = (name for name in LOGS.columns if name in arrays and arrays[name].null_count < len(origins))

@@ -1,0 +1,90 @@
+"""Tests which details a line gives, and that they change nothing by which a retry is recognized."""
+
+import hashlib
+import json
+import random
+
+import pytest
+
+from cratepy.telemetry.ingest.retries import IdScope, make_record_ids
+from harness import shippers
+from tests.protocols.log_reader.detailed_lines import RSYSLOG_TIME, make_access_line, make_documents, make_traced_line
+from tests.protocols.log_reader.logger_lines import ISO, LINES, LOCAL, make_line
+from tests.protocols.log_reader.test_reader import decode_otlp
+from tests.telemetry.decoders.shippers.test_shippers import DECODERS, NOW_NS, decode_one, make_target
+
+TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
+RSYSLOG = {"host": "web1", "app": "pay"}
+
+
+def encode_with_ids(documents):
+    pairs = (({"create": {"_id": str(number)}}, document) for number, document in enumerate(documents))
+    return shippers.encode_lines(line for pair in pairs for line in pair)
+
+
+def make_request_with_ids():
+    return encode_with_ids(make_documents(random.Random(1), 2000) + [{"message": make_line(name)} for name in LINES])
+
+
+def test_records_with_ids_get_the_row_ids_of_release_0_4():
+    """The digest was computed by that release. If it changes, a retry across an upgrade is stored twice."""
+    (batch,), *_ = DECODERS["bulk"](make_request_with_ids(), make_target())
+    ids = make_record_ids(batch, IdScope(user="crate", layout=(1, 1), unique="")).ids.to_pylist()
+    assert hashlib.sha256(" ".join(ids).encode()).hexdigest()[:16] == "640f147b32acf45d"
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        *(f"{ISO} connection failed: timeout", f"{RSYSLOG_TIME} Request failed: late", f"{ISO} INFO shop[7]: up"),
+        *("Mar 23 09:00:01 ERROR shop: down", "Mar 23 09:00:01 Connection failed: late", '[a] "GET /" 200 1'),
+        *(f"saw parent_trace_id={TRACE}", f"saw backtrace={TRACE}", f"saw trace_id={TRACE}0", f"saw {TRACE}"),
+        *(f"saw trace_id={'0' * 32}", "saw dd.trace_id=1234567890123456", f"saw trace_id={TRACE[:24]}"),
+    ],
+)
+def test_a_similar_line_has_no_details(line):
+    row = decode_one({"message": line})
+    assert (row["attributes"], row["resource"], row.get("trace_id")) == ({}, {}, None)
+
+
+@pytest.mark.parametrize(
+    ("fields", "message", "text", "number"),
+    [
+        ({"severity": "notice"}, f"{LOCAL},120 ERROR declined", "notice", 17),
+        ({"severity": "notice"}, f" {LOCAL},120 WARN slow", "notice", 13),
+        ({"severity": "notice"}, ' {"level": 50}', "notice", 17),
+        ({"severity": "notice"}, "level=error a=1", "notice", 17),
+        ({"severity": "notice"}, "no ERROR here", "notice", 10),
+        ({"severity": "notice", "severity_number": 11}, "ERROR declined", "notice", 11),
+        ({"severity": "info", **RSYSLOG}, "ERROR declined", "info", 17),
+        ({"severity": "crit", **RSYSLOG}, "INFO up", "crit", 18),
+        ({"PRIORITY": "6"}, "ERROR declined", "info", 17),
+        ({"level": "info"}, "ERROR declined", "info", 9),
+        ({"log": {"syslog": {"severity": {"code": 3}}}}, "declined", "err", 17),
+    ],
+)
+def test_only_a_default_of_syslog_yields_to_the_level_of_its_line(fields, message, text, number):
+    row = decode_one({"message": message, **fields})
+    assert (row["severity_text"], row["severity_number"]) == (text, number)
+
+
+def test_details_replace_nothing_that_the_sender_says():
+    access, fields = make_access_line(random.Random(0), f"?trace_id={TRACE}&")
+    line = f"Mar 23 09:00:01 gate nginx: {access}"
+    for message in (line, json.dumps({"log": f"{line}\n"})):
+        row = decode_one({"message": message, "status": "ok", "trace_id": "ab" * 16, "host": "relay", "job": "tail"})
+        assert row["attributes"].items() >= (fields | {"status": "ok", "host": "gate"}).items()
+        assert (row["trace_id"], row["service"], row["resource"]["host"]) == ("ab" * 16, "tail", "relay")
+
+
+def test_a_large_request_of_otlp_gets_the_ids_that_its_records_lack():
+    chance = random.Random(0)
+    records, expected = [], []
+    for _ in range(900):
+        line, fields = make_traced_line(chance, "paid")
+        given, trace_id = chance.choice(
+            [({}, fields["trace_id"]), ({"trace_id": bytes.fromhex(TRACE)}, TRACE), ({"severity_number": 9}, None)]
+        )
+        records.append({"time_unix_nano": NOW_NS, "body": {"string_value": line}, **given})
+        expected.append(trace_id)
+    assert [row["trace_id"] for row in decode_otlp(records)] == expected
