@@ -47,7 +47,10 @@ _WORKING = {
         *('{service=~".+"} | json | __error__="" | status >= 500', '|~ "(?i)REF"', "connection refused and service:db"),
         *('{service="db"} | level="warn" or level="error"', 'time:["2026-03-02" TO "2026-03-03"}', '"status": 502'),
     ),
-    "c": ("status:404", "status:200", "status<300", "mixed:x", "mixed:*", "mixed>0", "attributes.mixed:1", "ratio:5"),
+    "c": (
+        *("status:404", "status:200", "status<300", "mixed:x", "mixed:*", "mixed>0", "attributes.mixed:1", "ratio:5"),
+        *("service not in (api, db)", "status in (404,503)"),
+    ),
     "ab": (
         "timeout or refused",
         "timeout || refused",
@@ -55,6 +58,7 @@ _WORKING = {
         "level>=warn",
         '"service":(api or db)',
         "service=(api OR db)",
+        *("service:in(api,db)", "service IN (api, 'db')", 'service in ["api", "db", web]', "service:(api,db)"),
         '|= "time" or "refu"',
     ),
     "bc": ("not service:api", "!service:api", "service:(not api)", "not (timeout)", '{path=""}', 'service!~"a.*"'),
@@ -71,6 +75,8 @@ _TEXT_FOR_SEARCH = (
     *('{service="db"} | level="warn" or level="error"', '"status": 502', "timeout or refused", "service:(api or db)"),
     *('|= "time" or "refu"', "not service:api", "!service:api", "service:(not api)", "not (timeout)", '{path=~".*"}'),
     '{service="web"}',
+    *("service:in(api,db)", "service IN (api, 'db')", 'service in ["api", "db", web]', "service:(api,db)"),
+    *("service not in (api, db)", "status in (404,503)"),
 )
 #: A part of the notice or of the error for each search that does not work here.
 _EXPLAINED = {
@@ -80,8 +86,18 @@ _EXPLAINED = {
     "no boosts": ("timeout^2", "(timeout)^2"),
     'field:~"': ("/time.*/", "service:/ap[iy]/", "time?ut", '~"time"', 're("time")', "service:ap.*"),
     "double quotes": ("'connection refused'", "service:'api'", "`timeout`", "service=~a.*", r"first\ name:x"),
-    "(a OR b)": ("service:in(api,db)", "service:api,db", "service:(api db)", "timeout|refused", "service IN (api)"),
-    "[1 TO 9]": ("status:5xx", "status:500..599", "status:range[500, 599]"),
+    "(a OR b)": ("path:/a,/b", "service:api,db", "service:(api db)", "timeout|refused", "service in api"),
+    "[1 TO 9]": (
+        *("status:5xx", "status:500..599", "status:range[500, 599]", "status:500-599", "status:50X", "status:500+"),
+        *("status between 500 599", "status gte 500", "status => 500"),
+    ),
+    "*part*": ("path like /a", "path not contains a"),
+    "field:*": ("path is not null", "path exists", "status eq 502"),
+    "wildcard is *": ("path:/a%",),
+    "network": ("path:10.0.0.1-10.0.0.9", "path:10.0.x.x", "path:10/8", "path:10.0.0.0/33", "path>10.0.0.9"),
+    "addresses in it": ("10.0.0.0/8",),
+    "plain numbers": ("error>100",),
+    "one instant": ("time:2026-03-02",),
     "SQL": ("timeout | stats count()", '{service="api"} | line_format "x"', 'rate({service="api"}[5m])'),
     "2026-03-01T": ("_time:5m", "@timestamp>now-1h", "time:[now-1h TO now]"),
     "-word": ("!timeout",),
@@ -100,6 +116,7 @@ _PASTED = (
     *('up{job="x"} is stale', 'value is not "5"', "was not (yet) ready", "status: not ready", "x := 5", "or else"),
     *("time: 12ms", "retry ts:soon", "call +49 or +x", 'error: "disk full"', "is not status: 5", "while t < 5"),
     *(r"C:\temp\\new", "said \u201chello there\u201d", "level: (none)", "message: hello", "took date=today", "this or"),
+    *("error in (main, 5)", "status not in [ok]"),
 )
 EVERY_FORM = [text for group in (*_WORKING.values(), *_EXPLAINED.values(), _PASTED) for text in group]
 

@@ -14,7 +14,7 @@ import re
 from collections.abc import Collection, Iterator
 from typing import Final, Protocol
 
-from cratepy.sql.parse.search_hints import find_hint
+from cratepy.sql.parse.search_hints import find_hint, find_operator_hint
 from cratepy.sql.parse.search_syntax import (
     EXACT,
     NAME,
@@ -53,6 +53,13 @@ _BOUND: Final = rf"{QUOTED.pattern}|[^\s\]}}]++"
 #: ``[200 TO 300}``, where a brace excludes its bound.
 _RANGE: Final = re.compile(rf"[\[{{]\s*+(?P<low>{_BOUND})\s++(?i:TO)\s++(?P<high>{_BOUND})\s*+[\]}}]")
 _STRING: Final = re.compile(rf"{QUOTED.pattern}|`([^`]*+)`|'([^']*+)'", re.DOTALL)
+_ITEM: Final = re.compile(r""""(?>[^"\\]|\\.)*+"|'[^']*+'|[^\s,()\[\]"'<>]++""")
+_NEXT_ITEM: Final = rf"\s*+,\s*+(?:{_ITEM.pattern})"
+#: What follows the name in ``status in (502, 503)``, ``status not in [502]``, ``status:in(502)`` or ``status:(1, 2)``.
+_LIST: Final = re.compile(
+    rf"(?:(?:\s++(?P<negation>(?i:not)\s++)?(?i:in)\s*+|:in)|:(?=[(\[]\s*+(?:{_ITEM.pattern}){_NEXT_ITEM}))"
+    rf"[(\[]\s*+(?P<items>(?:{_ITEM.pattern})(?:{_NEXT_ITEM})*+)\s*+[)\]](?![^\s)])"
+)
 _SELECTOR: Final = re.compile(rf"(?:_stream:)?\{{(?=\s*+{NAME.pattern}\s*+(?:[=!]~|!?=)\s*+[\"`'])")  # {app="api"}
 _MATCHER: Final = re.compile(rf"({NAME.pattern})\s*+([=!]~|!=|==?)\s*+(?=[\"`'])")  # app=~"api.*"
 _LINE_FILTER: Final = re.compile(r"([|!][=~])\s*+(?=[\"`'])")  # |= "timeout"
@@ -165,6 +172,8 @@ class DialectParser(BasicParser):
         operator = OPERATOR.match(text, name.end()) or _FIELD_OPERATOR.match(text, name.end())
         if operator is not None and text[operator.end() : operator.end() + 1].strip():
             return name[0] in self._names or name[0] == "_exists_" or (self._names.is_full and "=" not in operator[0])
+        if _LIST.match(text, name.end()):
+            return name[0] in self._names
         # In "is not valid: too long", a name and a colon are only words.
         is_spaced = _SPACED_COLON.match(text, name.end()) or SPACED_OPERATOR.match(text, name.end())
         return bool(is_spaced) and name[0] in self._names and not (self._is_sentence and operator)
@@ -215,7 +224,7 @@ class DialectParser(BasicParser):
 
     def _parse_field_test(self) -> Condition | None:
         start = self._at
-        if (special := self._parse_loki() or self._parse_existence()) is not None:
+        if (special := self._parse_loki() or self._parse_existence() or self._parse_list()) is not None:
             return special
         if (test := self._parse_named_test()) is not None:
             self._field_tests[start + 1, self._text[start : self._at]] = test
@@ -238,6 +247,10 @@ class DialectParser(BasicParser):
         end = written.end()
         patterns = (_FIELD_OPERATOR, _SPACED_COLON, OPERATOR, SPACED_OPERATOR)
         found = next(filter(None, (pattern.match(text, end) for pattern in patterns)), None)
+        if found is None and written.re is NAME and not self._follows(self._word_end):
+            hint = find_operator_hint(name, text[end:])
+            if hint and name in self._names:
+                self.notices.append(hint)
         if found is None or (self._is_stored and name not in self._names):
             return super()._parse_field_test()
         if text[found.end() :].lstrip()[:1] in ("", ")"):
@@ -344,6 +357,38 @@ class DialectParser(BasicParser):
                 self._note_hint(found[side], name, symbol)
                 bounds.append(self._make_term(name, unescape(found[side].strip('"')), found.start(side), symbol))
         return AllOf(tuple(bounds)) if bounds else self._make_term(name, "*", found.start(), has_wildcards=True)
+
+    def _parse_list(self) -> Condition | None:
+        """Parse ``status in (502, 503)`` or another form of a list, if one is here. It also finds its own text."""
+        text = self._text
+        start = self._at
+        written = NAME.match(text, start)
+        if written is None or (found := _LIST.match(text, written.end())) is None:
+            return None
+        name = written[0]
+        has_colon = found[0].startswith(":")
+        if name not in self._names:
+            if self._is_stored or not self._names.is_full or found["negation"]:
+                if not has_colon:
+                    self.notices.append(f"There is no field {name}, so it is searched as text{self._suggest(name)}")
+                return None
+            self._note_unknown(name, " and as text")
+        values = []
+        for item in _ITEM.finditer(text, *found.span("items")):
+            is_quoted = item[0][0] in "\"'"
+            value = unescape(item[0][1:-1]) if is_quoted else item[0]
+            if not is_quoted:
+                self._note_hint(value, name, ":")
+            values.append(self._make_term(name, value, item.start(), has_wildcards=not is_quoted and "*" in value))
+        self._at = found.end()
+        # As in SQL, "in" compares whole values, whereas a list after a colon is short for (a OR b).
+        test = mark_terms(AnyOf(tuple(values)), is_whole=not found[0].startswith((":(", ":[")))
+        if has_colon:
+            pasted = self._make_term(name, found["items"], start)
+        else:
+            pasted = self._make_term(None, text[start : self._at], start)
+        test = mark_terms(test, is_tentative=True)
+        return AnyOf((Not(test) if found["negation"] else test, mark_terms(pasted, is_tentative=True)))
 
     def _parse_existence(self) -> Condition | None:
         """Parse Lucene's ``_exists_:name`` or ``*:*``, if it is here."""

@@ -12,7 +12,9 @@ _TIMES: Final = "Compare with a date or a time, as in time>=2026-03-01T10:00:00Z
 _ALTERNATIVES: Final = "For one of several values, write field:(a OR b)"
 _RANGES: Final = "For a range, write field:[1 TO 9] or field>=1"
 _PATTERNS: Final = 'For a regular expression, write field:~"a.*b". The only wildcard is *'
+_NETWORKS: Final = "For a range of addresses, write a network in search_record, as in client:10.0.0.0/8"
 _NEGATIONS: Final = "To exclude something, write -word or -field:value"
+_ADDRESS: Final = r"[0-9]{1,3}(?:\.[0-9]{1,3}){3}"
 
 #: The advice for a word or a field's value that one of these expressions matches as a whole.
 _FOR_TERMS: Final = (
@@ -29,6 +31,8 @@ _FOR_TERMS: Final = (
     ),
     (r"![\w=].*", _NEGATIONS),
     (r"%\w.*%", "The wildcard is *, as in *time*"),
+    (rf"{_ADDRESS}(?:-|\.\.)[0-9.]++|(?:[0-9]{{1,3}}\.){{1,3}}[xX.]++", _NETWORKS),
+    (rf"{_ADDRESS}[/0-9]*+(?:[,;|]{_ADDRESS}[/0-9]*+)++", _ALTERNATIVES),
 )
 #: The same for bare words alone.
 _FOR_WORDS: Final = (
@@ -46,14 +50,37 @@ _FOR_WORDS: Final = (
 #: The same for the values of fields alone.
 _FOR_VALUES: Final = (
     (r'"?now(?:[-+/(].*)?"?', _TIMES),
-    (r"[0-9]xx|[0-9]++\.\.[0-9]++|\[.*", _RANGES),
-    (r"[\w-]++(?>,[\w-]++)++", _ALTERNATIVES),
+    (r"\[.*,.*", _ALTERNATIVES),
+    (
+        r"[0-9][0-9xX][xX]|-?[0-9]*+(?:\.[0-9]++)?\.\.-?[0-9.]*+|[0-9]{1,3}-[0-9]{1,4}|[0-9]++\+|\[.*|[<>][0-9.]++",
+        _RANGES,
+    ),
+    (r"[^,;|(\[{]++[,;|].*|(?i:any|in|oneof)\(.*", _ALTERNATIVES),
+    (rf"[0-9]{{1,3}}(?:\.[0-9]{{1,3}}){{0,2}}/[0-9]{{1,2}}|{_ADDRESS}/(?:3[3-9]|[4-9][0-9]|[0-9]{{3}})?", _NETWORKS),
+    (r"%[^%]++|.*[^0-9]%", "The wildcard is *, as in time*"),
     (r"\{.*", "For a key of a nested object, write outer.inner:value"),
     (r"null|NULL", "For the records without a field, write -field:*"),
     (r"\w++\\", 'Put a value with blanks in double quotes, as in name:"Ann Lee"'),
 )
 #: The same for what a field is compared with.
 _FOR_BOUNDS: Final = ((r"[0-9.]++[^\W\d]{1,3}", "Numbers are compared without units, as in duration>1.5"),)
+#: The advice for the words and signs that other languages put between the name of a field and its value.
+_FOR_OPERATORS: Final = (
+    (r"in|!in|any|one of|is one of", _ALTERNATIVES),
+    (r"between|[gl][te]e?|=>|=<|[\u2264\u2265]", _RANGES),
+    (r"i?like|contains|has|(?:starts|ends)[_ ]?with|\*=|\^=", "Write field:word, or field:*part*"),
+    (r"matches|regexp?|rlike|!?~", _PATTERNS),
+    (r"is|exists|eq|neq?|equals|===|!==|\u2260", "Write field:value, -field:value, or field:* for any value"),
+    (r"<<=?|within", _NETWORKS),
+)
+
+
+def find_operator_hint(name: str, rest: str) -> str | None:
+    """Return a notice if the text after the name of a field begins with a foreign operator, as in ``path like a%``."""
+    for pattern, advice in _FOR_OPERATORS:
+        if found := re.match(rf"\s*+(?:not\s++)?(?:{pattern})(?:(?<!\w)|(?!\w))", rest, re.IGNORECASE):
+            return f'"{name}{found[0]}" is searched as text. {advice}'
+    return None
 
 
 def find_hint(written: str, *, is_value: bool, is_bound: bool) -> str | None:

@@ -51,6 +51,8 @@ ORDERINGS: Final = frozenset({"<", "<=", ">", ">="})
 #: The operators of a term that is a whole value in its own case, and of one that is a regular expression.
 EXACT: Final = "="
 REGEX: Final = "~"
+#: The operator of a term that finds the addresses of a network. It has no syntax of its own.
+NETWORK: Final = "<<"
 #: A shorter name is one typing error away from too many words.
 _MISSPELLED_CHARS_MIN: Final = 5
 
@@ -60,7 +62,7 @@ class Term:
     """A test of one field, or of the searched column if ``field`` is None."""
 
     field: str | None
-    #: ``:``, ``EXACT``, ``REGEX``, or one of ``ORDERINGS``.
+    #: ``:``, ``EXACT``, ``REGEX``, ``NETWORK``, or one of ``ORDERINGS``.
     operator: str
     value: str
     is_quoted: bool

@@ -26,6 +26,9 @@ from cratepy.support.records import dataclass
 from cratepy.types.data_types import UNDEFINED, DataType, TypeKind, innermost
 
 BODY, SEVERITY_TEXT, SEVERITY_NUMBER = "body", "severity_text", "severity_number"
+_ATTRIBUTES: Final = "attributes"
+#: The attributes of OpenTelemetry's event for an exception. No schema lists them, but every table of spans knows them.
+_EXCEPTION_NAMES: Final = frozenset(f"exception.{key}" for key in ("type", "message", "stacktrace", "escaped"))
 #: The column of a table of logs that a field fills, by the name under which it is sent. The other names of a service
 #: stay in the resource.
 _SENT_NAMES: Final = {
@@ -160,7 +163,7 @@ class Fields:
 
     @property
     def has_other_keys(self) -> bool:
-        return bool(self._open_objects)
+        return bool(self._open_objects or self._element_attributes)
 
     @property
     def is_full(self) -> bool:
@@ -182,9 +185,11 @@ class Fields:
         return name in self.columns or name in self._sent
 
     def __contains__(self, name: object) -> bool:
-        return isinstance(name, str) and bool(
-            self.is_column(name) or self._find_declared(name) or self._find_below_objects(name)
-        )
+        if not isinstance(name, str):
+            return False
+        if self.is_column(name) or self._find_declared(name) or self._find_below_objects(name):
+            return True
+        return bool(self._element_attributes) and (name in _EXCEPTION_NAMES or bool(self._find_in_elements(name)))
 
     def __iter__(self) -> Iterator[str]:
         spend_steps(len(self._names))
@@ -209,13 +214,44 @@ class Fields:
             copied = ("resource", name) if name in ("service", "service.name") else None
             return [field for field in found if (field.column[-1], *field.keys) != copied]
         found = short or self._find_below_objects(name)
-        return found + _list_undeclared(self._open_objects, name, found)
+        found = found + _list_undeclared(self._open_objects, name, found)
+        if self.is_record or not short or name in _EXCEPTION_NAMES:
+            found += _list_undeclared(self._element_attributes, name, found)
+        return found + self._find_in_elements(name)
+
+    @functools.cached_property
+    def _element_attributes(self) -> list[Field]:
+        """The untyped attributes of the elements of arrays, such as those of a span's events and links."""
+        if self.is_basic or not (self.is_record or self._holds_conflicts):
+            return []
+        return [
+            Field(top.column, (part.name,), part.type)
+            for top in self.top_level
+            if top.type.element is not None
+            for part in top.type.element.fields
+            if part.name == _ATTRIBUTES and part.type.has_untyped_keys
+        ]
+
+    def _find_in_elements(self, name: str) -> list[Field]:
+        """Return the attribute that ``events.exception.type`` or ``event.exception.type`` stands for."""
+        prefix, _, key = name.partition(".")
+        owners = [field for field in self._element_attributes if field.column[-1] in (prefix, f"{prefix}s")]
+        return _list_undeclared(owners, key, ()) if key and not key.startswith(f"{_ATTRIBUTES}.") else []
+
+    def is_in_elements(self, field: Field) -> bool:
+        """Return True for an attribute of the elements of an array."""
+        owners = (owner.column for owner in self._element_attributes)
+        return len(field.keys) > 1 and field.keys[0] == _ATTRIBUTES and field.column in owners
 
     def _find_below_objects(self, name: str) -> list[Field]:
         """Return the undeclared keys that a name can mean if it begins with that of an object."""
         column, keys = split_path(name)
         if keys and column in self.columns and self._is_open(self.columns[column].type):
             return [Field(self.columns[column].column, keys, UNDEFINED)]
+        if keys and column in self.columns:
+            attribute = Field(self.columns[column].column, keys, UNDEFINED)
+            if self.is_in_elements(attribute):
+                return [attribute]
         for dot in (at for at, character in enumerate(name[:-1]) if character == "."):
             candidates = self._find_declared(name[:dot])
             if objects := [candidate for candidate in candidates if self._is_open(candidate.type)]:
@@ -237,6 +273,8 @@ class Fields:
 
     def has_any_type(self, field: Field) -> bool:
         """Return True for a key that has to be read as text, because no sub-column holds all its values."""
+        if self.is_in_elements(field):
+            return True
         is_untyped = self.is_record and field.type == UNDEFINED
         return bool(field.keys) and self._is_in_object(field) and (is_untyped or self._holds_conflicts)
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from ipaddress import IPv4Network
 from typing import Final, assert_never
 
 import msgspec
@@ -35,13 +36,15 @@ from cratepy.sql.analyze.expression.matching import find_index_analyzer, identif
 from cratepy.sql.analyze.expression.search_fields import BODY, SEVERITY_NUMBER, SEVERITY_TEXT, Field, Fields
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.search_dialects import anchor_regex, escape_regex
-from cratepy.sql.parse.search_syntax import EXACT, ORDERINGS, REGEX, AllOf, AnyOf, Condition, Not, Term
+from cratepy.sql.parse.search_networks import parse_network, spell_as_regex
+from cratepy.sql.parse.search_syntax import EXACT, NETWORK, ORDERINGS, REGEX, AllOf, AnyOf, Condition, Not, Term
 from cratepy.sql.search_words import get_value
 from cratepy.types.data_types import (
     BIGINT,
     BOOLEAN,
     DATETIME_KINDS,
     DOUBLE,
+    IP,
     JSON_TEXT_KINDS,
     TEXT,
     UNDEFINED,
@@ -61,6 +64,7 @@ _JSON_TYPES: Final = (TEXT, BIGINT, DOUBLE, BOOLEAN, UNDEFINED)
 #: The kinds in which ``search_record`` finds the words of ``field:value``, and those in which it finds bare words.
 _PROSE_KINDS: Final = JSON_TEXT_KINDS | {TypeKind.TEXT, TypeKind.OBJECT}
 _WORD_KINDS: Final = _PROSE_KINDS | {TypeKind.CHARACTER, TypeKind.UUID, TypeKind.IP}
+_ADDRESS_KINDS: Final = frozenset({TypeKind.TEXT, TypeKind.CHARACTER, TypeKind.IP})
 #: The kinds whose texts have another order than their values.
 _OTHER_ORDERS: Final = DATETIME_KINDS | {TypeKind.IP}
 #: The numbers of a table of logs that are no part of what a program has logged.
@@ -73,10 +77,15 @@ _PLAIN_NUMBER: Final = re.compile(r"0|-?[1-9][0-9]{0,14}|-?(?:0|[1-9][0-9]{0,8})
 _FRACTION: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,17})(?=[.eE])(?:\.[0-9]+)?(?:[eE][-+][0-9]{1,2})?")
 #: A number that is too small to be meant as a time.
 _DURATION: Final = re.compile(r"[0-9]{1,9}(?:\.[0-9]+)?")
+#: A time without seconds, which is rather meant as a period, and an address of IPv4.
+_PERIOD: Final = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}(?:[T ][0-9]{2}(?::[0-9]{2})?Z?)?")
+_ADDRESS: Final = re.compile(r"[0-9]{1,3}(?:\.[0-9]{1,3}){3}")
 #: What programs tend to log in a field: ids, addresses, codes and the classes of exceptions.
 _FIELD_VALUE: Final = re.compile(r"[0-9@]|\w[-_]\w|[a-z](?:Exception|Error)\b|^[a-f]{8}")
 #: The names of the fields that tend to have many words.
 _PROSE_FIELD: Final = re.compile(r"stack|exc(?:eption|_)|traceback|message|agent|^err(?:or)?$", re.IGNORECASE)
+#: The names of the fields whose numbers have no unit.
+_UNITLESS_FIELD: Final = re.compile(r"(?:status|code|port|count|\bid|_id)\W*$", re.IGNORECASE)
 
 _Spelling = Callable[[Term], str]
 
@@ -112,6 +121,8 @@ class RowTests:
                 return self._call("op_is_distinct_from", self.build(operand, is_wanted=not is_wanted), _TRUE)
             case Term(field=None):
                 return self._test_bare_term(condition, is_wanted=is_wanted)
+            case Term() if condition.operator == NETWORK:
+                return self._test_network(condition)
             case Term():
                 return self._test_fields(condition, is_wanted=is_wanted)
             case _:
@@ -238,6 +249,25 @@ class RowTests:
             return self._call("coalesce", _any_of(tests), Literal(False, BOOLEAN))
         return self._in_any_place(tests)
 
+    def _test_network(self, term: Term) -> Expression:
+        """Return the test that any of the fields with the term's name has an address in its network."""
+        network = parse_network(self._words.read(term))
+        assert term.field is not None
+        assert network is not None
+        leave_event_loop()
+        texts = []
+        for field in self._fields.find(term.field):
+            if self._fields.has_any_type(field):
+                texts += self._read_texts(field, term)
+            elif innermost(field.type).kind in _ADDRESS_KINDS:
+                value = self._a.analyze(field.node)
+                is_array = value.type.element is not None
+                texts.append(self._call("array_to_string", value, SEPARATOR) if is_array else Cast(value, TEXT))
+        if isinstance(network, IPv4Network):
+            return self._in_any_place([self._call("_postgres_match", text, spell_as_regex(network)) for text in texts])
+        self.notices.append(f"Only a value that is one address, without a port, is found in {network}")
+        return self._in_any_place([self._call("op_<<", Cast(text, IP, is_try=True), str(network)) for text in texts])
+
     def _describe_mismatch(self, field: Field, term: Term) -> str:
         value = self._words.read(term)
         return f'the field {term.field} has the type {field.type.name}, so it cannot be compared with "{value}"'
@@ -249,6 +279,10 @@ class RowTests:
             if first.type.is_numeric:
                 value = self._words.read(term)
                 self.notices.append(f'{name} has numbers, but "{value}" is none, so they are compared as texts')
+        if term.operator in ORDERINGS and innermost(first.type).kind == TypeKind.TEXT:
+            self._note_order_of_texts(name, term, first)
+        if term.operator == ":" and first.type.is_timestamp and self._words.matches(term, _PERIOD):
+            self.notices.append(f"{name} is compared with one instant. For a period, write {name}>=start {name}<end")
         if not self._fields.is_record and not term.is_quoted and self._fields.is_vague_name(name):
             advice = "To search only for this text, put it in double quotes"
             self.notices.append(f"{name} stands for the column {first.column[-1]} here. {advice}")
@@ -259,6 +293,16 @@ class RowTests:
             if term.operator == ":" and not (term.has_wildcards or term.is_whole or term.is_tentative):
                 advice = f"For a part of it, write {name}:*part*, or use search_record"
                 self.notices.append(f"search compares the whole value of {name}. {advice}")
+
+    def _note_order_of_texts(self, name: str, term: Term, field: Field) -> None:
+        """Add a notice if a field of texts is compared with a number or an address, as "250ms" is with 100."""
+        if self._fields.is_of_logs and self._fields.is_level(field) and self._words.ask(term, _number_level):
+            return
+        if self._words.matches(term, NUMBER) and not _UNITLESS_FIELD.search(name):
+            self.notices.append(f'{name} has texts. Only those that are plain numbers are compared, so "250ms" is not')
+        elif self._words.matches(term, _ADDRESS):
+            advice = f"For a network, write {name}:10.0.0.0/8 in search_record"
+            self.notices.append(f"{name} has texts, so its addresses are compared alphabetically. {advice}")
 
     def _test_field(self, field: Field, term: Term, *, is_wanted: bool, is_alone: bool = False) -> list[Expression]:
         """Return tests of which one holds if a field has the value. There are none if it cannot have such a value."""
@@ -309,6 +353,10 @@ class RowTests:
         name = ".".join(field.keys)
         if self._fields.is_record and term.operator == ":" and not term.is_whole and not self._fields.is_column(name):
             name += AND_BELOW
+        if self._fields.is_in_elements(field) and self._has_term_tests:
+            # field_text takes only an object, but looks into the arrays within it.
+            wrapped = tree.ObjectNode((("elements", tree.Name(field.column)),))
+            return [self._call(FIELD_TEXT, self._a.analyze(wrapped), f"elements.{name}")]
         if self._has_term_tests:
             return [self._call(FIELD_TEXT, self._a.analyze(tree.Name(field.column)), name)]
         document = tree.CastNode(tree.Name(field.column), tree.TypeName("jsonb"))

@@ -25,6 +25,7 @@ from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.matching import add_index_lookup, find_index_analyzer, may_lack_row, spell_terms
 from cratepy.sql.analyze.expression.search_fields import Fields, SearchedSchema, find_searched_schema
 from cratepy.sql.analyze.expression.search_tests import PLAIN_ANALYZERS, RowTests, is_blank, record_for_highlight
+from cratepy.sql.analyze.expression.search_values import add_meanings
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.search_readings import Reading, list_terms, read_despite, read_search
 from cratepy.sql.parse.search_syntax import AllOf, AnyOf, Condition, Not, Term, parse_search
@@ -106,7 +107,7 @@ def _analyze_text(a: ExpressionAnalyzer, node: tree.Function, text: str, argumen
 def _parse(schema: SearchedSchema, text: str, *, is_record: bool, is_stored: bool) -> Reading:
     spend_steps(len(text))
     fields = Fields(schema, is_record=is_record, is_basic=False)
-    return read_search(text, fields, is_record=is_record, is_stored=is_stored)
+    return add_meanings(read_search(text, fields, is_record=is_record, is_stored=is_stored), fields)
 
 
 def _read_stored_search(a: ExpressionAnalyzer, schema: SearchedSchema, text: str, fields: Fields) -> Reading:
