@@ -308,6 +308,8 @@ def _bind_one(signature: Signature, arguments: Sequence[DataType], coercion: str
     )
     result = _substitute(signature.result, variables)
     kept = _keep_lengths(bound, parameters, arguments)
+    if signature.is_strict:
+        kept = tuple(map(_keep_keys, kept, arguments))
     binding = Binding(kept, result, shared if len(shared) > 1 else (), signature.protocol_level)
     if not any(innermost(data_type).has_micros for data_type in (*arguments, *bound)):
         return binding
@@ -335,6 +337,12 @@ def _keep_lengths(
         else bounded_argument(parameter, argument)
         for parameter, d, argument in zip(bound, declared, arguments, strict=True)
     )
+
+
+def _keep_keys(parameter: DataType, argument: DataType) -> DataType:
+    """Return the argument's type if both are arrays of objects, because a cast would decode each of those."""
+    elements = parameter.element, argument.element
+    return argument if all(element and element.kind == TypeKind.OBJECT for element in elements) else parameter
 
 
 def _is_same_kind(parameter: DataType, argument: DataType) -> bool:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pyarrow as pa
 
 from cratepy.functions.analysis.field_comparisons import compare_field, compare_fields
-from cratepy.functions.analysis.field_texts import extract_field_texts, read_field_text
+from cratepy.functions.analysis.field_texts import extract_element_texts, extract_field_texts, read_field_text
 from cratepy.model.catalog.sql_text import quote_literal
 from tests import effort
 from tests.search.mixed_records import SHARED_KEYS, make_value
@@ -36,6 +36,17 @@ def test_the_kernel_reads_what_a_decoder_reads() -> None:
         found = extract_field_texts(pa.array([None, *texts]), name).to_pylist()
         assert found == [None, *(read_field_text(one, name) for one in objects)], name
     assert read_field_text({"a.b": 1, "a": [{"b": {"c": "x"}}, {"b": None}]}, "a.b") == "1\fx"
+
+
+def test_the_kernel_reads_arrays_of_objects_as_a_decoder_does() -> None:
+    chance = random.Random(effort.seed(4))
+    objects = make_objects(chance, _KEYS) + [None] * 40
+    arrays = [chance.choice([None, chance.sample(objects, chance.randrange(5))]) for _ in range(300)]
+    column = pa.array([array and [element and json.dumps(element) for element in array] for array in arrays])
+    for name in _NAMES:
+        for rows in (slice(7, None), slice(0)):
+            found = extract_element_texts(column[rows], name).to_pylist()
+            assert found == [read_field_text(array, name) for array in arrays[rows]], name
 
 
 def test_the_kernel_compares_like_the_row_function() -> None:

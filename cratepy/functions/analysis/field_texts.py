@@ -18,7 +18,7 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.kernel_utils import as_large_string, constant_value_of, to_mask
+from cratepy.functions.kernel_utils import as_large_string, constant_value_of, to_mask, to_numbers
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
 
@@ -100,15 +100,40 @@ def _find_plain_values(objects: pa.Array, name: str) -> pa.Array:
     return pc.if_else(is_nested, pa.scalar(None, found.type), pc.ascii_trim(found, '"'))
 
 
+def extract_element_texts(arrays: pa.Array, name: str) -> pa.Array:
+    """Return :func:`read_field_text` for each array of JSON texts, such as the events of a span."""
+    texts = extract_field_texts(as_large_string(arrays.flatten()), name)
+    lengths = to_numbers(pc.list_value_length(arrays).fill_null(0))
+    owners = np.arange(len(arrays)).repeat(lengths)[to_mask(texts.is_valid())]
+    offsets = owners.searchsorted(np.arange(len(arrays) + 1))
+    lists = pa.LargeListArray.from_arrays(offsets, texts.drop_null(), mask=pa.array(np.diff(offsets) == 0))
+    joined = pc.binary_join(lists, pa.scalar(SEPARATOR, texts.type))
+    # An empty text stands for an empty string or for an empty array. Only the former is one of the joined values.
+    is_doubtful: np.ndarray = np.zeros(len(arrays), bool)
+    is_doubtful[owners[to_mask(pc.equal(texts.drop_null(), ""))]] = True
+    if not is_doubtful.any():
+        return joined
+    decoded = (list(map(msgspec.json.decode, filter(None, row))) for row in arrays.filter(is_doubtful).to_pylist())
+    exact = pa.array([read_field_text(elements, name) for elements in decoded], joined.type)
+    return pc.replace_with_mask(joined, is_doubtful, exact)
+
+
 def _extract_for_engine(objects: pa.Array, names: pa.Array) -> pa.Array | None:
     name = constant_value_of(names)
-    return None if name is None else extract_field_texts(as_large_string(objects), name)
+    if name is None:
+        return None
+    if pa.types.is_nested(objects.type):
+        return extract_element_texts(objects, name)
+    return extract_field_texts(as_large_string(objects), name)
 
 
 DECLARATIONS: Final = (
     Declaration(
         name=FIELD_TEXT,
-        signatures=signatures("object,text -> text", protocol_level=18),
+        signatures=(
+            *signatures("object,text -> text", protocol_level=18),
+            *signatures("object[],text -> text", is_strict=True, protocol_level=21),
+        ),
         row=read_field_text,
         arrow=lambda _types, _result: _extract_for_engine,
         can_raise=False,

@@ -105,6 +105,7 @@ class Capability(IntEnum):
     SHARED_WRITES = 20  # Takes the rows of several tables in a ``NodeWrite``, and their partitions in one command.
     FRAGMENT_WARNINGS = 20  # Replies to ``job/fragment`` with the warnings of PromQL.
     CONSOLE_LOGINS = 21  # Knows ``StoreConsoleLogin``, and keeps those logins in the cluster state.
+    ELEMENT_TEXTS = 21  # Has ``field_text`` for an array of objects.
 
 
 #: The protocol level of this node.

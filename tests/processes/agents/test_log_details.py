@@ -129,6 +129,11 @@ def test_a_request_that_is_repeated_across_an_upgrade_is_stored_once(tmp_path, c
         node.prefix = prefix
     with cluster:
         send_new_and_repeat_all(cluster.nodes[:1])
+        event = {"attributes": [{"key": "exception.type", "value": {"stringValue": "Declined"}}]}
+        span = {"spanId": "ab" * 8, "startTimeUnixNano": FINE_NS, "endTimeUnixNano": FINE_NS, "events": [event]}
+        spans = [span | {"traceId": f"{number:032x}"} for number in range(1, 21)]
+        body = json.dumps({"resourceSpans": [{"scopeSpans": [{"spans": spans}]}]}).encode()
+        post(cluster.nodes[0], "/v1/traces", "otel", body)
         for upgraded in (cluster.nodes[:1], cluster.nodes[1:]):
             for node in upgraded:
                 wait_until_green(node)
@@ -141,3 +146,6 @@ def test_a_request_that_is_repeated_across_an_upgrade_is_stored_once(tmp_path, c
             send_new_and_repeat_all(cluster.nodes[1::-1])
             query = "SELECT count(*) > 0 FROM otel.logs WHERE search_record(body, 'remote_addr:192.0.2.0/24')"
             assert cluster.nodes[0].sql(query)["rows"] == [[True]]
+            cluster.nodes[0].sql("REFRESH TABLE otel.spans")
+            query = "SELECT count(*) FROM otel.spans WHERE search_record(name, 'exception.type:Declined')"
+            assert cluster.nodes[0].sql(query)["rows"] == [[len(spans)]]

@@ -353,8 +353,8 @@ class RowTests:
         name = ".".join(field.keys)
         if self._fields.is_record and term.operator == ":" and not term.is_whole and not self._fields.is_column(name):
             name += AND_BELOW
-        if self._fields.is_in_elements(field) and self._has_term_tests:
-            # field_text takes only an object, but looks into the arrays within it.
+        if self._fields.is_in_elements(field) and self._has_term_tests and not self._a.context.target.has_element_texts:
+            # The field_text of older nodes takes only an object, but looks into the arrays within it.
             wrapped = tree.ObjectNode((("elements", tree.Name(field.column)),))
             return [self._call(FIELD_TEXT, self._a.analyze(wrapped), f"elements.{name}")]
         if self._has_term_tests:

@@ -257,7 +257,7 @@ def _subscript_key(expression: Expression) -> Key | None:
     """Return the key that an expression reads from a column by string literals alone, or None."""
     if isinstance(expression, Call) and expression.function == FIELD_TEXT:
         match expression.arguments:
-            case Column(id=column_id), Literal(value=str(field)):
+            case Column(id=column_id, type=kind), Literal(value=str(field)) if kind.element is None:
                 return column_id, (field,), True
     path: list[str] = []
     while isinstance(expression, Call) and expression.function == "subscript":
