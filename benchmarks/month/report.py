@@ -45,10 +45,10 @@ class Part:
 
 _MONTHS: Final = {
     "regular": Part(hosts=25, is_untidy=False),
-    "untidy": Part(hosts=8),
-    "otlp": Part(hosts=2, protocol=workload.OTLP),
+    "untidy": Part(hosts=5),
+    "otlp": Part(hosts=1, protocol=workload.OTLP),
     "telegraf": Part(hosts=2, protocol=workload.LINE_PROTOCOL),
-    "cluster": Part(hosts=4, nodes=3),
+    "cluster": Part(hosts=3, nodes=3),
 }
 #: This part compares a few untidy days with an earlier release, and not with VictoriaMetrics.
 _RELEASE: Final = "release"

@@ -273,7 +273,12 @@ class _Builder:
         if timed is not None and labels:
             # Only PromQL reads summaries, and only from tables with labels.
             summaries = write_summaries(
-                writer, self._blocks, other_sources, bounds=self._bounds, has_distinct_times=self._has_distinct_times
+                writer,
+                self._blocks,
+                other_sources,
+                time_source=timed.source,
+                bounds=self._bounds,
+                has_distinct_times=self._has_distinct_times,
             )
             regular = write_regular_rows(writer, self._blocks, rows, self._is_regular)
         entry = SeriesEntry(len(firsts), page, timed, write_all(self.columns), labels, summaries, regular)

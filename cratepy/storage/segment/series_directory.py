@@ -327,12 +327,12 @@ class SeriesDirectory:
         table[4] += table[3]  # The file has the distance from the first time.
         return Stretches(table)
 
-    def open_summaries(self, source: str, layout: Layout) -> NumberList | None:
-        """Return a column's list for :mod:`cratepy.storage.segment.stretch_summaries`, or None if it has none."""
+    def open_summaries(self, source: str, layout: Layout) -> Sequence[NumberList]:
+        """Return a column's list of summaries and then that of its final markers, as far as it has these."""
         entry = self._series.summaries.get(source)
         if entry is None or not self._has_type(source, entry.type, layout):
-            return None
-        return self.file.read(entry.page, self._unpack_lists)[0]
+            return ()
+        return self.file.read(entry.page, self._unpack_lists)
 
     def are_regular(self, rows: Iterable[int]) -> bool:
         """Return True if each of some rows is in a stretch whose times are known to have a constant interval."""

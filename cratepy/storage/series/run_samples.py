@@ -12,6 +12,7 @@ The runs of a block are read together and thinned at once, so the query unpacks 
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Hashable, Iterator, Sequence
 from itertools import accumulate
 from typing import Final, NamedTuple
@@ -22,12 +23,13 @@ from cratepy import limits
 from cratepy.functions.promql.arrays import owners_of, to_offsets
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.series import STALE, Context, Samples, samples_from_rows
-from cratepy.functions.promql.thinning import STAND_INS, Thinning, make_stand_ins, place_stand_ins, thin
+from cratepy.functions.promql.thinning import STAND_INS, Need, Thinning, make_stand_ins, place_stand_ins, thin
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.relations import SeriesInput
+from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.series_directory import Stretches
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
-from cratepy.storage.segment.stretch_summaries import find_summaries
+from cratepy.storage.segment.stretch_summaries import drop_final_markers, find_summaries
 from cratepy.storage.series.runs import Runs
 from cratepy.storage.series.streamed_rows import StreamedRows
 
@@ -108,15 +110,15 @@ def _read_streamed(parts: Sequence[tuple[Runs, SeriesInput]]) -> RunSamples:
     offsets = [0, *accumulate([runs.row_count for runs, _ in parts])]
     places = list(map(slice, offsets, offsets[1:]))
     readers = []
-    markers = []
+    markers: list[np.ndarray] = []
     for (runs, given), place in zip(parts, places, strict=True):
         rows = runs.rows
         assert isinstance(rows, StreamedRows)
         assert runs.stretches is not None
         ranges = rows.list_ranges(runs.stretches)
         readers.append(rows.prepare_numbers(_as_column(given.fields[0].expression), ranges))
-        if given.is_stale is not None and (is_stale := rows.flags_in(_as_column(given.is_stale), ranges)) is not None:
-            markers.append(is_stale.nonzero()[0] + place.start)
+        if (marked := _list_markers(rows, given)) is not None:
+            markers += _find_in_ranges(marked, ranges, place.start)
 
     values: np.ndarray = np.empty(offsets[-1])
     is_valid: np.ndarray | None = None
@@ -140,6 +142,23 @@ def _read_streamed(parts: Sequence[tuple[Runs, SeriesInput]]) -> RunSamples:
     return RunSamples(times, values, is_valid)
 
 
+def _list_markers(rows: StreamedRows, given: SeriesInput) -> np.ndarray | None:
+    """Return the positions of the rows of a block that are flagged as stale, or None if it is known to have none."""
+    if given.is_stale is None or not rows.may_be_true(_as_column(given.is_stale)):
+        return None
+    return rows.list_flagged(_as_column(given.is_stale))
+
+
+def _find_in_ranges(positions: np.ndarray, ranges: Sequence[range], start: int) -> Iterator[np.ndarray]:
+    """Yield the places of ascending positions among the rows of some ranges, which are counted from ``start``."""
+    for rows in ranges:
+        first = bisect_left(positions.data, rows.start)
+        end = bisect_left(positions.data, rows.stop, first)
+        if first < end:
+            yield positions[first:end] + (start - rows.start)
+        start += len(rows)
+
+
 def to_milliseconds(times: np.ndarray, given: SeriesInput) -> np.ndarray:
     """Convert the stored times of an input."""
     return times // 1000 if given.time.type.has_micros else times
@@ -157,6 +176,18 @@ class _KeptSamples(NamedTuple):
     times: np.ndarray
     values: np.ndarray
     weights: np.ndarray
+
+
+class _SummaryRequest(NamedTuple):
+    """The stretches of one column in one segment whose summaries are wanted, collected block by block."""
+
+    #: Any of those blocks, and how it is read.
+    block: LiveBlock
+    given: SeriesInput
+    #: The tables of the stretches, the numbers of their runs, and the segment's rows that are flagged as stale.
+    tables: list[np.ndarray]
+    numbers: list[np.ndarray]
+    marked_rows: list[np.ndarray]
 
 
 class ThinningReader:
@@ -215,47 +246,48 @@ class ThinningReader:
     def _read_summaries(self, wanted: np.ndarray) -> Iterator[_KeptSamples]:
         """Yield the stand-ins of those runs that have a summary which the function can use."""
         # The stretches of all blocks of a segment are looked up together.
-        by_column: dict[tuple[Hashable, str], list[tuple[StreamedRows, Stretches, np.ndarray]]] = {}
+        by_column: dict[tuple[Hashable, str], _SummaryRequest] = {}
         for runs, given, places in self._selected.split(wanted):
             rows = runs.rows
-            stretches = runs.stretches
-            if stretches is None or not isinstance(rows, StreamedRows):
+            if runs.stretches is None or not isinstance(rows, StreamedRows):
                 continue
-            numbers = wanted[places]
-            if given.is_stale is not None and rows.may_be_true(_as_column(given.is_stale)):
-                # A summary knows only its own column, in which a marker can have any value.
-                markers = rows.flags_in(_as_column(given.is_stale), rows.list_ranges(stretches))
-                if markers is not None:
-                    is_unmarked = ~np.logical_or.reduceat(markers, runs.starts)
-                    stretches = stretches.take(is_unmarked)
-                    numbers = numbers[is_unmarked]
-            if len(numbers):
-                source = rows.sources[_as_column(given.fields[0].expression).id]
-                by_column.setdefault((rows.origin, source), []).append((rows, stretches, numbers))
-        for (_, source), parts in by_column.items():
+            source = rows.sources[_as_column(given.fields[0].expression).id]
+            request = by_column.setdefault((rows.origin, source), _SummaryRequest(rows.block, given, [], [], []))
+            request.tables.append(runs.stretches.table)
+            request.numbers.append(wanted[places])
+            if (marked := _list_markers(rows, given)) is not None:
+                request.marked_rows.append(marked + rows.first_row)
+        for (_, source), request in by_column.items():
             self._context.check()
-            all_rows, all_stretches, all_numbers = zip(*parts, strict=True)
-            joined = Stretches(np.concatenate([part.table for part in all_stretches], axis=1))
-            if stand_ins := self._look_up(all_rows[0], source, joined, np.concatenate(all_numbers)):
+            if stand_ins := self._look_up(source, request):
                 yield stand_ins
 
-    def _look_up(
-        self, rows: StreamedRows, source: str, stretches: Stretches, numbers: np.ndarray
-    ) -> _KeptSamples | None:
-        """Return the stand-ins of stretches in the segment of ``rows``, or None if the column has no summaries."""
-        block = rows.block
+    def _look_up(self, source: str, request: _SummaryRequest) -> _KeptSamples | None:
+        """Return the stand-ins of stretches in one segment, or None if the column has no summaries."""
+        block = request.block
         directory = block.live.segment.directory
         assert directory is not None
+        stretches = Stretches(np.concatenate(request.tables, axis=1))
         try:
-            stored = directory.open_summaries(source, block.layout)
-            if stored is None:
+            lists = directory.open_summaries(source, block.layout)
+            if not lists:
                 return None
-            indexes, summaries = find_summaries(stored, stretches)
+            if len(lists) > 1 and self._thinning.need is not Need.LATEST:
+                stretches = drop_final_markers(lists[1], stretches)
+            indexes, summaries = find_summaries(lists[0], stretches)
         except SegmentDamaged as error:
             raise block.fail_as_corrupt(error) from error
+        stretches = stretches.take(indexes)
         values, is_usable = make_stand_ins(summaries, self._thinning.need)
-        used = numbers[indexes[is_usable]]
-        times, weights = place_stand_ins(self._first_times[used], self._last_times[used], self._selected.lengths[used])
+        if request.marked_rows:
+            # A summary knows only its own column, in which a marker can have any value.
+            marked_rows = np.sort(np.concatenate(request.marked_rows))
+            end_rows = stretches.first_rows + stretches.lengths
+            is_usable &= marked_rows.searchsorted(stretches.first_rows) == marked_rows.searchsorted(end_rows)
+        stretches = stretches.take(is_usable)
+        first_times, last_times = to_milliseconds(stretches.time_bounds, request.given)
+        times, weights = place_stand_ins(first_times, last_times, stretches.lengths)
+        used = np.concatenate(request.numbers)[indexes[is_usable]]
         return _KeptSamples(used.repeat(STAND_INS), times, values[is_usable].ravel(), weights)
 
     def _read_batches(self, wanted: np.ndarray) -> Iterator[tuple[np.ndarray, Samples]]:

@@ -103,6 +103,14 @@ class StreamedRows(StoredRows):
     def flags(self, column: Column, positions: Positions) -> np.ndarray | None:
         if not self.may_be_true(column):
             return None
+        flags: np.ndarray = np.zeros(self.block.row_count, np.bool_)
+        flags[self.list_flagged(column)] = True
+        if positions is not None:
+            flags = flags[positions]
+        return flags if np.count_nonzero(flags) else None
+
+    def list_flagged(self, column: Column) -> np.ndarray:
+        """Return the ascending positions at which a boolean column is true. Markers are rare, so they are cached."""
 
         def find_flagged() -> tuple[np.ndarray, int]:
             span, in_span = self._find_span(None)
@@ -110,14 +118,10 @@ class StreamedRows(StoredRows):
             if found is None:
                 found = self.block.column_once(self.sources[column.id])
                 in_span = slice(None)
-            flagged = unpack_booleans(found.fill_null(False))[in_span].nonzero()[0].astype(np.uint16)
+            flagged = unpack_booleans(found.fill_null(False))[in_span].nonzero()[0]
             return flagged, flagged.nbytes + _ENTRY_BYTES
 
-        flags: np.ndarray = np.zeros(self.block.row_count, np.bool_)
-        flags[self.block.compute_cached(self.sources[column.id], "flagged", find_flagged)] = True
-        if positions is not None:
-            flags = flags[positions]
-        return flags if np.count_nonzero(flags) else None
+        return self.block.compute_cached(self.sources[column.id], "flagged", find_flagged)
 
     def list_ranges(self, stretches: Stretches) -> list[range]:
         """Return the stored rows of ascending stretches. Neighbours are one range."""
@@ -133,14 +137,6 @@ class StreamedRows(StoredRows):
         if (cached := self._read_cached(column)) is not None:
             return partial(cached.take_ranges, ranges)
         return partial(self._unpack, column, ranges, self._open_packed(column) if column.type == DOUBLE else None)
-
-    def flags_in(self, column: Column, ranges: Sequence[range]) -> np.ndarray | None:
-        """Do what :meth:`flags` does for ranges of a block without deleted rows."""
-        whole = self.flags(column, None)
-        if whole is None:
-            return None
-        flags = take_ranges(whole, ranges)
-        return flags if np.count_nonzero(flags) else None
 
     def fill_times(self, times: np.ndarray, column: Column, stretches: Stretches, *, unit: int) -> None:
         """Fill an array with the times of ascending stretches, divided by a unit. The block has no deleted rows."""

@@ -16,10 +16,11 @@ from typing import Any, Final
 import pytest
 
 from cratepy.functions.promql import thinning
+from cratepy.functions.promql.series import STALE
 from cratepy.storage.chunks import packing
 from cratepy.storage.chunks.unpacked_chunks import UnpackedChunks
 from cratepy.storage.series import run_samples, streamed_rows
-from cratepy.types.data_types import BIGINT, BOOLEAN, TEXT, array_of
+from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, TEXT, array_of
 from tests import effort
 from tests.named_limits import limits
 from tests.simulation.nodes.node import Process
@@ -63,6 +64,7 @@ def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
     watch(run_samples, "place_stand_ins", "summaries", lambda placed: len(placed[0]) // thinning.STAND_INS)
     watch(run_samples, "_read_streamed", "rows", lambda rows: len(rows.times))
+    watch(run_samples, "drop_final_markers", "final markers", lambda _: 1)
     watch(packing, "unpack_numbers", "unpacked", len)
     watch(streamed_rows, "unpack_small_steps", "steps", lambda steps: steps is not None)
     watch(thinning, "_can_merge", "merges", bool)
@@ -222,6 +224,30 @@ def test_jittered_times_are_exact(
             found = await node.sql(f"SELECT labels['pod'], time::bigint FROM promql('a[{end - start}ms]', {end})")
             assert found == [(f"p{number}", time // 1000) for time, number in rows if start < time // 1000 <= end]
         assert counts["steps"]
+
+    run_scenario(scenario, nodes=1)
+
+
+def test_a_series_that_has_ended_is_read_from_its_summaries(counts: Counter[str]) -> None:
+    async def scenario(world: World) -> None:
+        node = find_master(world)
+        await node.sql(_CREATE.format(shards=1))
+        rows = [row for row in _list_counters() if row[1] or row[0] < _END - 10 * _HOUR]
+        rows.append((_END - 10 * _HOUR - 9 * _MINUTE, 0, float(STALE), True))
+        await node.sql(
+            "INSERT INTO prometheus.samples (time, metric, labels, series_id, value, is_stale) "
+            "SELECT at, 'a', {pod = 'p' || number}, number, value, is_stale "
+            "FROM unnest($1, $2, $3, $4) AS given (at, number, value, is_stale)",
+            tuple(map(list, zip(*sorted(rows), strict=True))),
+            tuple(map(array_of, (BIGINT, BIGINT, DOUBLE, BOOLEAN))),
+        )
+        await node.sql("OPTIMIZE TABLE prometheus.samples WITH (max_num_segments = 1)")
+        await node.sql(f"SELECT * FROM promql('increase(a[5d])', {_END})")
+        assert counts["final markers"] == 1
+        assert counts["rows"] < 10, "only stretches that are too short for a summary"
+        for function in thinning.NEEDS:
+            await _compare(node, f"{function}(a[5d])")
+        await _compare(node, "a", _START - 10 * _HOUR - 8 * _MINUTE, 2 * 24 * 60)
 
     run_scenario(scenario, nodes=1)
 

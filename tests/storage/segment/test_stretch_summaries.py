@@ -10,7 +10,8 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from cratepy.storage.segment.stretch_summaries import find_summaries
+from cratepy.functions.promql.series import STALE
+from cratepy.storage.segment.stretch_summaries import drop_final_markers, find_summaries
 from cratepy.storage.shard import Shard
 from tests.archives import unpack
 from tests.named_limits import limits
@@ -43,10 +44,10 @@ def read_summaries(shard: Shard) -> list[list[float]]:
     block = shard.blocks()[0]
     directory = block.live.segment.directory
     stored = directory.open_summaries("c6", block.layout)
-    if stored is None:
+    if not stored:
         return []
     stretches = directory.list_stretches(None)
-    _, summaries = find_summaries(stored, stretches.take(stretches.first_rows.argsort()))
+    _, summaries = find_summaries(stored[0], stretches.take(stretches.first_rows.argsort()))
     return np.array(summaries).T.tolist()
 
 
@@ -72,3 +73,30 @@ def test_the_summaries_of_an_earlier_version_are_read(tmp_path: Path) -> None:
 def test_summaries_that_would_take_too_much_space_are_left_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SUMMARY_BYTES_SHARE", 0.001)
     assert read_summaries(write(tmp_path)) == []
+
+
+def write_ended_series(directory: Path) -> Shard:
+    """Write three series with a marker at the end, none, and one in the middle. A fixture has these."""
+    rows = [
+        ("a", number, step**2, f'{{"pod":"p{number}"}}', None, float(STALE) if step == marked else math.sqrt(step))
+        for step in range(_ROWS)
+        for number, marked in enumerate((_ROWS - 1, None, 300))
+    ]
+    return merge(directory, rows)[0]
+
+
+@pytest.mark.parametrize("is_fixture", [False, True])
+def test_a_summary_leaves_out_the_marker_that_ends_a_series(is_fixture: bool, tmp_path: Path) -> None:
+    if is_fixture:
+        unpack(Path(__file__).parents[1] / "fixtures" / "final-markers.tar.gz", tmp_path)
+        shard = open_shard(tmp_path, definition=table(COLUMNS, sort_key=SORT_KEY), create=False)
+    else:
+        shard = write_ended_series(tmp_path)
+    assert len(read_summaries(shard)) == 1, "a reader that ignores the markers must not use the shorter summary"
+    directory = shard.segments()[0].directory
+    summarized, markers = directory.open_summaries("c6", shard.blocks()[0].layout)
+    stretches = directory.list_stretches(None)
+    stretches = drop_final_markers(markers, stretches.take(stretches.first_rows.argsort()))
+    assert stretches.lengths.tolist() == [599, 600, 600]
+    assert stretches.last_times.tolist() == [598**2, 599**2, 599**2]
+    assert find_summaries(summarized, stretches)[1].last.tolist() == [math.sqrt(598), math.sqrt(599)]
