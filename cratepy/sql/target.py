@@ -37,6 +37,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     has_bound_views: bool = True  # A view does not record its sources, and a stored NUMERIC gets a precision.
     has_insert_privilege: bool = True  # REVOKE ALL leaves INSERT out.
     has_schema_precedence: bool = True  # PromQL merges the series of all schemas.
+    has_otlp_streams: bool = True  # PromQL mixes the senders of a series, and takes deltas for totals.
     has_objects_in_rollups: bool = True  # A view that groups or aggregates objects is not incremental.
     has_jsonb_order: bool = True  # Undeclared keys are not ordered as ``jsonb``, and aggregates are not adapted.
     has_postgres_output: bool = True  # Casts to text, ``split_part`` and ``cardinality`` have CrateDB's meaning.

@@ -131,6 +131,7 @@ def make_target(level: int) -> Target:
         has_bound_views=level >= Capability.BOUND_VIEWS,
         has_insert_privilege=level >= Capability.AGENT_CREDENTIALS,
         has_schema_precedence=level >= Capability.SCHEMA_ISOLATION,
+        has_otlp_streams=level >= Capability.OTLP_STREAMS,
         has_objects_in_rollups=level >= Capability.OBJECTS_IN_ROLLUPS,
         has_jsonb_order=level >= Capability.EVERYDAY_SYNTAX,
         has_postgres_output=level >= Capability.LEVEL_13_FUNCTIONS,

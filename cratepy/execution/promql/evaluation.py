@@ -24,6 +24,7 @@ from cratepy.functions.promql.ranges import over_range
 from cratepy.functions.promql.replicas import COUNTER_FUNCTIONS, join_replicas
 from cratepy.functions.promql.selection import select_instant, select_range
 from cratepy.functions.promql.series import Context, Samples, Scalar, Steps, Vector
+from cratepy.functions.promql.streams import STREAM, evaluate_streams
 from cratepy.model.plan.promql import (
     SMOOTHED,
     VECTOR,
@@ -178,6 +179,11 @@ class Evaluator:
 
     def _read_samples(self, part: Part, samples: Samples, steps: Steps, evaluate: Callable[[Node], Value]) -> Vector:
         """Apply the selector of a part, or the function that takes its range, to a chunk."""
+        if part.selector.stream_use and STREAM in samples.labels.columns:
+            function = part.reader.name if isinstance(part.reader, FunctionCall) else ""
+            read_ordinary = partial(self._read_samples, part, steps=steps, evaluate=evaluate)
+            shifted = self._times.shift(part.selector, steps)
+            return evaluate_streams(function, part.selector, samples, shifted, self._context, read_ordinary)
         if part.selector.replica_labels:
             is_counter = isinstance(part.reader, FunctionCall) and part.reader.name in COUNTER_FUNCTIONS
             samples = join_replicas(samples, part.selector.replica_labels, self._context, is_counter=is_counter)

@@ -38,6 +38,7 @@ def find_series(
     context: Context,
     *,
     needs_only_names: bool,
+    is_partial: bool,
 ) -> NumberedRuns:
     """Return all runs with the distinct label sets that match. The series of a run that does not match is -1."""
     inputs = [rows for rows in inputs if rows.has_rows]
@@ -45,7 +46,10 @@ def find_series(
     for rows in inputs:
         parts = rows.parts or _arrange_batches(rows, context)
         if rows.given.layout == OTLP_POINTS:
-            numbered.append((rows, _number_points(rows, parts, selector, context, needs_only_names=needs_only_names)))
+            points = _number_points(
+                rows, parts, selector, context, needs_only_names=needs_only_names, is_partial=is_partial
+            )
+            numbered.append((rows, points))
             continue
         found = []
         columns = rows.columns
@@ -77,13 +81,20 @@ def _arrange_batches(rows: InputRows, context: Context) -> list[Runs]:
 
 
 def _number_points(
-    rows: InputRows, stored: Sequence[Runs], selector: Selector, context: Context, *, needs_only_names: bool
+    rows: InputRows,
+    stored: Sequence[Runs],
+    selector: Selector,
+    context: Context,
+    *,
+    needs_only_names: bool,
+    is_partial: bool,
 ) -> NumberedRuns:
     found: list[LabelSet] = []
     parts = []
     numbers = []
     known = 0
-    for runs, given, run_numbers in OtlpSeries(rows, selector, found).split(stored, needs_only_names=needs_only_names):
+    series = OtlpSeries(rows, selector, found, context)
+    for runs, given, run_numbers in series.split(stored, needs_only_names=needs_only_names, is_partial=is_partial):
         context.check()
         numbers += run_numbers
         parts.append((runs, given))

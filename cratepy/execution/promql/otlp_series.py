@@ -29,14 +29,18 @@ import msgspec
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+import xxhash
 
 from cratepy.execution.promql.input_rows import InputRows, as_column
+from cratepy.execution.promql.otlp_streams import DescribedRuns, StoredSeries, StreamFinder
 from cratepy.functions.promql import otlp_names
 from cratepy.functions.promql.arrays import expand_runs, owners_of, to_offsets
 from cratepy.functions.promql.matchers import list_accepted, select_values
+from cratepy.functions.promql.series import Context
+from cratepy.functions.promql.streams import DELTA, INTERVALS
 from cratepy.limits import MIB
 from cratepy.model.plan.expressions import Column
-from cratepy.model.plan.promql import NAME_LABEL, Selector
+from cratepy.model.plan.promql import AS_RATES, NAME_LABEL, Selector
 from cratepy.model.plan.relations import Item, SeriesInput
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.resources.work_budget import spend_bytes, spend_work
@@ -80,9 +84,9 @@ class _ItemTable(NamedTuple):
     items: np.ndarray
 
 
-#: The columns that decide the name of a series, and all that decide its name and labels.
+#: The columns that decide the name of a series, and all that describe it.
 _NAMING: Final = ("metric", "kind", "unit", "is_monotonic")
-_IDENTITY: Final = (*_NAMING, "attributes", "resource")
+_IDENTITY: Final = (*_NAMING, "attributes", "resource", "temporality")
 _LISTS: Final = {
     "histogram": _ListColumns(ending="_bucket", label="le", bounds="bucket_bounds", values="bucket_counts"),
     "summary": _ListColumns(ending="", label="quantile", bounds="quantiles", values="quantile_values"),
@@ -90,22 +94,13 @@ _LISTS: Final = {
 #: Computed columns have negative ids, which no column of a plan has.
 _IS_STALE: Final = Column(-1, "is_stale", BOOLEAN)
 #: The memory of a cached series, and of each of its labels apart from the characters.
-_SERIES_BYTES, _LABEL_BYTES = 700, 130
+_SERIES_BYTES, _LABEL_BYTES = 800, 130
 #: Rough times in nanoseconds: for the rows of a block, for a run or a metric in them, and for describing a series.
 _PART_NS, _RUN_NS, _DESCRIPTION_NS = 200_000, 10_000, 60_000
 
 
-class _Series(msgspec.Struct, frozen=True, eq=False):
-    """A stored series. ``target`` has the labels of its ``target_info``, if it has one."""
-
-    name: str
-    kind: str
-    labels: LabelSet
-    target: tuple[tuple[str, str], ...]
-
-
 #: The key is a segment, the stored columns that were read, and the key of the series.
-_SERIES: Final[Cache[tuple[Hashable, Hashable, Hashable], _Series]] = Cache(
+_SERIES: Final[Cache[tuple[Hashable, Hashable, Hashable], StoredSeries]] = Cache(
     CacheName.PROMQL_LABELS, PROMQL_LABEL_CACHE_BYTES
 )
 
@@ -113,11 +108,14 @@ _SERIES: Final[Cache[tuple[Hashable, Hashable, Hashable], _Series]] = Cache(
 class OtlpSeries:
     """Finds the series in the rows of one input that can match a selector, and appends their labels to a list."""
 
-    def __init__(self, input_rows: InputRows, selector: Selector, label_sets: list[LabelSet]) -> None:
+    def __init__(self, input_rows: InputRows, selector: Selector, label_sets: list[LabelSet], context: Context) -> None:
         given = input_rows.given
         self._input = input_rows
         self._label_sets = label_sets
         self._columns = {field.name: as_column(field.expression) for field in given.fields}
+        self._context = context
+        self._stream_use = selector.stream_use
+        self._streams = StreamFinder(given, self._columns.get("start_time"), selector.stream_use, context)
         self._keys = list(map(as_column, given.keys))
         sources = {} if input_rows.columns is None else input_rows.columns.sources
         #: Two queries give a stored series the same labels if they agree in this.
@@ -133,15 +131,20 @@ class OtlpSeries:
             for matcher in selector.matchers
             if matcher.name not in (NAME_LABEL, "le", "quantile") and (values := list_accepted(matcher)) is not None
         ]
-        self._known: dict[Hashable, _Series] = {}
+        self._known: dict[Hashable, StoredSeries] = {}
         self._numbers: dict[Hashable, int] = {}
         #: The lists that were read last. Each bucket of a histogram asks for the same ones.
         self._last_table: _ItemTable | None = None
 
-    def split(self, parts: Sequence[Runs], *, needs_only_names: bool) -> Iterator[SeriesRuns]:
-        """Yield at least the runs of the series that match, or with ``needs_only_names`` of one with each name."""
+    def split(self, parts: Sequence[Runs], *, needs_only_names: bool, is_partial: bool) -> Iterator[SeriesRuns]:
+        """Yield at least the runs of the series that match, or with ``needs_only_names`` of one with each name.
+
+        ``is_partial`` says that the samples will be joined with those of other nodes.
+        """
+        described = []
         needs_targets = self._accepts(otlp_names.TARGET_INFO)
         for part in parts:
+            self._context.check()
             # A row of any metric gives a sample of target_info, so none can be ruled out for that.
             runs = part if needs_targets or part.known is not None else self._keep_matching_metrics(part)
             if not len(runs.starts):
@@ -155,9 +158,24 @@ class OtlpSeries:
                 if needs_only_names and any(stored.target for stored in series):
                     # The list of metrics now has target_info.
                     needs_targets = False
+            described.append(DescribedRuns(runs, series))
+        for runs, series in self._streams.label(described, is_partial=is_partial) if self._stream_use else described:
             kinds = [stored.kind if self._has_listed_values(stored.labels) else "" for stored in series]
             for kind in sorted(set(kinds) - {""}):
-                yield from self._split_kind(kind, *_keep(runs, series, [found == kind for found in kinds]))
+                for split in self._split_kind(kind, *_keep(runs, series, [found == kind for found in kinds])):
+                    yield split
+                    if self._stream_use == AS_RATES and DELTA in series[0].labels:
+                        yield self._derive_intervals(split)
+
+    def _derive_intervals(self, deltas: SeriesRuns) -> SeriesRuns:
+        """Return the runs of the series that say how long each of these deltas has lasted."""
+        for number in deltas.label_numbers:
+            if (INTERVALS, number) not in self._numbers:
+                self._numbers[INTERVALS, number] = len(self._label_sets)
+                self._label_sets.append({**self._label_sets[number], INTERVALS: "ms"})
+        numbers = [self._numbers[INTERVALS, number] for number in deltas.label_numbers]
+        read = partial(self._streams.read_intervals, deltas.runs.rows)
+        return self._derive(deltas.runs, {"value": read}, numbers, has_markers=False)
 
     def _keep_matching_metrics(self, runs: Runs) -> Runs:
         """Return the runs whose metric can have a name that the selector wants."""
@@ -193,7 +211,7 @@ class OtlpSeries:
         """Return False if a matcher such as ``job=~"a|b"`` rules out a series before it is split."""
         return all([labels.get(name, "") in values for name, values in self._listed])  # noqa: C419 - it is faster
 
-    def _describe(self, runs: Runs) -> list[_Series]:
+    def _describe(self, runs: Runs) -> Sequence[StoredSeries]:
         """Return the stored series of each run."""
         keys = _read_keys(runs, self._keys)
         known = self._known
@@ -211,7 +229,7 @@ class OtlpSeries:
             positions = runs.first_positions[list(missing.values())]
             columns = [self._read(runs, name, positions) for name in _IDENTITY]
             for key, *identity in zip(missing, *columns, strict=True):
-                series = _describe_series(self._input.given.promoted, *identity)
+                series = _describe_series(self._input.given.promoted, key, *identity)
                 known[key] = series
                 if origin is not None:
                     _SERIES.put((origin, self._signature, key), series, size=_measure_series(series))
@@ -221,7 +239,7 @@ class OtlpSeries:
         column = self._columns.get(name)
         return [None] * len(positions) if column is None else read_values(runs.rows, column, positions)
 
-    def _split_targets(self, runs: Runs, series: Sequence[_Series]) -> Iterator[SeriesRuns]:
+    def _split_targets(self, runs: Runs, series: Sequence[StoredSeries]) -> Iterator[SeriesRuns]:
         """Yield the runs of ``target_info``. Most series of a resource have the same times, and one of them will do."""
         times: np.ndarray = runs.rows.numbers(as_column(self._input.given.time), runs.positions)[0].view(np.int64)
         # Runs count as having the same times if they agree in the first time, in the sum of all, and in their length.
@@ -239,7 +257,7 @@ class OtlpSeries:
             always_one = {"value": lambda positions: pa.array(np.ones(len(positions)))}
             yield self._derive(runs.take(np.array(chosen)), always_one, numbers, has_markers=False)
 
-    def _split_kind(self, kind: str, runs: Runs, series: Sequence[_Series]) -> Iterator[SeriesRuns]:
+    def _split_kind(self, kind: str, runs: Runs, series: Sequence[StoredSeries]) -> Iterator[SeriesRuns]:
         """Yield the series that the module's table gives for one kind of metric."""
         if kind in ("gauge", "sum"):
             yield from self._split_column(runs, series, "value", "")
@@ -252,11 +270,13 @@ class OtlpSeries:
             if series:
                 yield self._derive(runs, self._list_native_columns(runs.rows), self._number_all(series, ""))
 
-    def _keep_named(self, runs: Runs, series: Sequence[_Series], ending: str) -> tuple[Runs, Sequence[_Series]]:
+    def _keep_named(
+        self, runs: Runs, series: Sequence[StoredSeries], ending: str
+    ) -> tuple[Runs, Sequence[StoredSeries]]:
         """Return the runs, and their series, whose name with an ending such as ``_sum`` the selector accepts."""
         return _keep(runs, series, [self._accepts(stored.name + ending) for stored in series])
 
-    def _split_column(self, runs: Runs, series: Sequence[_Series], name: str, ending: str) -> Iterator[SeriesRuns]:
+    def _split_column(self, runs: Runs, series: Sequence[StoredSeries], name: str, ending: str) -> Iterator[SeriesRuns]:
         """Yield the runs of the series whose samples are the values of a column."""
         if name not in self._columns:
             return
@@ -268,7 +288,7 @@ class OtlpSeries:
         if series:
             yield self._derive(runs, {"value": self._columns[name]}, self._number_all(series, ending))
 
-    def _split_lists(self, kind: str, runs: Runs, series: Sequence[_Series]) -> Iterator[SeriesRuns]:
+    def _split_lists(self, kind: str, runs: Runs, series: Sequence[StoredSeries]) -> Iterator[SeriesRuns]:
         """Split the points of histograms or summaries into one series for each bucket or quantile."""
         if not series:
             return
@@ -292,7 +312,7 @@ class OtlpSeries:
             yield from self._split_items(kind, runs.take(np.array(indexes)), alike, np.frombuffer(packed_bounds))
 
     def _split_items(
-        self, kind: str, runs: Runs, series: Sequence[_Series], bounds: np.ndarray
+        self, kind: str, runs: Runs, series: Sequence[StoredSeries], bounds: np.ndarray
     ) -> Iterator[SeriesRuns]:
         """Yield the runs once for each of the bounds or quantiles that all their rows have."""
         columns = _LISTS[kind]
@@ -391,7 +411,7 @@ class OtlpSeries:
         return pa.array((flags & 1).astype(np.bool_) & (True if is_valid is None else is_valid))
 
     def _number_all(
-        self, series: Sequence[_Series], ending: str, further: tuple[tuple[str, str], ...] = ()
+        self, series: Sequence[StoredSeries], ending: str, further: tuple[tuple[str, str], ...] = ()
     ) -> list[int]:
         """Return the indexes of the label sets that stored series have with an ending and further labels."""
         numbers = self._numbers
@@ -424,25 +444,36 @@ def _read_keys(runs: Runs, keys: Sequence[Column]) -> list[Hashable]:
 
 def _describe_series(
     promoted: Sequence[str],
+    key: Hashable,
     metric: str | None,
     kind: str | None,
     unit: str | None,
     is_monotonic: bool | None,
     attributes: Any,
     resource: Any,
-) -> _Series:
+    temporality: str | None,
+) -> StoredSeries:
     name = otlp_names.name_metric(metric, kind, unit, is_monotonic)
     target = otlp_names.label_target(resource or {})
-    return _Series(name, kind or "", otlp_names.label_point(attributes, resource, promoted), tuple(target.items()))
+    labels = otlp_names.label_point(attributes, resource, promoted)
+    return StoredSeries(
+        name=name,
+        kind=kind or "",
+        labels=labels,
+        target=tuple(target.items()),
+        is_delta=temporality == "delta",
+        id=xxhash.xxh3_64_intdigest(repr(key).encode()) % 10**18,
+        labels_hash=hash((name, frozenset(labels.items()))),
+    )
 
 
-def _measure_series(series: _Series) -> int:
+def _measure_series(series: StoredSeries) -> int:
     """Return the memory of a cached series in bytes."""
     labels = (*series.labels.items(), *series.target)
     return _SERIES_BYTES + sum([_LABEL_BYTES + len(name) + len(value) for name, value in labels])
 
 
-def _keep(runs: Runs, series: Sequence[_Series], is_kept: Sequence[bool]) -> tuple[Runs, Sequence[_Series]]:
+def _keep(runs: Runs, series: Sequence[StoredSeries], is_kept: Sequence[bool]) -> tuple[Runs, Sequence[StoredSeries]]:
     if all(is_kept):
         return runs, series
     indexes = np.flatnonzero(is_kept)

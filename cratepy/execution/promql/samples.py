@@ -19,6 +19,7 @@ from cratepy.functions.promql.arrays import expand_runs, to_offsets
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.replicas import group_replicas
 from cratepy.functions.promql.series import Context, Samples, merge_samples, samples_from_rows
+from cratepy.functions.promql.streams import INTERVALS, STREAM, STREAM_LABELS
 from cratepy.functions.promql.thinning import Thinning
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.promql import Selector
@@ -53,22 +54,37 @@ class SelectedSeries:
         context: Context,
         *,
         needs_only_names: bool = False,
+        is_partial: bool = False,
     ) -> None:
-        """With ``needs_only_names``, a series may be left out if another has its name."""
+        """With ``needs_only_names``, a series may be left out if another has its name.
+
+        ``is_partial`` says that the samples will be joined with those of other nodes.
+        """
         self._context = context
-        self._replica_labels = selector.replica_labels
-        found = find_series(selector, inputs, statement, context, needs_only_names=needs_only_names)
+        found = find_series(
+            selector, inputs, statement, context, needs_only_names=needs_only_names, is_partial=is_partial
+        )
         self._runs = SelectedRuns(found.parts)
         self.labels = found.labels
         #: The row of ``labels`` for each run, or -1.
         self._series = found.series
+        #: For each series, the last one that has to be in its chunk, if any have to stay together.
+        self._last_joined: np.ndarray | None = None
+        self._may_thin = True
+        joining = selector.replica_labels
+        if not is_partial and STREAM in self.labels.columns:
+            joining += STREAM_LABELS
+            # The rate of deltas needs each of them, and the streams of two tables may repeat each other's samples.
+            self._may_thin = INTERVALS not in self.labels.columns and sum(rows.has_rows for rows in inputs) == 1
+        if joining and not self.labels.columns.keys().isdisjoint(joining):
+            self._last_joined = self._gather_joined(joining)
 
     def read_chunks(self, step_count: int, find_thinning: Callable[[], Thinning | None]) -> Iterator[Samples]:
         """Yield the samples of all series, for as many series at a time as can be computed at so many steps."""
         if not self.labels.count:
             return
         wanted = (self._series >= 0).nonzero()[0]
-        thinning = find_thinning() if self._runs.can_be_thinned else None
+        thinning = find_thinning() if self._may_thin and self._runs.can_be_thinned else None
         if thinning is None:
             for chunk in self._split(wanted, self._runs.lengths, step_count):
                 yield self._read_chunk(*chunk)
@@ -89,11 +105,12 @@ class SelectedSeries:
         if max(sizes.sum(), self.labels.count * step_count) <= limits.PROMQL_CHUNK_VALUES:
             yield self.labels, wanted, 0
             return
-        last_copies = self._gather_replicas(wanted) if self._replica_labels else slice(None)
         series = self._series[wanted]
         first_series = int(series.min())
         totals = np.maximum(np.bincount(series - first_series, sizes[wanted]), step_count).cumsum()
-        chunks = totals[last_copies] // limits.PROMQL_CHUNK_VALUES
+        if self._last_joined is not None:
+            totals = totals[self._last_joined[first_series : first_series + len(totals)] - first_series]
+        chunks = totals // limits.PROMQL_CHUNK_VALUES
         bounds = (np.diff(chunks, prepend=-1, append=-1).nonzero()[0] + first_series).tolist()
         order = np.argsort(series, kind="stable")
         ends = series[order].searchsorted(bounds).tolist()
@@ -101,9 +118,10 @@ class SelectedSeries:
             self._context.check()
             yield label_sets.take(self.labels, np.arange(first, end)), np.sort(wanted[order[low:high]]), first
 
-    def _gather_replicas(self, wanted: np.ndarray) -> np.ndarray:
-        """Renumber the series so that those which will be joined are neighbours. Return the last of them for each."""
-        rows, groups = group_replicas(self.labels, self._replica_labels)
+    def _gather_joined(self, names: Sequence[str]) -> np.ndarray:
+        """Make neighbours of the series that differ only in these labels. Return the last of them for each."""
+        rows, groups = group_replicas(self.labels, names)
+        wanted = self._series >= 0
         renumbered = np.full(len(self._series), -1)
         renumbered[wanted] = rows.argsort()[self._series[wanted]]
         self._series, self.labels = renumbered, label_sets.take(self.labels, rows)

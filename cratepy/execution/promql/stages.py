@@ -46,11 +46,13 @@ from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.listed_labels import reduce_to_listed
 from cratepy.functions.promql.matchers import matches_empty_string
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
+from cratepy.functions.promql.streams import warn_of_frequent_falls
 from cratepy.functions.promql.thinning import merge_thinned
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import NO_STATEMENT, StatementContext
 from cratepy.model.plan.promql import (
+    AS_RATES,
     MATRIX,
     NAME_LABEL,
     TIME_MS_MAX,
@@ -60,7 +62,7 @@ from cratepy.model.plan.promql import (
     list_selectors,
     type_of,
 )
-from cratepy.model.plan.relations import LABEL_SETS, PartitionColumn, SeriesEvaluation, SeriesSpread
+from cratepy.model.plan.relations import LABEL_SETS, OTLP_POINTS, PartitionColumn, SeriesEvaluation, SeriesSpread
 from cratepy.model.plan.walk import subexpressions
 from cratepy.plan_analysis.time_arithmetic import prepare_constant
 from cratepy.resources.work_budget import expect_work, is_on_event_loop, spend_work
@@ -235,12 +237,19 @@ class _ScannedSamples:
         self._statement = statement
         self._context = context
 
-    def read_chunks(self, part: Part, steps: Steps, *, may_thin: bool = True) -> Iterator[tuple[Samples, None]]:
+    def read_chunks(
+        self, part: Part, steps: Steps, *, may_thin: bool = True, is_partial: bool = False
+    ) -> Iterator[tuple[Samples, None]]:
         inputs = [rows for rows in self._inputs if rows.given.selector == part.selector.number]
         if any(rows.has_rows for rows in inputs):
-            selected = SelectedSeries(part.selector, inputs, self._statement, self._context)
+            selected = SelectedSeries(part.selector, inputs, self._statement, self._context, is_partial=is_partial)
+            are_otlp_rates = part.selector.stream_use == AS_RATES and all(
+                rows.given.layout == OTLP_POINTS for rows in inputs if rows.has_rows
+            )
             find_thinning = partial(self._times.find_thinning, part, steps) if may_thin else lambda: None
             for samples in selected.read_chunks(steps.count, find_thinning):
+                if are_otlp_rates:
+                    warn_of_frequent_falls(samples, self._context)
                 yield samples, None
 
     def read_results(self, part: Part, width: int) -> list[Vector]:
@@ -266,7 +275,8 @@ def _run_first_stage(
         for group in _group_inputs(part, steps, operator.spreads, times, context):
             supply = _ScannedSamples([inputs[number] for number in group.numbers], times, statement, context)
             takes_thinned = all(operator.spreads[number].takes_thinned for number in group.numbers)
-            scanned = supply.read_chunks(part, steps, may_thin=takes_thinned or not group.is_shared.any())
+            is_partial = bool(group.is_shared.any())
+            scanned = supply.read_chunks(part, steps, may_thin=takes_thinned or not is_partial, is_partial=is_partial)
             windows = _list_windows(part, steps, times)
             shared: list[pa.RecordBatch] = []
             chunks = _set_aside(scanned, windows, group.is_shared, shared, context)

@@ -13,7 +13,8 @@ from cratepy.functions.promql.arrays import Floats, Mask
 from cratepy.functions.promql.sums import window_counts, window_sums
 from cratepy.functions.promql.windows import Windows
 
-_GAP_INTERVALS_MAX: Final = 1.1
+#: A series that is silent for so many of its intervals at an end of a range is taken to start or end within it.
+GAP_INTERVALS_MAX: Final = 1.1
 
 
 def extrapolated_change(windows: Windows, *, is_counter: bool, is_rate: bool) -> Floats:
@@ -53,9 +54,9 @@ def extrapolation(windows: Windows, *, first: Floats | None, change: Floats, is_
     intervals = np.subtract(windows.counts, 1, out=last)
     scratch = factor - 1
     scratch *= intervals
-    is_special = scratch > _GAP_INTERVALS_MAX - 0.01
+    is_special = scratch > GAP_INTERVALS_MAX - 0.01
     if first is not None:
-        is_special |= np.multiply(change, _GAP_INTERVALS_MAX, out=scratch) > first
+        is_special |= np.multiply(change, GAP_INTERVALS_MAX, out=scratch) > first
     cells = (is_special & (intervals > 0)).ravel().nonzero()[0]
     if len(cells):
         start_ms, end_ms = first_times.take(cells), last_times.take(cells)
@@ -63,7 +64,7 @@ def extrapolation(windows: Windows, *, first: Floats | None, change: Floats, is_
         sampled = (end_ms - start_ms) / 1000
         interval = sampled / intervals.take(cells)
         before, after = (
-            np.where(gap >= interval * _GAP_INTERVALS_MAX, interval / 2, gap)
+            np.where(gap >= interval * GAP_INTERVALS_MAX, interval / 2, gap)
             for gap in ((start_ms - ends_ms + windows.range_ms) / 1000, (ends_ms - end_ms) / 1000)
         )
         if first is not None:

@@ -21,6 +21,19 @@ ANCHORED, SMOOTHED = "anchored", "smoothed"
 TRIM_OPERATORS: Final = ("</", ">/")
 #: The first and the last millisecond of the years 1 to 9999, which every type of timestamp can hold.
 TIME_MS_MIN, TIME_MS_MAX = -62_135_596_800_000, 253_402_300_799_999
+#: How a query uses the streams of OTLP (``functions.promql.streams``). It adds up their rates or their sums, or else it
+#: reads their values as one series, which may have to be running totals.
+AS_RATES: Final = "rates"
+AS_SUMS: Final = "sums"
+AS_VALUES: Final = "values"
+AS_TOTALS: Final = "totals"
+#: The other functions of a range, such as ``max_over_time``, are right for the mixed values of several senders.
+_STREAM_USES: Final = {
+    **dict.fromkeys(("rate", "increase", "irate", "resets"), AS_RATES),
+    **dict.fromkeys(("delta", "idelta", "deriv", "predict_linear"), AS_TOTALS),
+    **dict.fromkeys(("changes", "first_over_time", "last_over_time"), AS_VALUES),
+    "sum_over_time": AS_SUMS,
+}
 
 
 class LabelMatcher(msgspec.Struct, frozen=True):
@@ -62,6 +75,8 @@ class Selector(msgspec.Struct, frozen=True, tag_field="$", tag="sel", kw_only=Tr
     offset_formula: str | None = None
     #: Series that differ only in these labels are copies of one (``functions.promql.replicas``).
     replica_labels: tuple[str, ...] = ()
+    #: AS_RATES or one of its neighbours, or empty if the streams of a series are not told apart.
+    stream_use: str = ""
 
     @property
     def looks_back(self) -> bool:
@@ -236,6 +251,18 @@ def with_replica_labels(node: Node, names: Sequence[str]) -> Node:
         kept = {NAME_LABEL, *(matcher.name for matcher in node.matchers)}
         return replace(node, replica_labels=tuple(name for name in names if name not in kept))
     return with_operands(node, tuple([with_replica_labels(operand, names) for operand in operands_of(node)]))
+
+
+def with_stream_uses(node: Node, use: str = "") -> Node:
+    """Return the expression with the ``stream_use`` of its selectors. ``use`` is that of the function around it."""
+    if isinstance(node, Selector):
+        if node.range_ms is None:
+            # In rate(sum(a)[5m:]), the rate no longer sees the streams.
+            use = AS_TOTALS if use in (AS_RATES, AS_TOTALS) else AS_VALUES
+        return replace(node, stream_use=use)
+    if isinstance(node, FunctionCall) and MATRIX in map(type_of, node.arguments):
+        use = _STREAM_USES.get(node.name, "")
+    return with_operands(node, tuple([with_stream_uses(operand, use) for operand in operands_of(node)]))
 
 
 def with_operands(node: Node, operands: tuple[Node, ...]) -> Node:

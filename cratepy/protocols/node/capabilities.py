@@ -104,6 +104,7 @@ class Capability(IntEnum):
     UNCHANGED_SHARDS = 20  # Lists the manifests of its flushed primaries for a snapshot.
     SHARED_WRITES = 20  # Takes the rows of several tables in a ``NodeWrite``, and their partitions in one command.
     FRAGMENT_WARNINGS = 20  # Replies to ``job/fragment`` with the warnings of PromQL.
+    OTLP_STREAMS = 21  # Obeys ``Selector.stream_use``, and so labels the streams of the samples that it sends.
     CONSOLE_LOGINS = 21  # Knows ``StoreConsoleLogin``, and keeps those logins in the cluster state.
     ELEMENT_TEXTS = 21  # Has ``field_text`` for an array of objects.
 

@@ -29,7 +29,7 @@ _TYPES: Final[Mapping[str, tuple[DataType, str]]] = {
     **dict.fromkeys(("bucket_counts", "positive_counts", "negative_counts"), (array_of(BIGINT), "bigint[]")),
     "is_monotonic": (BOOLEAN, "boolean"),
 }
-_IDENTITY: Final = ("metric", "kind", "unit", "is_monotonic", "attributes", "resource")
+_IDENTITY: Final = ("metric", "kind", "unit", "is_monotonic", "attributes", "resource", "temporality")
 
 
 def describe_otlp_metrics(
@@ -37,6 +37,11 @@ def describe_otlp_metrics(
 ) -> SampleSource:
     """Return the source for a relation with the NEEDED_COLUMNS. ``has_ids`` says that ``series_id`` is reliable."""
     fields = {name: select_column(name, columns) for name in _TYPES if name in columns}
+    keys = [] if has_ids else [fields[name] for name in _IDENTITY if name in fields]
+    if has_ids or columns.get("series_id") == BIGINT:
+        # Even in a view that changes the labels, the id tells senders apart.
+        keys.append("series_id")
+    has_starts = "start_time" in columns and columns["start_time"].is_timestamp
     return SampleSource(
         table=table,
         time='"time"',
@@ -44,7 +49,8 @@ def describe_otlp_metrics(
         layout=OTLP_POINTS,
         fields=fields,
         promoted=list_promoted_attributes(state),
-        keys=("series_id",) if has_ids else tuple(fields[name] for name in _IDENTITY if name in fields),
+        keys=tuple(keys),
+        rate_fields=(("start_time", "start_time"),) if has_starts else (),
         name="''",
         labels="''",
         # Several stored series can have the same labels, such as those of a service before and after an upgrade.

@@ -40,6 +40,8 @@ class SampleSource:
     keys: tuple[str, ...]
     #: False if rows with different keys can have the same labels. The samples of a cluster then meet on one node.
     has_unique_keys: bool = True
+    #: The names and the SQL of further fields, which only rates need.
+    rate_fields: tuple[tuple[str, str], ...] = ()
     #: The metric's name, and an object or a JSON text with the other labels. Both are computed once for each series.
     name: str
     labels: str

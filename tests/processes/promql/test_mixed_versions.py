@@ -1,5 +1,7 @@
 """Asks every node the same dashboards and lists while a cluster of the latest release is upgraded node by node."""
 
+import contextlib
+
 import pytest
 
 from benchmarks.live import queries  # noqa: TID251 - its senders and panels cover all three kinds of tables
@@ -7,6 +9,8 @@ from benchmarks.live.client import Client  # noqa: TID251
 from benchmarks.live.senders import SCRAPE_S, Scraper, Services, Telegrafs, name_host  # noqa: TID251
 from harness.processes import Cluster, checked_out
 from tests.packages.upgrades import LATEST_RELEASE, upgrade, wait_for
+from tests.processes.clients.test_console_logins import Browser
+from tests.processes.promql.test_otlp_rates import CUMULATIVE, DELTA, SHOP, check_rates, send
 from tests.processes.promql_api import START, Api, refresh
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
@@ -49,7 +53,24 @@ def test_old_and_new_nodes_give_the_answers_of_the_old_cluster(tmp_path):
             refresh(first, schema)
         wanted = _ask(first)
         assert all(wanted.values())
+        first.sql("CREATE USER ann PASSWORD 'secret'")
         for upgraded in cluster.nodes:
             upgrade(cluster, [upgraded])
             for node in (first, cluster.nodes[-1]):
                 assert _ask(node) == wanted
+            browser = Browser(first)
+            with contextlib.closing(browser.connection):
+                # The console lets its user in all along, but remembers that only once no old node is left.
+                assert bool(browser.log_in("ann")["key"]) == (upgraded is cluster.nodes[-1])
+
+
+def test_the_points_that_the_old_version_stored_get_their_rates(tmp_path):
+    cluster = Cluster(tmp_path, size=1)
+    node = cluster.nodes[0]
+    node.prefix = checked_out(LATEST_RELEASE, tmp_path / "old")
+    with cluster:
+        for host, temporality in enumerate((DELTA, CUMULATIVE, CUMULATIVE)):
+            send(node, "otel", SHOP | {"host.name": host}, range(host, 600, 10), temporality=temporality)
+        node.sql("OPTIMIZE TABLE otel.metrics")
+        upgrade(cluster, [node])
+        check_rates(node, "otel", 3, 60, range(100, 600, 77))

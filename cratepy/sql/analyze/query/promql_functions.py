@@ -142,6 +142,8 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
     is_listing = output == LABEL_SETS
     if not is_listing and (replica_labels := context.catalog.state.setting(REPLICA_LABEL)):
         expression = promql.with_replica_labels(expression, [name.strip() for name in str(replica_labels).split(",")])
+    if not is_listing and context.target.has_otlp_streams:
+        expression = promql.with_stream_uses(expression)
     scope = read_scope(arguments.rule_scope)
     if scope.external_labels:
         expression = match_without_external_labels(expression, scope)
@@ -417,6 +419,8 @@ def _analyze_source(
     ]
     fields = {name: f'"{name}"' for name in HISTOGRAM_FIELDS} if source.is_histogram else {"value": str(source.value)}
     fields = dict(source.fields) or fields
+    if selector.stream_use == promql.AS_RATES:
+        fields.update(source.rate_fields)
     is_stale = [] if source.is_stale is None or is_listing else [source.is_stale]
     outputs = [source.time, source.name, source.labels, *source.keys, *fields.values(), *is_stale]
     outputs += [column for column, _ in listed]

@@ -1,0 +1,164 @@
+"""Computes ``rate``, ``increase`` and ``irate`` of OTLP's deltas, each of which is the growth during its own interval.
+
+The increase is the sum of the deltas in a range. If they fill the range, it is scaled from the time that they cover.
+For example, a range of 90 s has one or two deltas of a minute, whose sum is multiplied by 1.5 or by 0.75.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Final
+
+import numpy as np
+
+from cratepy.functions.promql import counters, histograms, native_ranges, series, statistics
+from cratepy.functions.promql.arrays import Floats, Indexes, Mask, owners_of
+from cratepy.functions.promql.histograms import HistogramCells
+from cratepy.functions.promql.series import CELL_BYTES, Context, Samples, Steps, Vector
+from cratepy.functions.promql.windows import Windows, find_ranges, search_times, split_series
+
+#: Intervals that overlap by less than this share of their length are taken to follow each other.
+_OVERLAP_TOLERANCE: Final = 0.05
+
+
+def compute_delta_rates(
+    name: str,
+    samples: Samples,
+    intervals_ms: Floats,
+    steps: Steps,
+    context: Context,
+    *,
+    range_ms: int,
+    is_anchored: bool,
+) -> Vector:
+    """Return a row for each series, none of which is empty. Their times may repeat, and an unknown interval is NaN."""
+    context.reserve(samples.labels.count * steps.count * CELL_BYTES)
+    vectors = []
+    for rows, chunk in split_series(samples, steps.count, context):
+        metric = series.metric_name(samples.labels, rows.start)
+        intervals = _estimate_missing(chunk, intervals_ms[samples.offsets[rows.start] : samples.offsets[rows.stop]])
+        starts, ends = find_ranges(chunk, steps, range_ms)
+        windows = Windows(
+            offsets=chunk.offsets,
+            times=chunk.times,
+            values=chunk.values,
+            starts=starts,
+            ends=ends,
+            counts=ends - starts,
+            end_times=steps.times,
+            query_times=steps.times,
+            range_ms=range_ms,
+            argument=None,
+            context=context,
+        )
+        if name != "increase" and np.isnan(intervals).any():
+            context.warn(f"a single delta of {metric} has no start time, so its rate is not known")
+        with np.errstate(all="ignore"):
+            if name == "irate":
+                vector = _add_latest_rates(chunk, windows, intervals, metric)
+            else:
+                factors = np.ones(starts.shape) if is_anchored else _fit_to_range(chunk, windows, intervals, metric)
+                if name == "rate":
+                    factors /= range_ms / 1000
+                sums = _add_up(chunk, windows, metric)
+                vector = replace(sums, values=sums.values * factors, histograms=_scale(sums.histograms, factors))
+        vectors.append(vector)
+    return series.relabel(series.concat(vectors, steps.count), samples.labels)
+
+
+def _estimate_missing(chunk: Samples, intervals_ms: Floats) -> Floats:
+    """Return the intervals, with the distance to the nearest other time of the series for each unknown one."""
+    is_missing = np.isnan(intervals_ms)
+    if not is_missing.any():
+        return intervals_ms
+    gaps = np.diff(chunk.times, prepend=0, append=0).astype(np.float64)
+    gaps[chunk.offsets] = np.nan
+    is_new_time = gaps != 0
+    gaps = gaps[is_new_time]
+    nearest = np.fmin(gaps[:-1], gaps[1:])[is_new_time[:-1].cumsum() - 1]
+    return np.where(is_missing, nearest, intervals_ms)
+
+
+def _find_rounds(chunk: Samples, intervals_ms: Floats) -> Indexes:
+    """Return for each delta the first one that ends within its interval.
+
+    That is the delta itself, unless several processes send the series. Then the round has one delta of each.
+    """
+    rounds = np.arange(len(chunk.times))
+    reach_ms = np.nan_to_num(intervals_ms).astype(np.int64)
+    gaps_ms = np.diff(chunk.times, prepend=0).astype(np.float64)
+    gaps_ms[chunk.offsets[:-1]] = np.inf
+    is_overlapping = gaps_ms < reach_ms * (1 - _OVERLAP_TOLERANCE)
+    # If the processes send at nearly the same moment, the first of them overlaps the previous round only slightly.
+    is_overlapping[1:] |= is_overlapping[:-1] & (gaps_ms < reach_ms)[1:]
+    if is_overlapping.any():
+        rows = owners_of(np.diff(chunk.offsets))[is_overlapping]
+        first = chunk.times[chunk.offsets[:-1]]
+        last = chunk.times[chunk.offsets[1:] - 1]
+        begins = (chunk.times - reach_ms)[is_overlapping]
+        found = search_times(chunk, rows, np.maximum(begins, first[rows]), first=first, last=last)
+        rounds[is_overlapping] = np.where(begins < first[rows], chunk.offsets[rows], found)
+    return rounds
+
+
+def _fit_to_range(chunk: Samples, windows: Windows, intervals_ms: Floats, metric: str) -> Floats:
+    """Return the factor that turns the sum of each window's deltas into the increase during its range."""
+    last = windows.ends - 1
+    last_intervals = intervals_ms.take(last, mode="clip")
+    covered_from = (chunk.times - intervals_ms).take(windows.starts, mode="clip")
+    covered_until = chunk.times.take(last, mode="clip")
+    # A sender omits the deltas that are zero, so nothing is extrapolated over a longer silence.
+    is_filled = covered_from <= windows.end_times - windows.range_ms + 1
+    is_filled &= windows.end_times - covered_until < last_intervals * counters.GAP_INTERVALS_MAX
+    # The deltas of several processes cover no common period, so their plain sum is the best estimate.
+    is_overlapping = _find_rounds(chunk, intervals_ms) < np.arange(len(chunk.times))
+    if is_overlapping.any():
+        is_shared = counters.count_pairs(windows, is_overlapping[1:] & (np.diff(chunk.times) > 0)) > 0
+        is_shared |= is_overlapping.take(last, mode="clip") & (windows.range_ms < last_intervals)
+        rounds = windows.range_ms / last_intervals
+        is_uneven = np.abs(rounds - rounds.round()) > rounds * _OVERLAP_TOLERANCE
+        if (is_filled & is_shared & is_uneven & (windows.counts > 0)).any():
+            _warn_of_processes(windows.context, metric)
+        is_filled &= ~is_shared
+    return np.where(is_filled, windows.range_ms / (covered_until - covered_from), 1.0)
+
+
+def _add_latest_rates(chunk: Samples, windows: Windows, intervals_ms: Floats, metric: str) -> Vector:
+    """Return the rate during the last delta of each window, added up for all processes that send the series."""
+    per_second = 1000 / np.where(np.isnan(intervals_ms), windows.range_ms, intervals_ms)
+    rates = replace(chunk, values=chunk.values * per_second, histograms=_scale(chunk.histograms, per_second))
+    rounds = _find_rounds(chunk, intervals_ms)
+    starts = np.clip(rounds.take(windows.ends - 1, mode="clip"), windows.starts, windows.ends)
+    # A round misses a process, or has it twice, if the processes change their order or the range is too short.
+    is_irregular = np.append(False, (np.diff(rounds) != 1) & (np.diff(chunk.times) > 0))
+    is_irregular[chunk.offsets[:-1]] = False
+    if (is_irregular.take(windows.ends - 1, mode="clip") & (windows.counts > 0)).any():
+        _warn_of_processes(windows.context, metric)
+    return _add_up(rates, replace(windows, values=rates.values, starts=starts, counts=windows.ends - starts), metric)
+
+
+def _warn_of_processes(context: Context, metric: str) -> None:
+    context.warn(
+        f"several processes send deltas of {metric} with the same resource, so the result is only approximate. "
+        "Use rate with a multiple of their interval as its range, or give each a service.instance.id"
+    )
+
+
+def _add_up(chunk: Samples, windows: Windows, metric: str) -> Vector:
+    def add_floats(windows: Windows) -> tuple[Floats, Mask]:
+        return statistics.total(windows), windows.counts > 0
+
+    if chunk.histograms is None or not (chunk.histograms.slots >= 0).any():
+        return Vector(chunk.labels, *add_floats(windows))
+    return Vector(
+        chunk.labels, *native_ranges.over_range("sum_over_time", windows, chunk.histograms, add_floats, metric)
+    )
+
+
+def _scale(cells: HistogramCells | None, factors: Floats) -> HistogramCells | None:
+    if cells is None:
+        return None
+    is_used = cells.slots >= 0
+    return histograms.place(
+        is_used, histograms.scaled(histograms.take(cells.table, cells.slots[is_used]), factors[is_used])
+    )

@@ -1,0 +1,299 @@
+"""Evaluates the series of OTLP that consist of several *streams*, or of deltas.
+
+A stream is what one sender has counted since one start. Two hosts without an instance id give one series two streams,
+whose mixed values would look like a reset at every other sample::
+
+    host a   1000      1010      1020
+    host b          0        10        20        rate = rate(a) + rate(b)
+
+The reader (``execution.promql.otlp_streams``) keeps streams apart by the labels below, which no result has.
+See docs/architecture/promql.md#streams-of-otlp.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.promql import aggregations, series
+from cratepy.functions.promql import labels as label_sets
+from cratepy.functions.promql.arrays import Floats, Indexes, Mask, expand_runs, owners_of, to_offsets
+from cratepy.functions.promql.deltas import compute_delta_rates
+from cratepy.functions.promql.histograms import COUNT, HistogramCells
+from cratepy.functions.promql.labels import NAME, Labels
+from cratepy.functions.promql.series import Context, Samples, Steps, Vector
+from cratepy.functions.promql.windows import find_ranges, split_series
+from cratepy.model.plan.promql import ANCHORED, AS_RATES, AS_SUMS, AS_TOTALS, Selector
+from cratepy.resources.work_budget import spend_work
+from cratepy.types import lazy_compute as pc
+
+#: The numbers of the table and of the stored series, and the start in microseconds or 0, with spaces between them.
+STREAM: Final = "__otlp stream__"
+#: Marks deltas. A series has one sample for each millisecond, so further deltas of that time have other values here.
+DELTA: Final = "__otlp delta__"
+#: Marks a series whose values are the milliseconds of the deltas that have the same labels otherwise.
+INTERVALS: Final = "__otlp intervals__"
+STREAM_LABELS: Final = (STREAM, DELTA, INTERVALS)
+
+_STREAM_PATTERN: Final = r"^(?P<table>\d{1,18}) (?P<stored>\d{1,18}) (?P<start>\d{1,18})$"
+_ROW: Final = "row"
+#: Unless its start proves it, a stream continues another only if that implies at most this multiple of their rates.
+_HANDOVER_RATE_FACTOR: Final = 4
+#: For ``irate``, a stream has ended once another of its series is ahead by this many of its intervals.
+_ENDED_INTERVALS: Final = 1.5
+#: A counter that falls repeatedly, and at least once in so many samples, is hardly that of one process.
+_SAMPLES_PER_FALL: Final = 5
+#: The rough time in nanoseconds for a chunk, a stream and a sample, and the memory for a sample.
+_CHUNK_NS, _STREAM_NS, _SAMPLE_NS, _SAMPLE_BYTES = 600_000, 2_000, 100, 120
+_ADVICE: Final = "Give each sender a service.instance.id, or set promql.promote_resource_attributes"
+
+
+def evaluate_streams(
+    function: str,
+    selector: Selector,
+    samples: Samples,
+    steps: Steps,
+    context: Context,
+    evaluate: Callable[[Samples], Vector],
+) -> Vector:
+    """Apply a selector or its function to streams. ``evaluate`` does that for ordinary series."""
+    labels = label_sets.drop(samples.labels, STREAM_LABELS)
+    if DELTA not in samples.labels.columns and len(label_sets.group(labels)[1]) == labels.count:
+        return evaluate(replace(samples, labels=labels))
+    spend_work(_CHUNK_NS + _STREAM_NS * labels.count + _SAMPLE_NS * len(samples.times))
+    context.reserve(_SAMPLE_BYTES * len(samples.times))
+    unmarked = series.without_markers(samples)
+    if not len(unmarked.times):
+        return series.empty_vector(steps.count)
+    streams = _Streams(_take(unmarked, np.diff(unmarked.offsets).nonzero()[0]), selector, context)
+    if selector.stream_use in (AS_RATES, AS_SUMS):
+        return streams.add_results(function, steps, evaluate)
+    streams.warn_of_mixing()
+    return evaluate(_merge(samples))
+
+
+def warn_of_frequent_falls(samples: Samples, context: Context) -> None:
+    """Warn if a counter looks like the mixed values of senders that nothing in the stored points tells apart."""
+    is_fall: Mask = np.zeros(len(samples.values) + 1, np.bool_)
+    counts = samples.values if samples.histograms is None else _read_counts(samples, np.arange(len(samples.values)))
+    np.less(counts[1:], counts[:-1], out=is_fall[1:-1])
+    is_fall[samples.offsets] = False
+    falls = is_fall.nonzero()[0]
+    if len(falls) < 2:
+        return
+    fall_counts = np.diff(falls.searchsorted(samples.offsets))
+    offsets = samples.offsets if samples.weights is None else to_offsets(samples.weights)[samples.offsets]
+    is_suspect = (fall_counts > 1) & (fall_counts * _SAMPLES_PER_FALL >= np.diff(offsets))
+    is_suspect &= ~_has_label(samples.labels, DELTA)
+    if is_suspect.any():
+        metric = series.metric_name(samples.labels, int(is_suspect.argmax()))
+        context.warn(
+            f"{metric} falls too often for a counter, so its rate may be wrong. "
+            "If several processes send it, give each a service.instance.id"
+        )
+
+
+class _Streams:
+    """The streams of some whole series. Each has a sample, and none has a staleness marker."""
+
+    def __init__(self, samples: Samples, selector: Selector, context: Context) -> None:
+        self._samples = samples
+        self._selector = selector
+        self._context = context
+        parsed = pc.extract_regex(samples.labels.column(STREAM), _STREAM_PATTERN)
+        tables, self._stored_ids, starts = (
+            field.cast(pa.int64()).fill_null(0).to_numpy() for field in parsed.flatten()
+        )
+        self._start_times = starts / 1000
+        self._first_times = samples.times[samples.offsets[:-1]]
+        self._last_times = samples.times[samples.offsets[1:] - 1]
+        self._is_delta = _has_label(samples.labels, DELTA)
+        with_replicas = label_sets.drop(samples.labels, STREAM_LABELS)
+        self._labels = label_sets.drop(with_replicas, selector.replica_labels)
+        self._series = label_sets.group(self._labels)[0]
+        #: Two tables or two replicas have *copies* of a series. Only the streams within one copy add up.
+        self._copies, self._first_of_copy = label_sets.group(
+            label_sets.with_column(with_replicas, STREAM, _to_texts(tables))
+        )
+        order = np.lexsort((self._first_times, self._copies))
+        is_pair = np.diff(self._copies[order]) == 0
+        #: The pairs of streams that follow each other within a copy, by the times of their first samples.
+        self._earlier = order[:-1][is_pair]
+        self._later = order[1:][is_pair]
+        self._gaps_ms = self._first_times[self._later] - self._last_times[self._earlier]
+
+    def warn_of_mixing(self) -> None:
+        """Warn if the streams give a misleading answer when they are read as ordinary series."""
+        self._warn(self._later[self._gaps_ms <= 0], f"mixes the values of several senders in one series. {_ADVICE}")
+        if self._selector.stream_use == AS_TOTALS:
+            self._warn_of_deltas()
+
+    def _warn_of_deltas(self) -> None:
+        advice = "Apply rate, increase, irate or sum_over_time directly to it"
+        self._warn(self._is_delta.nonzero()[0], f"has deltas, which this query takes for totals. {advice}")
+
+    def _warn(self, rows: Indexes, text: str) -> None:
+        if len(rows):
+            self._context.warn(f"{series.metric_name(self._labels, rows[0])} {text}")
+
+    def add_results(self, function: str, steps: Steps, evaluate: Callable[[Samples], Vector]) -> Vector:
+        """Return for each series the sum of what a function gives for its streams."""
+        are_rates = self._selector.stream_use == AS_RATES
+        is_handover = self._find_handovers() if are_rates else self._gaps_ms > 0
+        needs_intervals = self._is_delta & are_rates
+        if function == "resets":
+            self._warn_of_deltas()
+            needs_intervals = _has_label(self._samples.labels, INTERVALS)
+        is_apart = np.isin(
+            self._series, self._series[np.append(self._later[~is_handover], needs_intervals.nonzero()[0])]
+        )
+        ordinary = []
+        if not is_apart.all():
+            ordinary.append(evaluate(_merge(_take(self._samples, (~is_apart).nonzero()[0]))))
+        results = []
+        if len(rows := (is_apart & ~needs_intervals).nonzero()[0]):
+            results.append(evaluate(replace(_take(self._samples, rows), labels=self._label_rows(rows))))
+        if function != "resets" and (needs_intervals & ~_has_label(self._samples.labels, INTERVALS)).any():
+            results.append(self._compute_deltas(function, steps))
+        apart = series.concat(results, steps.count)
+        if apart.labels.count:
+            if function == "irate":
+                apart = series.restrict(apart, self._find_current(steps)[_read_rows(apart)])
+            ordinary.append(self._add_by_series(apart))
+        return series.merge_duplicates(series.concat(ordinary, steps.count))
+
+    def _find_handovers(self) -> Mask:
+        """Return in which pairs the later stream continues the earlier one, as it does after a restart."""
+        samples = self._samples
+        earlier = self._earlier
+        later = self._later
+        starts = self._start_times
+        is_restart = starts[later] >= self._last_times[earlier]
+        # If the starts are equal or unknown, an attribute of the resource may have changed, or this is another host.
+        is_undecided = (starts[later] == starts[earlier]) | (starts[later] == 0) | (starts[earlier] == 0)
+        first_values = _read_counts(samples, samples.offsets[:-1])
+        last_values = _read_counts(samples, samples.offsets[1:] - 1)
+        with np.errstate(all="ignore"):
+            rates = (last_values - first_values) / np.maximum(self._last_times - self._first_times, 1)
+            change = first_values[later] - last_values[earlier]
+            growth = np.where(change < 0, first_values[later], change)
+            is_plausible = growth <= _HANDOVER_RATE_FACTOR * np.maximum(rates[earlier], rates[later]) * self._gaps_ms
+        is_handover: Mask = (self._gaps_ms > 0) & (is_restart | (is_undecided & is_plausible))
+        # A sender that computes its start anew for each point would otherwise have no rate at all.
+        is_drift = (self._stored_ids[earlier] == self._stored_ids[later]) & (self._gaps_ms > 0) & (change >= 0)
+        has_own_rate = (self._last_times > self._first_times) | self._is_delta
+        is_drift &= ~is_handover & ~np.isin(self._copies[later], self._copies[has_own_rate])
+        self._warn(
+            later[is_drift], "has another start time in each point. Its rate is wrong if several processes send it"
+        )
+        is_handover |= is_drift
+        return is_handover
+
+    def _label_rows(self, rows: Indexes) -> Labels:
+        """Return labels by which the results of some streams can be traced back to them."""
+        return Labels(len(rows), {NAME: self._labels.column(NAME).take(rows), _ROW: _to_texts(rows)})
+
+    def _compute_deltas(self, function: str, steps: Steps) -> Vector:
+        """Return the result for each stream of deltas, whose samples may have come in several series."""
+        samples = self._samples
+        owners = owners_of(np.diff(samples.offsets))
+        is_interval = _has_label(samples.labels, INTERVALS)[owners]
+        # In this order, each delta is followed by its interval if it has one.
+        positions = np.append((self._is_delta[owners] & ~is_interval).nonzero()[0], is_interval.nonzero()[0])
+        pairs = label_sets.group(label_sets.drop(samples.labels, [INTERVALS]))[0][owners]
+        positions = positions[series.order_by_series_and_time(pairs[positions], samples.times[positions])]
+        has_interval = (np.diff(pairs[positions]) == 0) & (np.diff(samples.times[positions]) == 0)
+        intervals = np.append(np.where(has_interval, samples.values[positions[1:]], np.nan), np.nan)
+        intervals = intervals[~is_interval[positions]]
+        positions = positions[~is_interval[positions]]
+
+        ids, first_rows = label_sets.group(label_sets.drop(samples.labels, [DELTA, INTERVALS]))
+        streams = ids[owners[positions]]
+        order = series.order_by_series_and_time(streams, samples.times[positions])
+        lengths = np.bincount(streams)
+        used = lengths.nonzero()[0]
+        deltas = _gather(samples, positions[order], self._label_rows(first_rows[used]), lengths[used])
+        assert self._selector.range_ms is not None
+        return compute_delta_rates(
+            function,
+            deltas,
+            intervals[order],
+            steps,
+            self._context,
+            range_ms=self._selector.range_ms,
+            is_anchored=self._selector.modifier == ANCHORED,
+        )
+
+    def _find_current(self, steps: Steps) -> Mask:
+        """Return at which steps each stream still counts for ``irate``, and has not been left behind by the others."""
+        samples = self._samples
+        assert self._selector.range_ms is not None
+        ids, first_rows = label_sets.group(label_sets.drop(samples.labels, [DELTA, INTERVALS]))
+        self._context.reserve(4 * series.CELL_BYTES * len(ids) * steps.count)
+        newest = np.full((len(self._first_of_copy), steps.count), -np.inf)
+        due = np.full((len(first_rows), steps.count), np.nan)
+        has_intervals = _has_label(samples.labels, INTERVALS)[:, None]
+        for rows, chunk in split_series(samples, steps.count, self._context):
+            starts, ends = find_ranges(chunk, steps, self._selector.range_ms)
+            last = np.where(ends > starts, chunk.times.take(ends - 1, mode="clip"), np.nan)
+            gaps = np.where(ends - starts > 1, last - chunk.times.take(ends - 2, mode="clip"), np.nan)
+            intervals = np.where(has_intervals[rows], chunk.values.take(ends - 1, mode="clip"), gaps)
+            np.fmax.at(newest, self._copies[rows], last)
+            np.fmax.at(due, ids[rows], last + _ENDED_INTERVALS * intervals)
+        return ~(due[ids] < newest[self._copies])
+
+    def _add_by_series(self, results: Vector) -> Vector:
+        """Add up the results of the streams of each copy, and let the copies of a series fill each other's gaps."""
+        rows = self._first_of_copy[self._copies[_read_rows(results)]]
+        by_copy = series.relabel(results, self._label_rows(rows))
+        sums = aggregations.aggregate("sum", by_copy, aggregations.Grouping((_ROW,)), self._context)
+        sums = series.relabel(sums, label_sets.take(self._labels, _read_rows(sums)))
+        return series.drop_name(series.compact(series.merge_rows(sums, *label_sets.group(sums.labels))))
+
+
+def _merge(samples: Samples) -> Samples:
+    """Return the ordinary series that have the samples of all their streams."""
+    return series.merge_samples([replace(samples, labels=label_sets.drop(samples.labels, STREAM_LABELS))])
+
+
+def _take(samples: Samples, rows: Indexes) -> Samples:
+    """Return the series in these ascending rows."""
+    if len(rows) == samples.labels.count:
+        return samples
+    lengths = np.diff(samples.offsets)[rows]
+    return _gather(samples, expand_runs(samples.offsets[rows], lengths), label_sets.take(samples.labels, rows), lengths)
+
+
+def _gather(samples: Samples, positions: Indexes, labels: Labels, lengths: Indexes) -> Samples:
+    cells = samples.histograms and HistogramCells(samples.histograms.slots[positions], samples.histograms.table)
+    weights = None if samples.weights is None else samples.weights[positions]
+    return Samples(labels, to_offsets(lengths), samples.times[positions], samples.values[positions], cells, weights)
+
+
+def _read_counts(samples: Samples, positions: Indexes) -> Floats:
+    """Return the values of some samples, with its number of observations for a histogram."""
+    values = samples.values[positions]
+    if samples.histograms is not None:
+        slots = samples.histograms.slots[positions]
+        values[slots >= 0] = samples.histograms.table.fields[COUNT, slots[slots >= 0]]
+    return values
+
+
+def _has_label(labels: Labels, name: str) -> Mask:
+    if name not in labels.columns:
+        return np.zeros(labels.count, np.bool_)
+    has_label: Mask = pc.not_equal(labels.column(name), label_sets.EMPTY).to_numpy(zero_copy_only=False)
+    return has_label
+
+
+def _to_texts(numbers: Indexes) -> pa.Array:
+    return pa.array(numbers).cast(pa.string())
+
+
+def _read_rows(vector: Vector) -> Indexes:
+    rows: Indexes = vector.labels.column(_ROW).cast(pa.int64()).to_numpy()
+    return rows
