@@ -26,7 +26,14 @@ from tests.fake_clock import FakeClock
 
 COLUMNS: tuple[tuple[str, DataType], ...] = (("n", BIGINT), ("t", TEXT))
 #: Packs every column chunk that has bytes, so that few or random rows reach the packed forms too.
-ALWAYS_PACK = replace(BALANCED, page_bytes=100, ratio_max=math.inf, mapped_ratio_max=math.inf, chunk_bytes_min=1)
+ALWAYS_PACK = replace(
+    BALANCED,
+    page_bytes=100,
+    ratio_max=math.inf,
+    mapped_ratio_max=math.inf,
+    chunk_bytes_min=1,
+    analyzes_tiny_blocks=True,
+)
 
 
 def table(columns: Sequence[tuple[str, DataType]] = COLUMNS, **extra: Any) -> TableDefinition:

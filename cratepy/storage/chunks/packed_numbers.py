@@ -101,7 +101,10 @@ def pack_integers(values: np.ndarray, zstd: pa.Codec) -> Planes:
     """Pack integers of any width as they are or as differences, whichever a trial finds to be smaller."""
     values = values.view(f"i{values.itemsize}")
     if len(values) <= _TRIAL_VALUES:
-        return min(_pack_values(values, zstd), pack_differences(values, zstd), key=packed_size)
+        packed = _pack_values(values, zstd)
+        if not packed.planes:
+            return packed  # All values are equal.
+        return min(packed, pack_differences(values, zstd), key=packed_size)
     trial = values[(len(values) - _TRIAL_VALUES) // 2 :][:_TRIAL_VALUES]
     # Differences take longer to read, so they have to save a little.
     is_smooth = packed_size(pack_differences(trial, _ZSTD)) * 1.05 < packed_size(_pack_values(trial, _ZSTD))
@@ -122,10 +125,12 @@ def _pack_values(values: np.ndarray, zstd: pa.Codec) -> Planes:
     low, high = (int(values.min()), int(values.max())) if count else (0, 0)
     if low == high:
         return Planes(count, None, low, 1, [])
+    numbers = (values - values.dtype.type(low)).view(_UNSIGNED[width])
+    if high - low <= 255:
+        return Planes(count, None, low, 1, [compress(numbers.astype(np.uint8), zstd)])
     sample = np.sort(values[:: count // _SAMPLE_VALUES | 1])
     middle, factor = int(sample[len(sample) // 2]), 1
-    numbers = (values - values.dtype.type(low)).view(f"u{width}")
-    if high - low > 255 and (common := int(np.gcd.reduce(numbers[:: count // _SAMPLE_VALUES | 1]))) > 1:
+    if (common := int(np.gcd.reduce(numbers[:: count // _SAMPLE_VALUES | 1]))) > 1:
         quotients = numbers // common
         if (quotients * common == numbers).all():
             numbers, factor = quotients, common

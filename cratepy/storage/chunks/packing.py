@@ -42,6 +42,8 @@ _ZSTD: Final = pa.Codec("zstd", compression_level=3)
 _NUMBERS_ZSTD: Final = pa.Codec("zstd", compression_level=1)
 #: Packing fewer bytes saves less than a chunk's entry in ``meta`` takes.
 _SMALL_BYTES: Final = 128
+#: A block is tiny if this many of them would not fill one. That is so below 256 rows, or 2 KiB of numbers.
+_TINY_BLOCK_SHARE: Final = 256
 #: The parameters of a run pay off from about this many rows.
 _SERIES_ROWS_MIN: Final = 8
 #: The length of a run of floats where the series are not known.
@@ -67,6 +69,13 @@ class Effort:
     #: Larger ARROW chunks are not packed, because reading one of their values unpacks them all.
     arrow_bytes_max: int
     chunk_bytes_min: int = _SMALL_BYTES
+    #: If False, the numbers of a tiny block are compressed like any bytes. Finding their runs and decimals takes
+    #: hundreds of calls of NumPy however few they are, and saves a fraction of a disk's block.
+    analyzes_tiny_blocks: bool = False
+
+    def analyzes(self, rows: int) -> bool:
+        """Return True if the numbers of a block with so many rows are packed as numbers."""
+        return self.analyzes_tiny_blocks or not is_tiny(rows)
 
 
 BALANCED: Final = Effort(
@@ -78,6 +87,7 @@ SMALLEST: Final = Effort(
     ratio_max=0.95,
     mapped_ratio_max=0.9,
     arrow_bytes_max=2 * limits.SEGMENT_BLOCK_BYTES,
+    analyzes_tiny_blocks=True,
 )
 
 
@@ -116,6 +126,11 @@ _decode_sections: Final = make_msgpack_decoder(list[Section]).decode
 
 
 # --- packing ---------------------------------------------------------------------------------------------------------
+
+
+def is_tiny(rows: int) -> bool:
+    """Return True if a block has so few rows that the fixed costs of writing it outweigh all others."""
+    return rows * _TINY_BLOCK_SHARE < limits.SEGMENT_BLOCK_ROWS
 
 
 def find_series(keys: Iterable[pa.Array]) -> np.ndarray | None:
@@ -199,7 +214,8 @@ class _Packer:
         """Yield the form that is fastest to read, and then possibly one that may be smaller."""
         chunk, is_text = self._chunk, self._type == pa.string()
         is_known = chunk.encoding in (Encoding.FRAME, Encoding.DICTIONARY, Encoding.PLAIN)
-        if not is_known or not (is_text or is_fixed_width(self._type)):
+        has_numbers = is_fixed_width(self._type) and self._effort.analyzes(self._rows)
+        if not is_known or not (is_text or has_numbers):
             yield chunk, [self._pages(self._data)]
             return
         parts = SectionReader(self._data)

@@ -136,6 +136,14 @@ class ShardMerger:
         core.merge_builds.record_success()
         return True
 
+    @property
+    def _is_idle_and_optimized(self) -> bool:
+        """Return True for an idle copy in which an OPTIMIZE without options would find nothing to merge."""
+        core = self._core
+        if not core.is_idle or core.layout is not self._checked_layout or self.has_runs_to_join:
+            return False
+        return all(entry.number in core.fully_merged for entry in core.manifest.segments)
+
     def _note_fully_merged(self, sizes: Sequence[SegmentSize]) -> None:
         """Record the segments that have their lasting size. Call under the maintenance lock."""
         core = self._core
@@ -284,7 +292,7 @@ class ShardMerger:
             self._merge_ranges(partial(choose_optimize, segments_max=segments_max))
         elif only_expunge_deletes:
             self._merge_ranges(choose_expunge)
-        else:
+        elif not self._is_idle_and_optimized:
             # Converting comes first, because it sorts the rows once for good, and the policy then only copies them.
             self._merge_ranges(partial(self._choose_conversions, is_quiet=is_quiet))
             self._optimized_seq_no = self._core.history.max_seq_no

@@ -53,9 +53,12 @@ def write_buffer(
 ) -> Segment:
     """Write the live rows of a frozen buffer as a segment and open it. The segment is not durable yet.
 
-    Many lines of logs that need no sorting are packed, so that merges only have to copy their blocks.
+    Many lines of logs that need no sorting are packed, so that merges only have to copy their blocks. So are the
+    first lines of a partition, which may stay its only ones and then need no merge at all.
     """
-    is_final = fills_half_a_block(len(live), 0) and not layout.sort_sources and holds_logs(layout.definition)
+    is_first = number == 1 and layout.definition.partition is not None
+    is_lasting = is_first or fills_half_a_block(len(live), 0)
+    is_final = is_lasting and not layout.sort_sources and holds_logs(layout.definition)
     schema = layout.stored_schema(buffer.schemas())
     rows = buffer.table(live, schema)
     if buffer.has_only_ids_of(layout.key_recipe) and can_derive_ids(schema, layout):

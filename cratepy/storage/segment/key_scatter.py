@@ -18,6 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.model.catalog.schema import OLDEST_SEGMENT_FORMAT
+from cratepy.storage.chunks.packing import is_tiny
 from cratepy.storage.chunks.statistics import TEXT_BOUND_CHARS
 from cratepy.storage.io.hashing import hash_array, stored_hashes
 from cratepy.storage.segment.blocks import ID, SEQ_NO
@@ -53,6 +54,8 @@ def needs_id_file(segment: Segment) -> bool:
         # Generated ids move on, and rows are seldom read by them. Only digests without a time are scattered.
         chunks = (block.chunk_metadata(ID) for block in segment.blocks)
         return _TIMELESS_SHARE * sum(chunk.base for chunk in chunks if chunk is not None) > segment.rows
+    if segment.has_directory and is_tiny(segment.rows):
+        return False  # Searching these few sorted series costs less than sampling them.
     run = max(segment.runs, key=lambda run: len(run.blocks) if run.sorted_by else 0)
     is_long = bool(run.sorted_by) and len(run.blocks) > SEARCHED_BLOCKS_MAX
     is_spread = is_long and search.count_searched_blocks(run) > SEARCHED_BLOCKS_MAX

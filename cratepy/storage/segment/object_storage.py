@@ -123,14 +123,17 @@ def _join_if_repeated(columns: dict[str, pa.Array], base: str, shared: set[str],
 def find_changes(array: pa.Array) -> np.ndarray:
     """Return, for each row but the first, whether its value may differ from that of the row before it."""
     array = array.indices if is_dictionary(array) else array
-    is_valid = array.is_valid().to_numpy(zero_copy_only=False)
+    differs: np.ndarray
     if is_fixed_width(array.type):
         bits: np.ndarray = view_numbers(array).view(f"i{array.type.byte_width}")
         differs = bits[1:] != bits[:-1]
     elif pa.types.is_list(array.type):
-        differs = is_valid[1:]
+        differs = np.ones(len(array), bool)[1:]
     else:
-        differs = pc.not_equal(array[1:], array[:-1]).fill_null(pa.scalar(False, pa.bool_()))
-        differs = differs.to_numpy(zero_copy_only=False)
+        compared = pc.not_equal(array[1:], array[:-1]).fill_null(pa.scalar(False, pa.bool_()))
+        differs = compared.to_numpy(zero_copy_only=False)
+    if not array.null_count:
+        return differs
+    is_valid = array.is_valid().to_numpy(zero_copy_only=False)
     changes: np.ndarray = (differs & is_valid[1:]) | (is_valid[1:] != is_valid[:-1])
     return changes

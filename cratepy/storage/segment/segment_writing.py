@@ -197,7 +197,9 @@ def _choose_packing(
         # Ids are read one at a time, and a single frame would have to be decompressed as a whole.
         return lambda field, chunk, data: (chunk, data) if field.name == ID else compress_whole(chunk, data)
     names, effort = batch.schema.names, SMALLEST if codec == BEST_COMPRESSION else BALANCED
-    series = find_series(batch.column(source) for source in layout.sort_sources if source in names)
+    series = None
+    if effort.analyzes(batch.num_rows):
+        series = find_series(batch.column(source) for source in layout.sort_sources if source in names)
     return lambda field, chunk, data: pack_chunk(
         chunk, data, rows=batch.num_rows, storage_type=field.type, series=series, effort=effort
     )
