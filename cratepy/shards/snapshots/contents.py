@@ -81,7 +81,9 @@ class SnapshotHistory:
         newest = self.dropped.get(uuid) if table is None else table.definition
         if first is None or newest is None:
             return None
-        return replace(newest.make_standalone(), name=first.definition.name)
+        if newest.name is not first.definition.name:
+            newest = replace(newest, name=first.definition.name)
+        return newest.make_standalone()
 
     def describe(self, uuid: str) -> str:
         """Return the label of a table or partition for the list of failures."""
@@ -114,23 +116,26 @@ def gather_contents(
             failures.append(f"{history.describe(uuid)}: dropped before the snapshot had its rows")
             continue
         kept[uuid] = definition
+        if uuid not in first_columns:
+            continue
         oids = {column.oid for column in definition.columns}
         failures += [
             f"{history.describe(uuid)}: column {name} was dropped while the snapshot was made"
-            for oid, name in first_columns.get(uuid, {}).items()
+            for oid, name in first_columns[uuid].items()
             if oid not in oids
         ]
     owners = {table.materialized.owner for table in kept.values() if table.materialized is not None}
     owners.update(view.owner for view in history.first.views.values() if snapshot.has_global_state)
     groups = history.first.objects_of_kind(RuleGroup) if snapshot.has_global_state else []
     owners.update(group.owner for group in groups)
+    with_columns = [table for table in kept.values() if table.columns]
     roles = {**state.roles, **history.first.roles}
     contents = SnapshotContents(
         tables=tuple(kept.values()),
         shards=tuple(manifest for manifest in manifests if manifest.table_uuid in kept),
         owner_ids={name: roles[name].id for name in sorted(owners) if name in roles},
-        sequences=_gather_sequences(snapshot, history, state, kept.values()),
-        counters=_gather_counters(history, state, kept.values()),
+        sequences=_gather_sequences(snapshot, history, state, with_columns),
+        counters=_gather_counters(history, state, with_columns),
     )
     if not snapshot.has_global_state:
         return contents, failures

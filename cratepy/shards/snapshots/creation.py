@@ -269,7 +269,7 @@ class SnapshotCreator:
         """Have all shards uploaded, several at a time, and keep renewing the claim on the repository meanwhile."""
         state = self._cluster.state
         waiting = [
-            SendShard(snapshot.id, attempt, entry, routing.shard)
+            (entry, routing.shard)
             for entry in snapshot.entries
             if entry in state.tables
             for routing in state.tables[entry].routing
@@ -294,10 +294,10 @@ class SnapshotCreator:
 
         async with trio.open_nursery() as keepers:
             keepers.start_soon(keep_claim)
-            await wait_until_reopened(self._cluster, {request.table_uuid for request in waiting})
+            await wait_until_reopened(self._cluster, {uuid for uuid, _ in waiting})
             unchanged = await find_unchanged_shards(self._cluster, self._repositories, library, snapshot.entries)
             sent.manifests += unchanged.values()
-            changed = (request for request in waiting if (request.table_uuid, request.shard) not in unchanged)
+            changed = (SendShard(snapshot.id, attempt, *shard) for shard in waiting if shard not in unchanged)
             async with trio.open_nursery() as senders:
                 for _ in range(min(SNAPSHOT_SHARDS_IN_FLIGHT, len(waiting))):
                     senders.start_soon(send, changed)

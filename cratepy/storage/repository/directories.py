@@ -149,14 +149,14 @@ class DirectoryStore:
                 yield StoredObject(name, size, found.st_mtime, is_linked=entry.is_symlink() or is_below_link)
 
     def find_sizes(self, folder: str) -> dict[str, int]:
-        """Return the size of each object directly in a folder. It needs fewer system calls than :meth:`names`.
+        """Return the size of each object in a folder, by its name there. It needs fewer calls than :meth:`names`.
 
         The folder is listed, because a network file system may answer for a deleted file from its cache.
         """
         if self._files.real_path(self._path) is not None:
             with suppress(OSError):  # For example, a link is broken.
-                return {f"{folder}/{entry.name}": entry.stat().st_size for entry in self._list_entries(folder)}
-        return {found.name: found.size for found in self.names(folder)}
+                return {entry.name: entry.stat().st_size for entry in self._list_entries(folder)}
+        return {found.name.removeprefix(f"{folder}/"): found.size for found in self.names(folder)}
 
     def _list_entries(self, folder: str) -> list[os.DirEntry[str]]:
         """Return the entries of a folder, or none if it does not exist."""

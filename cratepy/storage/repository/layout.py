@@ -41,7 +41,7 @@ from cratepy.model.catalog.schema import (
 )
 from cratepy.model.catalog.sequences import Counter, SavedSequence
 from cratepy.model.cluster.rollup_sources import has_new_history
-from cratepy.storage.manifest import FileEntry, Manifest
+from cratepy.storage.manifest import FileEntry, Manifest, SegmentEntry
 from cratepy.storage.repository.envelope import (
     FORMAT_WITH_COLD_FILES,
     FORMAT_WITH_CREDENTIALS,
@@ -430,14 +430,29 @@ def data_names(manifest: Manifest) -> Mapping[str, str]:
     folder = shard_folder(manifest)
     names: dict[str, str] = {}
     for segment in manifest.segments:
-        checksums = {entry.name: entry.checksum for entry in segment.files}
-        # The folder's name has 96 bits. In a segment without an ``ids`` file, the number takes its place.
-        known = "-".join(f"{checksums.get(name, segment.number % 2**32):08x}" for name in (COLUMNS, META, IDS))
+        known = _name_segment_folder(segment)
         for entry in segment.all_files:
             names[f"{segment_name(segment.number)}/{entry.name}"] = f"{folder}/{known}/{_data_name(entry)}"
     if manifest.tombstones is not None:
         names[manifest.tombstones.name] = f"{folder}/tombstones/{_data_name(manifest.tombstones)}"
     return names
+
+
+def data_sizes(manifest: Manifest) -> Iterator[tuple[str, dict[str, int]]]:
+    """Yield each folder of the objects of :func:`data_names`, with the names and sizes of the shard's files in it."""
+    folder = shard_folder(manifest)
+    for segment in manifest.segments:
+        sizes = {_data_name(entry): entry.size for entry in segment.all_files}
+        yield f"{folder}/{_name_segment_folder(segment)}", sizes
+    if manifest.tombstones is not None:
+        yield f"{folder}/tombstones", {_data_name(manifest.tombstones): manifest.tombstones.size}
+
+
+def _name_segment_folder(segment: SegmentEntry) -> str:
+    """Return a name of 96 bits. In a segment without an ``ids`` file, the number takes the place of its checksum."""
+    checksums = {entry.name: entry.checksum for entry in segment.files}
+    number = segment.number % 2**32
+    return f"{checksums.get(COLUMNS, number):08x}-{checksums.get(META, number):08x}-{checksums.get(IDS, number):08x}"
 
 
 def _data_name(entry: FileEntry) -> str:

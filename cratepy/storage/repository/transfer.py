@@ -6,7 +6,7 @@ each chunk before it is passed on, and may block or raise.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 
 import google_crc32c
 import msgspec
@@ -14,7 +14,7 @@ import msgspec
 from cratepy.errors import ShardFailed
 from cratepy.storage.manifest import FileEntry, Manifest
 from cratepy.storage.repository.directories import DirectoryStore
-from cratepy.storage.repository.layout import damage_mark, data_names, shard_folder
+from cratepy.storage.repository.layout import damage_mark, data_names, data_sizes, shard_folder
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing, ObjectStore, confirm_missing
 from cratepy.storage.segment.segment import files_of
 from cratepy.support.records import dataclass
@@ -53,16 +53,14 @@ def missing_files(store: ObjectStore, manifest: Manifest) -> list[ShardFile]:
     ]
 
 
-def has_all_files(store: ObjectStore, manifest: Manifest, marks: Container[str]) -> bool:
+def has_all_files(store: ObjectStore, manifest: Manifest, marks: Collection[str]) -> bool:
     """Return True if :func:`missing_files` would find none. ``marks`` are all the repository's marks of damage."""
-    files = shard_files(manifest)
-    sizes: dict[str, int] = {}
+    if marks and any(damage_mark(name) in marks for name in data_names(manifest).values()):
+        return False
     if isinstance(store, DirectoryStore):
-        for folder in dict.fromkeys([file.object.rpartition("/")[0] for file in files]):
-            sizes |= store.find_sizes(folder)
-    else:
-        sizes = {found.name: found.size for found in store.names(shard_folder(manifest))}
-    return all(sizes.get(file.object) == file.entry.size and damage_mark(file.object) not in marks for file in files)
+        return all(wanted.items() <= store.find_sizes(folder).items() for folder, wanted in data_sizes(manifest))
+    sizes = {found.name: found.size for found in store.names(shard_folder(manifest))}
+    return all(sizes.get(file.object) == file.entry.size for file in shard_files(manifest))
 
 
 def send_file(store: ObjectStore, file: ShardFile, pieces: Iterable[bytes], *, pace: Pace) -> None:
