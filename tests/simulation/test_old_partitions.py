@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import dataclasses
+import shutil
+import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -12,16 +14,21 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.server.monitoring.metrics import Metrics
 from cratepy.shards.snapshots.sending import ShardSender
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from tests.crash.disk import Content
 from tests.named_limits import limits
+from tests.simulation.database.cluster import Cluster
+from tests.simulation.database.disks import Disks
 from tests.simulation.database.layouts import DAY_MS
 from tests.simulation.nodes.node import Process
+from tests.simulation.nodes.protocol_clients import HttpClient
 from tests.simulation.nodes.scenarios import run_scenario, wait_all_started, wait_members, wait_until
 from tests.simulation.nodes.scripts import fetch
+from tests.simulation.nodes.serving import ServingProcess
 from tests.simulation.nodes.world import FIRST_WALL_MS, World
 
 _TODAY_MS = FIRST_WALL_MS // DAY_MS * DAY_MS
@@ -119,6 +126,51 @@ def test_the_copies_that_a_node_touches_do_not_depend_on_its_old_partitions(old_
     with mock.patch.object(limits, "SCRUB_FIRST_S", 1e9):
         run_scenario(script, nodes=1)
     assert counts == {"ticks": 0, "and a scrape": 0, "and a write": 1, "and a new partition": 2, "a restart": 3}
+
+
+@contextmanager
+def _record_readers(entry: TableState) -> Iterator[set[str]]:
+    """Collect the names of the product's functions that read anything of this entry of the cluster state."""
+    readers: set[str] = set()
+
+    def get_attribute(table: TableState, name: str) -> Any:
+        caller = sys._getframe(1)
+        if table is entry and caller.f_globals["__name__"].startswith("cratepy"):
+            readers.add(f"{caller.f_globals['__name__']}.{caller.f_code.co_qualname}")
+        return object.__getattribute__(table, name)
+
+    with mock.patch.object(TableState, "__getattribute__", get_attribute, create=True):
+        yield readers
+
+
+def test_neither_an_agents_new_day_nor_a_scrape_reads_the_entry_of_an_old_partition(tmp_path: Path) -> None:
+    async def script(world: World) -> None:
+        cluster = Cluster(world, Disks())
+        await cluster.start()
+        (node,) = cluster.processes
+        await cluster.sql("SET GLOBAL ingest.partition_interval = day, ingest.retention_period = '2000 days'")
+        metrics = Metrics(node.cluster, node.statements, memory_bytes=2**30)
+
+        async def write_day_and_scrape(age: int) -> None:
+            lines = "\n".join(f"m{table},host=a v=1 {_TODAY_MS - age * DAY_MS}" for table in range(4))
+            client = HttpClient(node, "crate")
+            with closing(client.connection):
+                await client.post("/write?db=t&precision=ms", lines.encode(), {"Content-Type": "text/plain"})
+            await wait_until(lambda: not node.statements.store.active_shards())
+            await trio.sleep(12)
+            with mock.patch("shutil.disk_usage", return_value=shutil.disk_usage(tmp_path)):
+                assert b"cratepy_missing_primaries 0" in metrics.render("crate")
+
+        await write_day_and_scrape(9)
+        await write_day_and_scrape(8)
+        await write_day_and_scrape(7)
+        partitions = [table for table in node.cluster.state.tables.values() if table.routing]
+        with _record_readers(partitions[5]) as readers:
+            await write_day_and_scrape(6)
+        assert not readers, sorted(readers)
+
+    with mock.patch.object(limits, "SCRUB_FIRST_S", 1e9):
+        World(1, nodes=1, make_process=ServingProcess).run(script)
 
 
 def test_today_is_served_while_old_partitions_open_and_queries_and_snapshots_of_those_wait() -> None:

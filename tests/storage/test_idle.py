@@ -12,6 +12,7 @@ import psutil
 import pytest
 
 from cratepy.errors import DiskFull, ShardFailed
+from cratepy.storage import recovery
 from cratepy.storage.io.filesystem import RealFileSystem
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -97,4 +98,22 @@ def test_copies_open_idle_on_a_crowded_node(tmp_path: Path, monkeypatch: pytest.
     store = ShardStore(tmp_path, clock=FakeClock())
     opened = [store.open_shard(table(), number, "a", primary_term=1, create=True) for number in range(4)]
     assert [shard.is_idle for shard in opened] == [False, False, True, True]
+    store.close()
+
+
+def test_optimize_wakes_an_idle_copy_only_if_it_may_have_something_to_merge(tmp_path: Path) -> None:
+    store, shard = _open_idle(tmp_path)
+
+    def is_woken(**options: int) -> bool:
+        assert shard.is_idle
+        with mock.patch.object(recovery, "open_segments", wraps=recovery.open_segments) as open_segments:
+            shard.optimize(**options)
+        return open_segments.called
+
+    assert is_woken(), "its segment is not packed yet"
+    assert not is_woken()
+    assert is_woken(max_num_segments=1)
+    shard.update_definition(table(version=2, settings={"codec": "best_compression"}))
+    assert is_woken()
+    assert len(scanned(shard)) == 19
     store.close()

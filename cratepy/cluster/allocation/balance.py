@@ -60,12 +60,14 @@ def next_moves(
     Copies that must leave their nodes come first, then moves that improve the balance. Moves for which ``is_hopeless``
     returns True are skipped.
     """
+    if sum(node.is_data for node in state.nodes.values()) < 2:
+        return []
     settings = state.collect_settings()
     under_way = sum(
         bool(copy.replaces) for table in state.tables.values() for routing in table.routing for copy in routing.copies
     )
     capacity = _float_or_default(settings.get("cluster.routing.allocation.cluster_concurrent_rebalance"), 2) - under_way
-    if capacity <= 0 or sum(1 for node in state.nodes.values() if node.is_data) < 2:
+    if capacity <= 0:
         return []
     planner = _MovePlanner(state, is_hopeless, loads)
     moves = planner.plan_forced_moves(capacity)

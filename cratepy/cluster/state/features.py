@@ -26,7 +26,7 @@ from cratepy.model.cluster.rollup_sources import has_new_history
 from cratepy.model.cluster.schema_shards import has_shard_limits
 from cratepy.model.cluster.series_placement import find_series_placement
 from cratepy.model.cluster.state import ClusterState, TableState
-from cratepy.model.cluster.view_dependencies import has_materialized_views, list_materialized_views
+from cratepy.model.cluster.view_dependencies import find_views_among, has_materialized_views
 from cratepy.model.settings.cluster_settings import (
     AUDIT_ENABLED,
     GROUPED_TARGETS,
@@ -120,22 +120,24 @@ FEATURES: Final = (
     StateFeature(
         Capability.MORE_ROLLUPS,
         "rollups with joins, or with buckets of dates, integers or converted times",
-        lambda state: any(not view.is_plain_rollup for _, view in list_materialized_views(state)),
+        lambda state: any(not view.is_plain_rollup for _, view in find_views_among(state.tables.values())),
     ),
     StateFeature(
         Capability.OBJECTS_IN_ROLLUPS,
         "rollups whose keys or aggregates are objects or JSON",
-        lambda state: any(stores_documents(table) for table, _ in list_materialized_views(state)),
+        lambda state: any(stores_documents(table) for table, _ in find_views_among(state.tables.values())),
     ),
     StateFeature(
         Capability.LEVEL_13_FUNCTIONS,
         "rollups that write times and numerics as text as PostgreSQL does",
-        lambda state: any(table.rollup and view.has_postgres_output for table, view in list_materialized_views(state)),
+        lambda state: any(
+            table.rollup and view.has_postgres_output for table, view in find_views_among(state.tables.values())
+        ),
     ),
     StateFeature(
         Capability.EXACT_ROLLUPS,
         "rollups that compute their values as the plain query does",
-        lambda state: any(view.has_exact_values for _, view in list_materialized_views(state)),
+        lambda state: any(view.has_exact_values for _, view in find_views_among(state.tables.values())),
     ),
     StateFeature(
         Capability.EXPIRY_BOUNDARIES,

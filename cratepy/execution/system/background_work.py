@@ -13,12 +13,12 @@ from collections.abc import Iterator
 from typing import Final, Literal
 
 from cratepy.cluster.metadata.resizes import describe_resize_wait
-from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.model.catalog.retention import has_policy
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.publications import Subscription
 from cratepy.model.cluster.retention_progress import RetentionProgress
 from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.model.cluster.table_changes import TableFilter, skip_partitions
 from cratepy.support.records import dataclass
 
 ResizeCause = Literal[
@@ -26,6 +26,8 @@ ResizeCause = Literal[
 ]
 
 _WRITES_REASON: Final = "statements that write to the table have not ended, such as an open COPY or bulk request"
+
+_RESIZED: Final = TableFilter(lambda table: table.definition.resize is not None and not table.definition.partitioned_by)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -93,7 +95,7 @@ def _describe_subscription(
 
 def list_retention(state: ClusterState) -> Iterator[tuple[TableDefinition, RetentionProgress]]:
     """Yield each table that has retention settings, with its progress."""
-    for table in state.tables.values():
+    for table in skip_partitions(state.tables):
         definition = table.definition
         if definition.is_relation and has_policy(definition.settings):
             yield definition, state.retention.get(str(definition.oid), RetentionProgress())
@@ -102,10 +104,10 @@ def list_retention(state: ClusterState) -> Iterator[tuple[TableDefinition, Reten
 def list_resizes(state: ClusterState, visible: ClusterState) -> Iterator[ResizeStatus]:
     """Yield the status of each running or failed resize or rewrite of a table or partition in ``visible``."""
     table_waits: dict[str, str] = {}
-    for definition in entries_with_shards(visible):
+    resized = (entry.definition for entry in _RESIZED.select(visible.tables))
+    for definition in sorted(resized, key=lambda definition: (definition.name, definition.oid)):
         resize = definition.resize
-        if resize is None:
-            continue
+        assert resize is not None
         table = definition if definition.partition is None else state.tables[definition.partition.table_uuid].definition
         is_rewrite = resize.was_rewrite or (definition.rewrite or table.rewrite) is not None
         kind: Literal["resize", "rewrite"] = "rewrite" if is_rewrite else "resize"

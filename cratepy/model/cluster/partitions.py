@@ -23,7 +23,7 @@ from cratepy import limits
 from cratepy.errors import OperationOnInaccessibleRelation, PartitionUnknown
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.rewrites import build_mirror_schema
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.schema import Partition, TableDefinition
 from cratepy.model.catalog.subcolumns import KeyColumn, get_key_column
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.routing import decode_document_id, shard_of, vint
@@ -108,7 +108,9 @@ def _all_partitions(tables: _Tables) -> dict[str, Partitions]:
         if appended is None:
             for uuid in changed:
                 found.pop(uuid, None)
-        for uuid, new in _index_partitions(appended or tables, changed).items():
+        else:
+            _forget_removed(found, {uuid: known[uuid] for uuid in compare_tables(known, tables).removed}, changed)
+        for uuid, new in _index_partitions(tables if appended is None else appended, changed).items():
             old = found.get(uuid, NO_PARTITIONS)
             found[uuid] = Partitions({**old.by_values, **new.by_values}, {**old.by_oid, **new.by_oid})
     _RECENT_STATES[:] = [(tables, found), *last[: _RECENT_STATES_MAX - 1]]
@@ -116,23 +118,39 @@ def _all_partitions(tables: _Tables) -> dict[str, Partitions]:
 
 
 def _find_appended(old: _Tables, new: _Tables) -> _Tables | None:
-    """Return the new entries if they come last and no other definition has changed, as when a day begins."""
+    """Return the new entries if they come last and the remaining ones keep their identity, as when a day begins."""
     changes = compare_tables(old, new)
     appended = {uuid: new[uuid] for uuid in changes.changed if uuid not in old}
-    is_altered = any(old[uuid].definition is not new[uuid].definition for uuid in changes.changed if uuid in old)
-    if changes.removed or is_altered or list(islice(new, len(old), None)) != list(appended):
+    is_altered = any(_identify(old[uuid]) != _identify(new[uuid]) for uuid in changes.changed if uuid in old)
+    if is_altered or list(islice(new, len(new) - len(appended), None)) != list(appended):
         return None
     return appended
+
+
+def _forget_removed(found: dict[str, Partitions], removed: _Tables, table_uuids: set[str]) -> None:
+    """Replace the indexes of these tables in ``found`` with ones that lack the removed partitions."""
+    for uuid, gone in _index_partitions(removed, table_uuids).items():
+        by_values = dict(found[uuid].by_values)
+        by_oid = dict(found.pop(uuid).by_oid)
+        for values in gone.by_values:
+            by_values.pop(values, None)
+        for oid in gone.by_oid:
+            by_oid.pop(oid, None)
+        if by_oid:
+            found[uuid] = Partitions(by_values, by_oid)
+
+
+def _identify(table: TableState | None) -> tuple[Partition | None, int]:
+    """Return what the index of partitions knows of an entry."""
+    return (None, 0) if table is None else (table.definition.partition, table.definition.oid)
 
 
 def _tables_with_other_partitions(old: _Tables, new: _Tables) -> set[str]:
     """Return the uuids of the tables that have gained or lost a partition, or whose partition has another identity."""
     changes, found = compare_tables(old, new), set[str]()
     for uuid in (*changes.changed, *changes.removed):
-        before, after = (
-            (table.definition.partition, table.definition.oid) if (table := tables.get(uuid)) else (None, 0)
-            for tables in (old, new)
-        )
+        before = _identify(old.get(uuid))
+        after = _identify(new.get(uuid))
         if before != after:
             found.update(partition.table_uuid for partition, _ in (before, after) if partition is not None)
     return found

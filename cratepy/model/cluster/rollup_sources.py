@@ -19,12 +19,13 @@ from cratepy.model.catalog.rollups import HISTORY_PREFIX
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import RestoredTable
 from cratepy.model.cluster.state import ClusterState, relation_oid
+from cratepy.model.cluster.table_changes import skip_partitions
 from cratepy.model.cluster.view_dependencies import find_rollups_above, list_materialized_views
 
 
 def find_relation(state: ClusterState, oid: int) -> TableDefinition | None:
     """Return the table or view with this oid, which unlike its uuid survives a resize, or None."""
-    definitions = (table.definition for table in state.tables.values())
+    definitions = (table.definition for table in skip_partitions(state.tables))
     return next((table for table in definitions if table.oid == oid and table.is_relation), None)
 
 

@@ -6,7 +6,7 @@ Successive states share their unchanged tables, so tables are compared by identi
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from itertools import compress
 from typing import Final, Generic, TypeVar
 
@@ -46,9 +46,57 @@ def compare_tables(old: _Tables, new: _Tables) -> TableChanges:
     return changes
 
 
+#: The tables whose shards were last counted, with their number.
+_LAST_COUNTED: Final[list[tuple[_Tables, int]]] = [({}, 0)]
+
+
 def count_all_shards(tables: _Tables) -> int:
-    """Return the number of shards in all tables and partitions, also hidden ones. No Python code runs for a table."""
-    return sum(map(len, map(operator.attrgetter("routing"), tables.values())))
+    """Return the number of shards in all tables and partitions, also hidden ones. Only changed ones are recounted."""
+    known, count = _LAST_COUNTED[0]
+    changes = compare_tables(known, tables)
+    count -= sum(len(known[uuid].routing) for uuid in (*changes.changed, *changes.removed) if uuid in known)
+    count += sum(len(tables[uuid].routing) for uuid in changes.changed)
+    _LAST_COUNTED[0] = (tables, count)
+    return count
+
+
+class TableFilter:
+    """Selects the few entries of a state that meet a condition, and tests again only those that have changed.
+
+    Unlike :class:`TableFindings`, it keeps the order of the state, and any thread may use it.
+    """
+
+    def __init__(self, is_wanted: Callable[[TableState], object]) -> None:
+        self._is_wanted = is_wanted
+        self._last: tuple[_Tables, _Tables] = ({}, {})
+
+    def select(self, tables: _Tables) -> Collection[TableState]:
+        """Return the entries that meet the condition."""
+        if not isinstance(tables, dict):
+            # A stand-in records the reads of one plan, so it must not be kept.
+            return list(filter(self._is_wanted, tables.values()))
+        known, selected = self._last
+        if known is not tables:
+            changed = compare_tables(known, tables).changed
+            uuids = selected.keys() - changed
+            uuids.update(uuid for uuid in changed if self._is_wanted(tables[uuid]))
+            selected = {uuid: tables[uuid] for uuid in filter(uuids.__contains__, tables)} if uuids else {}
+            self._last = (tables, selected)
+        return selected.values()
+
+
+_WITHOUT_PARTITIONS: Final = TableFilter(lambda table: table.definition.partition is None)
+_COLD: Final = TableFilter(lambda table: table.definition.cold is not None)
+
+
+def skip_partitions(tables: _Tables) -> Collection[TableState]:
+    """Return the entries that are not partitions, also hidden ones, without visiting the unchanged partitions."""
+    return _WITHOUT_PARTITIONS.select(tables)
+
+
+def select_cold(tables: _Tables) -> Collection[TableState]:
+    """Return the partitions that are cold or are being moved, without visiting the unchanged others."""
+    return _COLD.select(tables)
 
 
 class TableFindings(Generic[_T]):

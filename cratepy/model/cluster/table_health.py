@@ -5,10 +5,13 @@ Source: CrateDB's ``sys.health``.
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from cratepy import limits
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.machines import count_data_machines
-from cratepy.model.cluster.state import ClusterState, ShardRouting
+from cratepy.model.cluster.state import ClusterState, ShardRouting, TableState
+from cratepy.model.cluster.table_changes import TableFilter
 from cratepy.model.settings.table_values import read_table_setting, read_table_value
 from cratepy.support.records import dataclass
 
@@ -32,8 +35,24 @@ class TableHealth:
 
 def table_health(state: ClusterState, table_uuid: str) -> TableHealth:
     """Return the health of a table, which must exist."""
-    table = state.tables[table_uuid]
-    wanted = wanted_replicas(table.definition, count_data_machines(state))
+    return _measure_health(state.tables[table_uuid], count_data_machines(state))
+
+
+def list_missing_copies(state: ClusterState) -> list[TableHealth]:
+    """Return the health of the visible tables and partitions that are not GREEN, without visiting unchanged others."""
+    machines = count_data_machines(state)
+    return [_measure_health(table, machines) for table in _make_unhealthy_filter(machines).select(state.tables)]
+
+
+@lru_cache(maxsize=1)
+def _make_unhealthy_filter(machines: int) -> TableFilter:
+    return TableFilter(
+        lambda table: not table.definition.is_hidden and _measure_health(table, machines).color != "GREEN"
+    )
+
+
+def _measure_health(table: TableState, machines: int) -> TableHealth:
+    wanted = wanted_replicas(table.definition, machines)
     return TableHealth(
         missing_primaries=sum(1 for shard in table.routing if shard.primary is None),
         missing_replicas=sum(max(wanted - _count_started_replicas(shard), 0) for shard in table.routing),

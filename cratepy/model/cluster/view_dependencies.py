@@ -8,7 +8,7 @@ at ``find_dependent_views``.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import partial
 
 from cratepy.errors import DependentObjects
@@ -18,12 +18,18 @@ from cratepy.model.catalog.roles import Access, Role, has_owner
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import partition_ident
 from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.table_changes import skip_partitions
 from cratepy.types.data_types import DataType, TypeKind, innermost
 
 
 def list_materialized_views(state: ClusterState) -> Iterator[tuple[TableDefinition, MaterializedView]]:
     """Yield the table definition and the record of each materialized view. This is linear in the number of tables."""
-    for table in state.tables.values():
+    return find_views_among(skip_partitions(state.tables))
+
+
+def find_views_among(tables: Iterable[TableState]) -> Iterator[tuple[TableDefinition, MaterializedView]]:
+    """Do what :func:`list_materialized_views` does for a part of a state, which must not replace the cached whole."""
+    for table in tables:
         if table.definition.materialized is not None:
             yield table.definition, table.definition.materialized
 

@@ -5,6 +5,8 @@ System tables, catalog functions and the lookup of type names all use this filte
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from cratepy.model.catalog.catalog_objects import CatalogObject, Receiver, RuleGroup, UserType, user_types_in
@@ -12,7 +14,11 @@ from cratepy.model.catalog.roles import PERMISSIONS, Access
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.rule_states import may_see_definitions
 from cratepy.model.cluster.state import ClusterState, TableState
+from cratepy.model.cluster.table_changes import TableFilter
 from cratepy.types.registry import type_oid
+
+#: The entries that even a superuser does not see as they are.
+_PARTLY_HIDDEN: Final = TableFilter(lambda table: table.definition.is_hidden or table.definition.rollup)
 
 
 def filter_visible(state: ClusterState, access: Access) -> ClusterState:
@@ -22,7 +28,7 @@ def filter_visible(state: ClusterState, access: Access) -> ClusterState:
     A type stays visible if a visible table, function or composite type uses it. The cost is linear in the number of
     objects.
     """
-    if access.is_superuser and not any(t.definition.is_hidden or t.definition.rollup for t in state.tables.values()):
+    if access.is_superuser and not _PARTLY_HIDDEN.select(state.tables):
         return state
     tables = {
         uuid: _hide_columns(table) if table.definition.rollup else table

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.table_changes import select_cold
 from cratepy.storage.cold.reader import ColdReader
 
 
@@ -13,7 +14,7 @@ def collect_cold_metrics(state: ClusterState, reader: ColdReader) -> Iterator[An
     """Yield the metrics as Prometheus metric families."""
     from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-    tiers = [cold for table in state.tables.values() if (cold := table.definition.cold) is not None]
+    tiers = [cold for table in select_cold(state.tables) if (cold := table.definition.cold) is not None]
     cache, counts = reader.cache, reader.counts
     for name, text, value in (
         ("cold_partitions", "Partitions that are read from a repository", sum(tier.is_remote for tier in tiers)),

@@ -25,7 +25,7 @@ from cratepy.execution.ingest_counts import restrict_counts
 from cratepy.execution.job_metrics import DURATION_BOUNDS, DurationHistogram
 from cratepy.model.catalog.roles import Access
 from cratepy.model.cluster.rule_states import show_groups
-from cratepy.model.cluster.table_health import table_health
+from cratepy.model.cluster.table_health import list_missing_copies
 from cratepy.model.cluster.view_dependencies import list_materialized_views
 from cratepy.model.settings.access_paths import AccessPath
 from cratepy.resources import machine
@@ -80,8 +80,6 @@ class Metrics:
     def __init__(self, cluster: ClusterService, services: StatementServices, *, memory_bytes: int) -> None:
         self._cluster, self._services, self._memory_bytes = cluster, services, memory_bytes
         self._delays = DurationHistogram()
-        #: A cluster state version, and the numbers of primaries and replicas that are missing in it.
-        self._missing = (-1, 0, 0)
 
     async def watch_event_loop(self) -> None:
         """Measure how late the event loop's timers fire, until cancelled."""
@@ -199,19 +197,11 @@ class Metrics:
     def _collect_cluster_gauges(self) -> Iterator[tuple[str, str, float]]:
         """Yield the name, help text and value of each gauge about the cluster."""
         cluster, state = self._cluster, self._cluster.state
-        if self._missing[0] != state.version:
-            tables = [
-                table_health(state, uuid)
-                for uuid, table in state.tables.items()
-                if table.routing and not table.definition.is_hidden
-            ]
-            self._missing = (
-                state.version,
-                sum(t.missing_primaries for t in tables),
-                sum(t.missing_replicas for t in tables),
-            )
-        yield "missing_primaries", "Shards of the cluster that cannot be read", self._missing[1]
-        yield "missing_replicas", "Replicas that are configured but not started", self._missing[2]
+        unhealthy = list_missing_copies(state)
+        missing_primaries = sum(health.missing_primaries for health in unhealthy)
+        missing_replicas = sum(health.missing_replicas for health in unhealthy)
+        yield "missing_primaries", "Shards of the cluster that cannot be read", missing_primaries
+        yield "missing_replicas", "Replicas that are configured but not started", missing_replicas
         yield "nodes", "Nodes of the cluster", len(state.nodes)
         yield "has_master", "1 if this node knows a master", cluster.has_master
         yield "is_master", "1 on the master", cluster.is_master

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from cratepy.model.cluster.commands import DiskFilled
+from cratepy.model.cluster.table_changes import select_cold
 from cratepy.model.cluster.watermarks import LEVELS, levels_reached
 from cratepy.runtime.background import Task
 from cratepy.shards.lifecycle.workers import Workers
@@ -54,7 +55,7 @@ class DiskReporter:
         if me not in state.nodes or not state.nodes[me].is_data or not self._cluster.has_master:
             return
         if self._starting_until is None:
-            has_cold = any(table.definition.cold is not None for table in state.tables.values())
+            has_cold = bool(select_cold(state.tables))
             self._starting_until = trio.current_time() + (DISK_YIELD_START_S if has_cold else 0)
         level, free = await self._measure()
         if self._is_above_reported(level) and trio.current_time() < self._starting_until:

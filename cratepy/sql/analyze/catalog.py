@@ -45,6 +45,7 @@ from cratepy.model.catalog.table_blocks import check_blocks, check_replication, 
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, belongs_to, is_temporary
 from cratepy.model.cluster.rollup_space import check_rollup_space
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.table_changes import skip_partitions
 from cratepy.model.cluster.view_dependencies import find_filled_view
 from cratepy.model.cluster.visibility import filter_visible
 from cratepy.resources.caches import Cache, CacheName
@@ -89,7 +90,7 @@ def _get_index(state: ClusterState) -> _Index:
     if (index := _INDEX_CACHE.get(id(state), state)) is not None:
         return index
     relations: dict[RelationName, TableDefinition | ViewDefinition | ForeignTable] = {}
-    for table in state.tables.values():
+    for table in skip_partitions(state.tables):
         if table.definition.is_relation:
             relations[table.definition.name] = table.definition
     for view in state.views.values():

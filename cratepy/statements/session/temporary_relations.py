@@ -27,6 +27,7 @@ from cratepy.model.cluster.commands import (
     SwapTables,
 )
 from cratepy.model.cluster.state import ClusterState
+from cratepy.model.cluster.table_changes import skip_partitions
 from cratepy.runtime.background import Task
 from cratepy.statements.session.registry import SessionRegistry
 
@@ -146,5 +147,5 @@ async def sweep_temporary_tables(cluster: ClusterService, sessions: SessionRegis
 
 def _temporary_schemas(state: ClusterState) -> set[str]:
     """Return the names of all temporary schemas that contain a table or a view."""
-    names = {table.definition.name.schema for table in state.tables.values()}
+    names = {table.definition.name.schema for table in skip_partitions(state.tables)}
     return set(filter(is_temporary, names | {view.name.schema for view in state.views.values()}))

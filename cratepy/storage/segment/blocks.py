@@ -29,10 +29,11 @@ from cratepy.model.catalog.subcolumns import (
     is_subcolumn_source,
     subcolumns_of,
 )
+from cratepy.model.cluster.routing import clustered_position
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.rows.missing_values import fill_missing, repeat_value, stored_field
 from cratepy.storage.rows.widening import as_double, choose_wider_field, pad_to_scale
-from cratepy.storage.segment.key_recipes import find_key_recipe
+from cratepy.storage.segment.key_recipes import KeyRecipe, find_key_recipe
 from cratepy.storage.segment.shredding import shred, subcolumn_reader
 from cratepy.types.arrow import arrow_type
 from cratepy.types.casts import to_document_value
@@ -88,6 +89,8 @@ class _ColumnLayout:
 
     def __init__(self, definition: TableDefinition) -> None:
         self._definitions = definition.columns  # Keeps their id from being reused.
+        #: The recipes of ids, by the primary key and the position of the routing column in it.
+        self.key_recipes: dict[object, KeyRecipe] = {}
         #: The sub-columns of object columns, by source.
         leaves = {leaf.source: leaf for column in definition.columns for leaf in subcolumns_of(column)}
         has_objects = any(innermost(column.type).kind == TypeKind.OBJECT for column in definition.columns)
@@ -151,8 +154,6 @@ class Layout:
         self.definition = definition
         self.is_sealed = definition.is_sealed
         self.refuses_writes = self.is_sealed or definition.cold is not None
-        #: The key columns that the ids of new rows are made from, or nothing if ids are generated.
-        self.key_recipe = find_key_recipe(definition)
         #: The target of a resize only copies what the table has accepted.
         is_resize_target = definition.mirror_of is not None and not definition.subscription
         self.has_sealed_times = definition.seal is not None and not definition.seal.is_open and not is_resize_target
@@ -163,6 +164,11 @@ class Layout:
         if shared is None:
             shared = _COLUMN_LAYOUTS[id(definition.columns)] = _ColumnLayout(definition)
         self._shared = shared
+        key = (definition.primary_key, clustered_position(definition))
+        if key not in shared.key_recipes:
+            shared.key_recipes[key] = find_key_recipe(definition)
+        #: The key columns that the ids of new rows are made from, or nothing if ids are generated.
+        self.key_recipe = shared.key_recipes[key]
         self.subcolumns, self.types, self.columns = shared.subcolumns, shared.types, shared.columns
         self.inferred_doubles, self.indexed, self.missing = shared.inferred_doubles, shared.indexed, shared.missing
         self.widenings = shared.widenings

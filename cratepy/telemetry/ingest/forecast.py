@@ -10,7 +10,8 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import cache
 from typing import Final
 
 import numpy as np
@@ -62,11 +63,11 @@ class _TableRoom:
     free_partitions: float
     free_columns: float
     column_names: frozenset[str]
-    #: If the table is partitioned by time alone: that column, the least length of a partition, and the times in
-    #: microseconds whose partitions exist and take writes.
-    time_column: str | None = None
-    partition_us: int = 1
-    writable_times: Spans = ()
+    #: If the table is partitioned by time alone: that column, and the least length of a partition.
+    time_column: str | None
+    partition_us: int
+    #: Returns the times in microseconds whose partitions exist and take writes. Its first call visits all of those.
+    find_writable_times: Callable[[], Spans]
 
 
 class Forecast:
@@ -132,19 +133,27 @@ class Forecast:
 
     def _measure_room(self, state: ClusterState, table: TableDefinition) -> _TableRoom:
         entries = list(tables_with_shards(state, table.uuid))
-        obstacles = self._obstacles.update(state.tables)
+        obstacles = self._obstacles.update(state.tables).keys() & entries
         is_sealed = table.seal is not None and table.seal.is_lasting
-        writable = [] if is_sealed else [state.tables[uuid].definition for uuid in entries if uuid not in obstacles]
-        time_column, partition_us, times = _find_partition_times(table, writable)
+        time_column, partition_us, _ = _find_partition_times(table, ())
+
+        @cache
+        def find_writable_times() -> Spans:
+            if is_sealed:
+                return ()
+            writable = (state.tables[uuid].definition for uuid in entries if uuid not in obstacles)
+            _, _, times = _find_partition_times(table, writable)
+            return times
+
         return _TableRoom(
             repeats_rows=not table.primary_key or table.name in self._rollup_sources,
-            has_obstacle=is_sealed or len(writable) < len(entries),
+            has_obstacle=is_sealed or bool(obstacles),
             free_partitions=self._count_free_partitions(state, table, len(entries)),
             free_columns=allowed_columns(table) - total_columns(table.columns),
             column_names=frozenset(column.name for column in table.columns),
             time_column=time_column,
             partition_us=partition_us,
-            writable_times=times,
+            find_writable_times=find_writable_times,
         )
 
     def _count_free_partitions(self, state: ClusterState, table: TableDefinition, present: int) -> float:
@@ -182,9 +191,9 @@ def _takes_writes(table: TableState) -> bool:
 
 
 def _find_partition_times(
-    table: TableDefinition, partitions: Sequence[TableDefinition]
+    table: TableDefinition, partitions: Iterable[TableDefinition]
 ) -> tuple[str | None, int, Spans]:
-    """Return the last three fields of a `_TableRoom`, given the partitions that take writes."""
+    """Return the column of the time, the least length of a partition, and the times that these partitions cover."""
     column = table.column(table.partitioned_by[0]) if len(table.partitioned_by) == 1 else None
     found = _TRUNCATION.fullmatch(column.generated_sql or "") if column and column.type.is_timestamp else None
     if column is None or found is None:
@@ -211,9 +220,15 @@ def _may_lack_partition(room: _TableRoom, batch: Batch, *, rows: int, batches: i
         return False
     if room.time_column is None or (span := _find_times(batch, room.time_column)) is None:
         return room.has_obstacle or room.free_partitions < INGEST_TRIAL_MARGIN
-    uncovered = subtract((span,), room.writable_times)
-    needed = sum((end - start) // room.partition_us + 2 for start, end in uncovered)
-    return bool(uncovered) and (room.has_obstacle or room.free_partitions < needed * batches)
+
+    def can_create(spans: Spans) -> bool:
+        needed = sum((end - start) // room.partition_us + 2 for start, end in spans)
+        return not room.has_obstacle and room.free_partitions >= needed * batches
+
+    if can_create((span,)):
+        return False
+    uncovered = subtract((span,), room.find_writable_times())
+    return bool(uncovered) and not can_create(uncovered)
 
 
 def _find_times(batch: Batch, name: str) -> tuple[int, int] | None:

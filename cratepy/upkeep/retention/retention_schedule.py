@@ -59,7 +59,7 @@ from cratepy.model.cluster.retention_progress import (
 )
 from cratepy.model.cluster.rollup_sources import find_relation
 from cratepy.model.cluster.state import ClusterState, TableState
-from cratepy.model.cluster.table_changes import TableFindings
+from cratepy.model.cluster.table_changes import TableFindings, skip_partitions
 from cratepy.model.cluster.view_dependencies import find_awaited_rollups, find_locked_out_rollups, find_rollups_above
 from cratepy.model.plan.plans import DeletePlan
 from cratepy.plan_analysis.partition_periods import group_by_period, partitions_before
@@ -262,7 +262,7 @@ class RetentionSchedule:
     async def _run_round(self, nursery: trio.Nursery) -> None:
         """Start to apply the retention policy of every table, and record the progress."""
         state = self._cluster.state
-        tables = [table.definition for table in state.tables.values() if table.definition.is_relation]
+        tables = [table.definition for table in skip_partitions(state.tables) if table.definition.is_relation]
         retained = [table for table in tables if has_policy(table.settings)]
         self._shard_sizes = None
         oids = {str(table.oid) for table in retained}
