@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
+from dataclasses import replace
 from itertools import accumulate
 from typing import Any
 
@@ -19,6 +20,7 @@ from cratepy.storage.chunks.packing import (
     BALANCED,
     SMALLEST,
     Effort,
+    Pages,
     find_series,
     pack_chunk,
     read_sections,
@@ -254,3 +256,23 @@ def test_series_end_where_a_leading_column_of_the_sort_key_changes() -> None:
     assert found.tolist() == [0, 25, 40]
     assert find_series([time, host]) is None
     assert find_series([]) is None
+
+
+@pytest.mark.parametrize("null_share", [0, 0.3])
+@pytest.mark.parametrize("distinct", [20, 1_000])
+@pytest.mark.parametrize("kind", [pa.float64(), pa.float32(), pa.int64()], ids=str)
+def test_the_numbers_of_a_tiny_block_are_compressed_as_bytes(
+    kind: pa.DataType, distinct: int, null_share: float
+) -> None:
+    chance = np.random.default_rng(1)
+    rows = 255
+    values = np.sort(chance.integers(distinct, size=rows)) << 10
+    array = pa.array(values, mask=chance.random(rows) < null_share).cast(kind)
+    how = replace(ALWAYS_PACK, analyzes_tiny_blocks=BALANCED.analyzes_tiny_blocks)
+    chunk, data = pack_chunk(
+        *encode(array, *value_bounds(array)), rows=rows, storage_type=kind, series=None, effort=how
+    )
+    sections = read_sections(pa.py_buffer(data))
+    assert [type(section) for section in sections] == [Pages]
+    assert unpack_ranges(chunk, sections, [range(5)], storage_type=kind) is None
+    assert decode(chunk, unpack_chunk(chunk, pa.py_buffer(data)), rows, kind).equals(array)
