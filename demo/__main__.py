@@ -19,8 +19,8 @@ from urllib.parse import urlencode
 from cratepy.library.launcher import tail
 from demo import flights, live
 from demo.printing import print_title
-from harness.agents import Agents
 from harness.processes import Cluster
+from harness.shop_traces import TracingAgents
 
 DATA_DIRECTORY: Final = Path(".demo")
 TOURS: Final = ("agents", "flights")
@@ -58,7 +58,7 @@ def _run(tour: str, *, stays_up: bool) -> list[bool]:
             results, links = flights.run_tour(cluster, DATA_DIRECTORY / "data"), {"Console": node.url}
         else:
             print("A made-up shop sends line protocol, Prometheus' remote write, and OpenTelemetry's logs and traces …")
-            agents = Agents(cluster.nodes)
+            agents = TracingAgents(cluster.nodes)
             agents.start()
             stack.callback(agents.stop)
             results, links = live.run_tour(cluster, agents), _list_live_links(node.url)
@@ -69,7 +69,8 @@ def _run(tour: str, *, stays_up: bool) -> list[bool]:
 
 def _list_live_links(url: str) -> dict[str, str]:
     return {
-        "Logs and traces": f"{url}/#explore?live=1",
+        "Services and traces": f"{url}/#services?live=1",
+        "Logs": f"{url}/#explore?live=1",
         "Processor usage": f"{url}/#explore?live=1&mode=sql&schema=telegraf&table=cpu",
         "Requests, in PromQL": f"{url}/#explore?live=1&mode=promql&{urlencode({'promql': live.RATES})}",
         "Alerts": f"{url}/#alerts",

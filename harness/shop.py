@@ -27,6 +27,8 @@ _ROUTES: Final = {
     "/checkout": (("cart", "load cart", 6), ("payments", "charge card", 90), ("orders", "INSERT order", 15)),
 }
 _SEVERITIES: Final = {"INFO": 9, "WARN": 13, "ERROR": 17}
+_INTERNAL_KIND: Final = 1
+_SERVER_KIND: Final = 2
 
 
 class Span(NamedTuple):
@@ -38,6 +40,8 @@ class Span(NamedTuple):
     start_us: int
     end_us: int
     has_failed: bool
+    #: False for work within a service, as opposed to a request that it has received.
+    is_request: bool = True
 
 
 class Log(NamedTuple):
@@ -168,6 +172,7 @@ def _encode_span(span: Span) -> dict[str, Any]:
         "spanId": span.span_id,
         "parentSpanId": span.parent_id,
         "name": span.name,
+        "kind": _SERVER_KIND if span.is_request else _INTERNAL_KIND,
         "startTimeUnixNano": f"{span.start_us}000",
         "endTimeUnixNano": f"{span.end_us}000",
         "status": {"code": 2 if span.has_failed else 1},
