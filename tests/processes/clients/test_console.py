@@ -6,14 +6,12 @@ import io
 import itertools
 import json
 import re
-import shutil
 from datetime import datetime
 from pathlib import Path
 from urllib.parse import parse_qs, urlencode
 
 import pytest
-from axe_playwright_python.base import AXE_SCRIPT, AxeResults
-from playwright.sync_api import expect, sync_playwright
+from playwright.sync_api import expect
 
 import cratepy
 from cratepy.functions.promql.instant import INSTANT_FUNCTIONS
@@ -21,76 +19,27 @@ from cratepy.functions.promql.ranges import RANGE_FUNCTIONS
 from harness.processes import Cluster, SqlError, polls
 from harness.shop import HOSTS, TROUBLED_HOST, encode_requests, observe
 from tests import effort
+from tests.processes.clients.browser import (
+    DESKTOP,
+    LOGIN_SETTINGS,
+    MARKUP,
+    PHONE,
+    SHOP_START_MS,
+    explore,
+    press,
+    sees,
+)
 from tests.processes.guides import sql_blocks
 from tests.processes.web import request
 
 CONSOLE = Path(__file__).parents[3] / "cratepy/server/console"
 ENDLESS = "SELECT pg_sleep(200)"
-SHOP_START_MS = 1_767_225_630_000
-MARKUP = """<img src=x onerror="alert('&amp;')"> <mark>"""
-DESKTOP, PHONE = {"width": 1366, "height": 768}, {"width": 390, "height": 720}
-#: The checks that passed are left out, because they are expensive to describe and to transfer.
-FIND_VIOLATIONS = "axe.run({reporter: 'no-passes', resultTypes: ['violations']})"
-expect.set_options(timeout=30_000)
-
-
-@pytest.fixture(scope="module")
-def tab():
-    """One browser tab for all tests, because opening one costs seconds."""
-    program = shutil.which("chromium") or pytest.skip("needs apt-get install -y chromium")
-    with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=program).new_page(viewport=DESKTOP, timezone_id="UTC")
-
-
-@pytest.fixture
-def page(tab):
-    """The tab, without anything that an earlier test has left in it."""
-    errors = []
-
-    def note_error(error):
-        errors.append(error)
-
-    tab.on("pageerror", note_error)
-    yield tab
-    tab.remove_listener("pageerror", note_error)
-    tab.evaluate("if (location.host) { localStorage.clear(); sessionStorage.clear() }")
-    tab.goto("about:blank")
-    tab.set_viewport_size(DESKTOP)
-    assert not errors
 
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    rules = ("enabled=true", "config.0.user=crate", "config.0.method=trust", "config.1.method=password")
-    with Cluster(tmp_path_factory.mktemp("console"), 1, tuple(f"auth.host_based.{rule}" for rule in rules)) as cluster:
+    with Cluster(tmp_path_factory.mktemp("console"), 1, LOGIN_SETTINGS) as cluster:
         yield cluster.nodes[0]
-
-
-def assert_accessible(page):
-    # Loading the library costs more than its checks, so each page loads it once.
-    if not page.evaluate("'axe' in window"):
-        page.evaluate(AXE_SCRIPT)
-    found = AxeResults(page.evaluate(FIND_VIOLATIONS))
-    assert not found.violations_count, found.generate_report()
-
-
-def sees(page, text, picture=None):
-    expect(page.locator("main")).to_contain_text(text, use_inner_text=True)
-    if picture:
-        size = page.viewport_size
-        for name, checked in {"desktop": DESKTOP, "phone": PHONE}.items():
-            page.set_viewport_size(checked)
-            # The short form checks the accessibility of each picture at one size, which depends on its name.
-            if effort.is_long or checked is (DESKTOP, PHONE)[sum(picture.encode()) % 2]:
-                assert_accessible(page)
-            assert page.evaluate("document.documentElement.scrollWidth <= innerWidth")
-            if effort.is_long:
-                page.screenshot(path=f".demo/screenshots/{picture}-{name}.png", full_page=True)
-        page.set_viewport_size(size)
-
-
-def press(page, name, role="button"):
-    page.get_by_role(role, name=name, exact=True).click()
 
 
 def run(page, text):
@@ -348,7 +297,7 @@ def test_a_user_sees_only_permitted_views_and_tables(page, node):
         page.get_by_label("Password").fill(password)
         press(page, "Log in")
         sees(page, text, picture)
-    expect(page.locator("nav a")).to_have_text(["SQL", "Explore", "Tables", "Import"])
+    expect(page.locator("nav a")).to_have_text(["SQL", "Explore", "Services", "Tables", "Import"])
     press(page, "Tables", "link")
     expect(page.locator("tbody a")).to_have_text(["doc.hers"])
     press(page, "Import", "link")
@@ -458,11 +407,6 @@ def shop(node):
     yield ticks
     for table in ("otel.logs", "otel.spans", "telegraf.cpu", "prometheus.samples", '"it\'s"'):
         node.sql(f"DROP TABLE {table}")
-
-
-def explore(page, node, **state):
-    times = {"from": "2026-01-01T00:00:00Z", "to": "2026-01-01T00:06:00Z"}
-    page.goto(f"{node.url}/#explore?{urlencode(times | state, doseq=True)}")
 
 
 def drag_across_chart(page, start, end):
@@ -778,6 +722,8 @@ def test_each_user_has_a_history_and_needs_to_read_only_the_table(page, node, cr
     expect(page.locator(".legend > div")).to_have_text(["x (1)−"])
     press(page, "History")
     expect(options).to_have_text(["No searches yet"])
+    press(page, "Log out searcher")
+    sees(page, "Log in to cratepy")
     page.reload()
     box.press("ArrowUp")
     expect(options).to_have_text(["x", "<img>", "Clear the history"])

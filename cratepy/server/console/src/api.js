@@ -1,19 +1,22 @@
-// Sends the console's requests to /_sql and /_upload. The password is kept in memory only, and no cookie is set, so
-// another site cannot act as the user.
+// Sends the console's requests.
 import { useEffect, useState } from "preact/hooks";
+import {
+  encodePassword,
+  endRefusedLogin,
+  forgetCredentials,
+  keepKey,
+  keepPassword,
+  KEY_HEADER,
+  readCredentials,
+} from "./credentials.js";
 
 const ROWS_MAX = 10_000;
 const CHARS_MAX = 32_000_000;
 const POLL_MS = 3000;
 const POLL_TIMEOUT_MS = 20_000;
+const LOGOUT_TIMEOUT_MS = 5000;
 export const SYSTEM_SCHEMAS = ["sys", "information_schema", "pg_catalog"];
 export const NOT_FROM_CONSOLE = "stmt NOT LIKE 'SELECT /* console */%' AND stmt NOT LIKE 'SHOW /* console */%'";
-
-const headers = { "X-Requested-With": "cratepy-console" };
-
-export function setCredentials(user, password) {
-  headers.Authorization = "Basic " + btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)));
-}
 
 /** Holds the digits of a number that JavaScript would round. */
 export class ExactNumber {
@@ -62,12 +65,10 @@ async function readBounded(response, rowsMax) {
   return text;
 }
 
-async function post(url, type, body, signal) {
+async function send(url, { headers, credentials = readCredentials(), ...options }) {
   const response = await fetch(url, {
-    method: "POST",
-    headers: { ...headers, "Content-Type": type },
-    signal,
-    body,
+    ...options,
+    headers: { "X-Requested-With": "cratepy-console", ...credentials, ...headers },
   }).catch((error) => {
     throw error.name == "AbortError"
       ? error
@@ -75,14 +76,43 @@ async function post(url, type, body, signal) {
   });
   if (response.ok) return response;
   const text = await response.text();
-  const error = text.startsWith("{") ? JSON.parse(text).error : { message: text };
-  throw Object.assign(new Error(error.message), {
-    status: response.status,
-    code: error.code,
-    position: error.position,
-  });
+  const given = text.startsWith("{") ? JSON.parse(text).error : text;
+  const { message, code, position } = given?.message ? given : { message: given };
+  const error = Object.assign(new Error(message), { status: response.status, code, position });
+  // A missing privilege has the status 401 too, but comes with a code.
+  if (error.status == 401 && !code) endRefusedLogin(credentials, error);
+  throw error;
 }
 
+/** Exchanges a password for a login. Where the cluster cannot store one, each request sends the password instead. */
+export async function logIn(user, password) {
+  const credentials = encodePassword(user, password);
+  try {
+    const { key } = await (await send("_login", { method: "POST", credentials })).json();
+    if (key) return keepKey(key);
+  } catch (error) {
+    // A load balancer may have chosen a node that is too old for this route.
+    if (![404, 405].includes(error.status)) throw error;
+  }
+  keepPassword(credentials);
+}
+
+/** Revokes the login. If no node answers, forgetting the key still makes the cookie useless. */
+export async function logOut() {
+  const credentials = readCredentials();
+  forgetCredentials();
+  const signal = AbortSignal.timeout(LOGOUT_TIMEOUT_MS);
+  if (credentials[KEY_HEADER]) await send("_login", { method: "DELETE", credentials, signal }).catch(() => null);
+}
+
+/** Returns the JSON reply of a route. The parameters that have a value are sent as a form, because they may be long. */
+export async function askRoute(path, parameters, signal) {
+  const body = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value != null));
+  return (await send(path, { method: "POST", body, signal })).json();
+}
+
+const post = (url, type, body, signal) =>
+  send(url, { method: "POST", headers: { "Content-Type": type }, body, signal });
 const postStatement = (stmt, args, signal, flags) =>
   post(`_sql?${flags}`, "application/json", JSON.stringify({ stmt, args }), signal);
 const readResult = async (response, rowsMax = ROWS_MAX) => parseJson(await readBounded(response, rowsMax));

@@ -1,8 +1,10 @@
 // The entry point of the console: login, navigation and theme.
 import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
-import { select, setCredentials } from "./api.js";
-import { ErrorMessage } from "./components.jsx";
+import { logIn, logOut, select } from "./api.js";
+import { ErrorMessage, THEME_SWITCHED } from "./components.jsx";
+import { KEY_ITEM, LOGIN_ENDED } from "./credentials.js";
+import { readAddress } from "./explore/address.js";
 import { Agents } from "./views/agents.jsx";
 import { Alerts } from "./views/alerts.jsx";
 import { Checks } from "./views/checks.jsx";
@@ -16,12 +18,15 @@ import { Statements } from "./views/statements.jsx";
 import { Tables } from "./views/tables.jsx";
 import { Users } from "./views/users.jsx";
 import "./style.css";
+import "./traces/traces.css";
+import "./services/services.css";
 
 /** Each view's title, its component, and the sys tables that a user must be able to read to see it. */
 const VIEWS = [
   ["Overview", Overview, ["cluster", "cluster_health", "nodes", "missing_nodes", "load_history"]],
   ["SQL", Editor, []],
   ["Explore", Explore, []],
+  ["Services", Explore, []],
   ["Alerts", Alerts, ["rules", "alerts", "alert_history", "receivers"]],
   ["Tables", Tables, []],
   ["Shards", Shards, ["shards", "nodes", "allocations"]],
@@ -46,8 +51,7 @@ function Login({ onLogin, startError }) {
   useEffect(() => document.querySelector("input").focus(), []);
   function submit(event) {
     event.preventDefault();
-    setCredentials(event.target.user.value, event.target.password.value);
-    fetchUser().then(onLogin, setError);
+    logIn(event.target.user.value, event.target.password.value).then(fetchUser).then(onLogin, setError);
   }
   return (
     <main class="login">
@@ -69,14 +73,15 @@ function Login({ onLogin, startError }) {
 function switchTheme() {
   const current = localStorage.theme ?? (matchMedia("(prefers-color-scheme: dark)").matches ? "dark" : "light");
   document.documentElement.style.colorScheme = localStorage.theme = current == "dark" ? "light" : "dark";
+  dispatchEvent(new Event(THEME_SWITCHED));
 }
 
 function Console({ user, onLogout }) {
   const [hash, setHash] = useState(location.hash);
   const views = VIEWS.filter((view) => view[2].every((table) => user.reads[table]));
-  const numbered = views.filter(([name]) => name != "Explore" && name != "Alerts");
+  const numbered = views.filter(([name]) => !["Explore", "Services", "Alerts"].includes(name));
   const keyOf = (view) => (numbered.includes(view) ? (numbered.indexOf(view) + 1) % 10 : view[0][0]);
-  const [, requested, query] = hash.match(/^#?([^?]*)\??(.*)/s);
+  const { view: requested, query } = readAddress(hash);
   const [title, View] = views.find(([name]) => name.toLowerCase() == requested) ?? views[0];
   useEffect(() => {
     window.onhashchange = () => setHash(location.hash);
@@ -113,7 +118,7 @@ function Console({ user, onLogout }) {
       </header>
       <main>
         <h1 class={View == Explore ? "unseen" : null}>{title}</h1>
-        {View != Editor && View != Import && <View user={user} query={new URLSearchParams(query)} />}
+        {View != Editor && View != Import && <View user={user} query={query} />}
         {/* These views stay mounted, so that their work continues while another view is open. */}
         <Editor isShown={View == Editor} />
         <Import isShown={View == Import} />
@@ -123,13 +128,26 @@ function Console({ user, onLogout }) {
 }
 
 function App({ initialUser, startError }) {
-  const [user, setUser] = useState(initialUser);
-  function logOut() {
-    setCredentials("", "");
+  const [{ user, error }, setState] = useState({ user: initialUser, error: startError });
+  const onLogin = (user) => setState({ user });
+  function leave() {
     sessionStorage.clear();
-    setUser(null);
+    setState({});
   }
-  return user ? <Console user={user} onLogout={logOut} /> : <Login onLogin={setUser} startError={startError} />;
+  useEffect(() => {
+    addEventListener(LOGIN_ENDED, ({ detail }) => setState({ error: detail }));
+    // Another tab has logged in or out.
+    addEventListener("storage", ({ key, newValue }) => {
+      if (key != KEY_ITEM) return;
+      if (newValue) fetchUser().then(onLogin, (error) => setState({ error }));
+      else setState({});
+    });
+  }, []);
+  if (!user) return <Login onLogin={onLogin} startError={error} />;
+  // The editor's text outlasts an expired login, but only for the same user.
+  if ((sessionStorage.owner ?? user.name) != user.name) sessionStorage.clear();
+  sessionStorage.owner = user.name;
+  return <Console key={user.name} user={user} onLogout={() => logOut().then(leave)} />;
 }
 
 document.documentElement.style.colorScheme = localStorage.theme ?? "";

@@ -2,12 +2,16 @@
 import { useContext, useEffect, useRef, useState } from "preact/hooks";
 import uPlot from "uplot";
 import "uplot/dist/uPlot.min.css";
+import { drawMarks, listMarkValues } from "./chart-marks.jsx";
 import { formatNumber, formatValue, isNumber, typeName } from "./format.js";
 import { formatClock, Zone } from "./time.js";
 
 const PAGE_ROWS = 50;
 const CELL_CHARS_MAX = 2000;
 const DRAG_PIXELS_MIN = 4;
+const POWERS_MAX = 6;
+/** The event on which charts draw their axes again, because a canvas does not follow the style sheet. */
+export const THEME_SWITCHED = "themeswitched";
 export const COLORS = [
   "#2b7de9",
   "#c98a00",
@@ -139,10 +143,11 @@ export const colorOf = (index) => COLORS[index % COLORS.length];
  * Draws a line chart, or bars with `barColors`. `data` holds the ascending x values, followed by the y values for each
  * of `names`. A line is interrupted at null and continues across undefined. Times are in the view's zone. Dragging
  * calls `onZoom`, if that is given. With `onPoint` there is no legend, and it gets the indexes of the series and x value
- * at the pointer.
+ * at the pointer. `marks` are dots with links.
  */
 export function LineChart(props) {
   const { label, names, data, x = "Time", isTime = true, height = 200, colors, barColors, onZoom, onPoint } = props;
+  const { marks, isLogarithmic, formatY = formatTick } = props;
   const container = useRef(),
     plot = useRef(),
     latest = useRef();
@@ -158,14 +163,20 @@ export function LineChart(props) {
         : {
             width: names.length > COLORS.length ? 1 : 2,
             stroke: colors?.[index] ?? colorOf(index),
-            points: { filter: findLonePoints },
+            points: { filter: findLonePoints, ...(marks && { show: false }) },
           };
     const series = [{ label: x }, ...names.map((label, index) => ({ label, ...style(index) }))];
     const tzDate = (ms) => uPlot.tzDate(new Date(ms), zone == "UTC" ? "Etc/UTC" : zone);
     const range = (_, min, max) => latest.current.xRange ?? (isTime && min == max ? [min - 60_000, max] : [min, max]);
+    function fitValues(_, min, max) {
+      const values = [min, max, ...listMarkValues(latest.current.marks)];
+      return isLogarithmic ? fitPowersOfTen(values) : [Math.min(0, ...values), Math.max(0, ...values) * 1.1 || 1];
+    }
+    const markLayer = document.createElement("div");
+    const draw = (chart) => drawMarks(chart, markLayer, latest.current.marks);
     const scales = {
       x: { time: isTime, range },
-      y: { range: (_, min, max) => [Math.min(0, min), Math.max(0, max) * 1.1 || 1] },
+      y: { range: fitValues, ...(isLogarithmic && { distr: 3 }) },
     };
     function zoom(chart) {
       const { left, width } = chart.select;
@@ -187,7 +198,8 @@ export function LineChart(props) {
           {
             ...axis,
             size: 70,
-            values: (_, ticks) => ticks.map((tick) => (barColors && tick % 1 ? "" : formatTick(tick))),
+            values: (_, ticks) => ticks.map((tick) => (barColors && tick % 1 ? "" : formatY(tick))),
+            ...(isLogarithmic && { splits: listPowersOfTen, filter: (_, ticks) => ticks }),
           },
         ],
         legend: { show: !barColors && !onPoint },
@@ -196,19 +208,27 @@ export function LineChart(props) {
           ...(barColors && { points: { show: false } }),
           ...(onPoint && { focus: { prox: 30 }, points: { one: true } }),
         },
-        hooks: { ...(onZoom && { setSelect: [zoom] }), ...(onPoint && { setSeries: [focus], setCursor: [point] }) },
+        hooks: {
+          draw: [draw],
+          ...(onZoom && { setSelect: [zoom] }),
+          ...(onPoint && { setSeries: [focus], setCursor: [point] }),
+        },
       },
       data,
       container.current,
     );
+    plot.current.over.appendChild(markLayer);
     const observer = new ResizeObserver(() => container.current && plot.current.setSize(size()));
     observer.observe(container.current);
+    const mounted = new AbortController();
+    addEventListener(THEME_SWITCHED, () => plot.current.redraw(false), { signal: mounted.signal });
     return () => {
+      mounted.abort();
       observer.disconnect();
       plot.current.destroy();
     };
   }, [JSON.stringify([names, colors, barColors, zone])]);
-  useEffect(() => plot.current.setData(data), [data]);
+  useEffect(() => plot.current.setData(data), [data, JSON.stringify(marks)]);
   return (
     <figure>
       <figcaption>{label}</figcaption>
@@ -225,6 +245,20 @@ function findLonePoints(chart, series, areAllDrawn) {
   const isValue = (index) => ys[given[index]] != null;
   const lone = given.filter((_, index) => isValue(index) && !isValue(index - 1) && !isValue(index + 1));
   return lone.length ? lone : null;
+}
+
+/** Returns the ends of a logarithmic axis. It has at least two powers of ten, and includes the positive values. */
+function fitPowersOfTen(values) {
+  const positive = values.filter((value) => value > 0 && isFinite(value));
+  if (!positive.length) return [1, 10];
+  const least = 10 ** Math.floor(Math.log10(Math.min(...positive)));
+  return [least, 1.5 * Math.max(10 * least, ...positive)];
+}
+
+function listPowersOfTen(_chart, _axis, min, max) {
+  const count = Math.floor(Math.log10(max / min)) + 1;
+  const stride = Math.ceil(count / POWERS_MAX);
+  return Array.from({ length: Math.ceil(count / stride) }, (_, index) => min * 10 ** (index * stride));
 }
 
 const formatTick = (value) =>

@@ -3,6 +3,14 @@ import { createContext } from "preact";
 
 const DAY_MS = 86_400_000;
 const FORMATS_MAX = 50;
+/** Each unit with its milliseconds, and the least duration for which it is used. */
+const DURATION_UNITS = [
+  ["h", 3_600_000, 7_200_000],
+  ["min", 60_000, 120_000],
+  ["s", 1000, 1000],
+  ["ms", 1, 1],
+  ["µs", 0.001, Number.MIN_VALUE],
+];
 const formats = new Map();
 
 export const BROWSER_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone ?? "UTC";
@@ -49,7 +57,6 @@ export const findInstant = (clockMs, zone) => clockMs - findOffset(clockMs - fin
 /** Formats milliseconds in the unit that suits them. */
 export function formatDuration(ms) {
   const size = Math.abs(ms);
-  const [unit, factor] =
-    size >= 120_000 ? ["min", 60_000] : size >= 1000 ? ["s", 1000] : size >= 1 || !size ? ["ms", 1] : ["µs", 0.001];
+  const [unit, factor] = DURATION_UNITS.find(([, , least]) => size >= least) ?? ["ms", 1];
   return `${(ms / factor).toLocaleString("en", { maximumSignificantDigits: 3 })} ${unit}`;
 }

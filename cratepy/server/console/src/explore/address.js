@@ -14,6 +14,10 @@ export const TIME_MAX_MS = 253_402_300_799_999;
 /** The changes that close the dialogs. */
 export const NO_TRACE = { trace: null, span: null };
 export const NO_CONTEXT = { context: null, record: null, same: null, around: null };
+/** The changes that remove the conditions on traces. */
+export const NO_CRITERIA = Object.fromEntries(
+  ["service", "operation", "status", "min", "max", "search", "order"].map((name) => [name, null]),
+);
 export const FIRST_PAGE = { after: null, before: null };
 /** The changes that remove what belongs to one table. */
 export const NO_TABLE = {
@@ -23,6 +27,20 @@ export const NO_TABLE = {
     ["time", "text", "filter", "field", "column", "split", "limit", "sql"].map((name) => [name, null]),
   ),
 };
+
+/** Returns the view and the parameters in the fragment of a URL. Services is a mode of Explore with its own address. */
+export function readAddress(hash) {
+  const [, view, parameters] = hash.match(/^#?([^?]*)\??(.*)/s);
+  const query = new URLSearchParams(parameters);
+  if (view == "services") query.set("mode", "services");
+  return { view, query };
+}
+
+/** Returns the fragment of a URL for the parameters of Explore. */
+export function writeAddress(query) {
+  if (query.get("mode") != "services") return `#explore?${query}`;
+  return `#services?${new URLSearchParams([...query].filter(([name]) => name != "mode"))}`;
+}
 
 /** Reads a time in ISO 8601. One without an offset is in UTC, so that a link means the same everywhere. */
 export const parseTime = (text) => Date.parse(text?.replace(/^([\d-]+)[T ]([\d:.]+)$/, "$1T$2Z"));

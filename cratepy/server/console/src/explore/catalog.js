@@ -177,15 +177,23 @@ export function describeLog(table, time, ...preferredTexts) {
   };
 }
 
-/** Returns the table of a schema that holds spans, or the one that holds the logs of spans. */
-export const findSpans = (tables, schema) => findIn(tables.filter(isSpans), schema, "spans");
-export function findSpanLogs(tables, schema) {
-  const logs = tables.filter((table) => hasColumns(table, "trace_id", "span_id") && suitsMode(table, "logs"));
-  return findIn(logs, schema, "logs");
+/** Returns the table of spans that belongs best to a schema, if there is any. */
+export const findSpans = (tables, schema) => sortByNearness(tables.filter(isSpans), schema, "spans")[0];
+
+/** Returns the tables that may have the logs of a schema's traces, the likeliest first. That is `preferred`, if given. */
+export function listTraceLogs(tables, schema, preferred) {
+  const others = sortByNearness(
+    tables.filter((table) => suitsMode(table, "logs")),
+    schema,
+    "logs",
+  );
+  return [...new Set([preferred, ...others])].filter(
+    (table) => table && !isSpans(table) && listTexts(table).includes("trace_id"),
+  );
 }
 
-/** Prefers a table of the schema to one of OpenTelemetry's default schema, and the usual name to others. */
-function findIn(tables, schema, name) {
-  const near = [schema, "otel"].map((one) => tables.filter((table) => table.schema == one)).find((some) => some.length);
-  return near?.find((table) => table.name == name) ?? near?.[0];
+/** Puts the tables of the schema first, and then those of OpenTelemetry's. The usual name comes before others. */
+function sortByNearness(tables, schema, name) {
+  const rank = (table) => 4 * (table.schema == schema) + 2 * (table.schema == "otel") + (table.name == name);
+  return tables.toSorted((a, b) => rank(b) - rank(a));
 }

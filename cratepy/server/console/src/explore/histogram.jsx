@@ -57,7 +57,7 @@ function stack({ range, step, origin, groups, rows }) {
 }
 
 /** Draws the counts as stacked bars, by level unless the bars of a `split` are given. */
-export function Histogram({ result, details, split, noun, onZoom }) {
+export function Histogram({ result, details, split, noun, height = 120, onZoom }) {
   const levels = useMemo(() => groupByLevel(result, details), [result]);
   const bars = split ?? levels;
   const data = useMemo(() => stack(bars), [bars]);
@@ -81,7 +81,7 @@ export function Histogram({ result, details, split, noun, onZoom }) {
       barColors={drawn.map(({ color }) => color)}
       data={data}
       xRange={[data[0][0], data[0].at(-1) + bars.step]}
-      height={120}
+      height={height}
       onZoom={onZoom}
     />
   );

@@ -1,9 +1,10 @@
 // Shows the records of a table: a search box, the fields, a histogram, and one line for each record.
 import { useRef } from "preact/hooks";
 import { ErrorMessage, Warnings } from "../components.jsx";
+import { Trace } from "../traces/trace.jsx";
 import { NO_CONTEXT, parseTime, readFilters, readPaths, TIME_MAX_MS, TIME_MIN_MS } from "./address.js";
 import { countAlertQuery } from "./alert-queries.js";
-import { describeLog, findSpans, hasColumns, isSpans, listTexts, useDefinition } from "./catalog.js";
+import { describeLog, findSpans, isSpans, listTexts, useDefinition } from "./catalog.js";
 import { Context, writeContext } from "./context.jsx";
 import { EmptyRange } from "./empty-range.jsx";
 import { Export } from "./export.jsx";
@@ -18,7 +19,6 @@ import { ShownSql } from "./results.jsx";
 import { SearchBox } from "./search-box.jsx";
 import { SearchError, SearchHelp } from "./search.jsx";
 import { Legend, SplitChoice, useSplit } from "./split.jsx";
-import { Trace } from "./trace.jsx";
 
 const COLUMNS_MAX = 30;
 
@@ -160,11 +160,7 @@ function Log({ table, definition, time, tables, query, range, round, user, isLiv
         <Context {...{ source, definition, paths, query, change }} {...actions} />
       )}
       {query.get("trace") && spans && (
-        <Trace
-          key={query.get("trace")}
-          logs={hasColumns(table, "trace_id", "span_id") && table != spans ? table : undefined}
-          {...{ spans, tables, query, range, round, change }}
-        />
+        <Trace key={query.get("trace")} logs={table} {...{ spans, tables, query, change }} />
       )}
     </>
   );

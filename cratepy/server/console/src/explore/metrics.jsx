@@ -2,8 +2,11 @@
 import { useMemo, useState } from "preact/hooks";
 import { ErrorMessage, ResultTable, Warnings } from "../components.jsx";
 import { isTime, plural, TIMESTAMPTZ } from "../format.js";
+import { useExemplars } from "../traces/exemplars.js";
+import { Trace } from "../traces/trace.jsx";
 import { chooseAxes, Lines } from "../views/chart.jsx";
 import { chartAlertQuery, promqlAlertQuery } from "./alert-queries.js";
+import { findSpans } from "./catalog.js";
 import { suggestExpression, useLabels } from "./completion.js";
 import { EmptyRange } from "./empty-range.jsx";
 import { NewAlert } from "./new-alert.jsx";
@@ -40,21 +43,29 @@ function listPoints(result, step) {
   return { ...result, cols: ["time", "series", "value"], col_types: [TIMESTAMPTZ, TEXT, DOUBLE], rows };
 }
 
-export function Answer({ result: given, details: { isPromql, range, step }, onZoom }) {
+export function Answer({ result: given, details: { isPromql, range, step }, marks, onZoom }) {
   const result = useMemo(() => (isPromql ? listPoints(given, step) : given), [given]);
   const axes = useMemo(
     () => (isPromql ? { x: 0, labels: [1], values: [2] } : result.cols.length > 0 && chooseAxes(result)),
     [result],
   );
-  if (!result.rows.length || !axes) return <p class="quiet">No data in this range.</p>;
+  // A warning may be the reason why there is no data.
+  const warnings = <Warnings warnings={result.warnings ?? result.early_warnings} />;
+  if (!result.rows.length || !axes)
+    return (
+      <>
+        {warnings}
+        <p class="quiet">No data in this range.</p>
+      </>
+    );
   return (
     <>
-      <Warnings warnings={result.warnings ?? result.early_warnings} />
+      {warnings}
       {result.isTruncated && (
         <p class="box YELLOW">Only the first {plural(given.rows.length, "row")} are drawn. Ask for fewer series.</p>
       )}
       {isTime(result.col_types[axes.x]) && axes.values.length > 0 ? (
-        <Lines result={result} axes={axes} xRange={[range.from, range.to]} onZoom={onZoom} />
+        <Lines result={result} axes={axes} xRange={[range.from, range.to]} marks={marks} onZoom={onZoom} />
       ) : (
         <>
           <p class="quiet">A chart needs a column of times and a column of numbers.</p>
@@ -131,12 +142,15 @@ export function SqlMetrics({ table, time, query, range, round, user, change, onZ
   );
 }
 
-export function Promql({ query, range, round, user, change, onZoom, onLoading }) {
+export function Promql({ tables, query, range, round, user, change, linkTo, onZoom, onLoading }) {
   const text = query.get("promql") ?? "";
   const step = chooseStep(range, POINTS_MAX);
-  const statement = text.trim() && promqlQuery(text, range, step, query.getAll("source"));
+  const schemas = query.getAll("source");
+  const statement = text.trim() && promqlQuery(text, range, step, schemas);
   const answer = useResult(statement, round, { isPromql: true, range, step });
-  onLoading(answer.isLoading);
+  const spans = findSpans(tables, schemas[0]);
+  const exemplars = useExemplars({ expression: spans && text.trim(), schemas, range, round, linkTo });
+  onLoading(answer.isLoading || exemplars.isLoading);
   const listLabels = useLabels(range);
   const draw = (promql) => change({ promql });
   return (
@@ -146,7 +160,13 @@ export function Promql({ query, range, round, user, change, onZoom, onLoading })
       <div class="beside">
         <MetricList listLabels={listLabels} onChoose={(name) => draw(suggestExpression(name, step))} />
         <div>
-          {answer.result && <Answer {...answer} onZoom={onZoom} />}
+          {answer.result && <Answer {...answer} marks={exemplars.marks} onZoom={onZoom} />}
+          {answer.result?.rows.length > 0 && exemplars.marks.length > 0 && (
+            <p class="quiet">Each dot is an exemplar. Click it to open its trace.</p>
+          )}
+          {answer.result && exemplars.error && (
+            <p class="quiet">The exemplars cannot be read: {exemplars.error.message}</p>
+          )}
           {answer.result && (
             <NewAlert
               user={user}
@@ -162,6 +182,7 @@ export function Promql({ query, range, round, user, change, onZoom, onLoading })
           )}
         </div>
       </div>
+      {query.get("trace") && spans && <Trace key={query.get("trace")} {...{ spans, tables, query, change }} />}
     </>
   );
 }

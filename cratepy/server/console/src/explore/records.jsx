@@ -2,6 +2,7 @@
 import { useContext, useMemo, useState } from "preact/hooks";
 import { formatValue, plural } from "../format.js";
 import { formatClock, Zone } from "../time.js";
+import { findIds } from "../traces/ids.js";
 import { describeValue, listFields, nameField, readField } from "./fields.js";
 import { compileTerms, findMatches } from "./matches.js";
 import { quotePath } from "./queries.js";
@@ -88,9 +89,9 @@ const mark = (parts) => parts.map((part, index) => (index % 2 ? <mark>{part}</ma
 function Record({ record, source, layout, matches, isCurrent, keys, onFilter, onContext, onTrace }) {
   const [isOpen, setOpen] = useState(false);
   const zone = useContext(Zone);
-  const [time, level, number, trace, span] = [source.time, source.level, source.levelNumber, "trace_id", "span_id"].map(
-    (name) => readColumn(record, name),
-  );
+  const [time, level, number] = [source.time, source.level, source.levelNumber].map((name) => readColumn(record, name));
+  const fields = isOpen ? listFields(record) : [];
+  const { trace, span } = findIds(fields.map(({ path, value }) => [path.join("."), value]));
   const clock = useMemo(() => formatClock(time, zone), [time, zone]);
   return (
     <details
@@ -118,9 +119,9 @@ function Record({ record, source, layout, matches, isCurrent, keys, onFilter, on
         <>
           <div class="bar">
             {onContext && <button onClick={() => onContext(record)}>Show context</button>}
-            {onTrace && trace && <button onClick={() => onTrace(String(trace), span)}>Show trace</button>}
+            {onTrace && trace && <button onClick={() => onTrace(trace, span)}>Show trace</button>}
           </div>
-          <Fields fields={listFields(record)} keys={keys} onFilter={onFilter} />
+          <Fields fields={fields} keys={keys} onFilter={onFilter} />
         </>
       )}
     </details>

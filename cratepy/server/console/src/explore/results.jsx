@@ -3,27 +3,32 @@ import { useEffect, useMemo, useState } from "preact/hooks";
 import { run } from "../api.js";
 import { fillArguments } from "./queries.js";
 
-const ROWS_MAX = 300_000;
+export const ROWS_MAX = 300_000;
 const TYPING_PAUSE_MS = 150;
 
-/**
- * Runs a statement whenever it or `round` changes, and cancels the one before. The last result stays until the next
- * arrives, together with the `details` that it was asked with.
- */
+/** Runs a statement, if there is one, whenever it or `round` changes. */
 export function useResult(statement, round, details) {
-  const [state, setState] = useState({});
   const { stmt, args } = statement?.stmt ? statement : { stmt: statement, args: [] };
-  const asked = JSON.stringify([stmt, args, round]);
+  return useAnswer(stmt && ((signal) => run(stmt, args, signal, ROWS_MAX)), [stmt, args, round], details);
+}
+
+/**
+ * Calls `ask`, if it is given, whenever `question` changes, and cancels the call before. The last result stays until
+ * the next arrives, together with the `details` that it was asked with.
+ */
+export function useAnswer(ask, question, details) {
+  const [state, setState] = useState({});
+  const asked = JSON.stringify(question);
   useEffect(() => {
-    if (!stmt) return setState({});
+    if (!ask) return setState({});
     const asking = new AbortController();
-    run(stmt, args, asking.signal, ROWS_MAX).then(
+    ask(asking.signal).then(
       (result) => asking.signal.aborted || setState({ asked, result, details }),
       (error) => asking.signal.aborted || setState({ asked, error, details }),
     );
     return () => asking.abort();
   }, [asked]);
-  return { ...state, isLoading: Boolean(stmt) && state.asked != asked };
+  return { ...state, isLoading: Boolean(ask) && state.asked != asked };
 }
 
 /** Returns a statement's text once it has stayed the same for a moment, and until then the one before. */

@@ -7,6 +7,7 @@ import { showText } from "./text.js";
 
 /** The number of earlier searches that are listed together with completions. */
 const RECALLED_MAX = 5;
+const LOG_EXAMPLE = 'timeout -retry "connection refused" service:api';
 
 const recall = (search) => ({ label: search, detail: "earlier search", head: search, tail: "", isSearch: true });
 const identify = ({ head, isSearch }) => JSON.stringify([head, isSearch]);
@@ -18,7 +19,7 @@ function listHistory(user) {
 }
 
 /** `input` is a reference that gets the box's element. The children follow the box in its form. */
-export function SearchBox({ source, fields, keys, user, input, onSearch, children }) {
+export function SearchBox({ source, fields, keys, user, input, placeholder = LOG_EXAMPLE, onSearch, children }) {
   // The list is closed without a `cursor` or `isHistory`. `chosen` is no index, because values arrive later.
   const [{ text, cursor, isAsked, isHistory, chosen }, setList] = useState({});
   const list = useRef();
@@ -94,7 +95,7 @@ export function SearchBox({ source, fields, keys, user, input, onSearch, childre
           aria-autocomplete="list"
           aria-controls={options.length ? "suggestions" : null}
           aria-activedescendant={active < 0 ? null : `suggestion-${active}`}
-          placeholder='timeout -retry "connection refused" service:api'
+          placeholder={placeholder}
           autocomplete="off"
           autocapitalize="none"
           spellcheck={false}

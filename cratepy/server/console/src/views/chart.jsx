@@ -92,7 +92,7 @@ const SeriesList = ({ ranked, chosen, onChoose }) => (
   </div>
 );
 
-export function Lines({ result, axes, xRange, onZoom }) {
+export function Lines({ result, axes, xRange, marks, onZoom }) {
   const { cols, col_types } = result,
     { x, values } = axes;
   const zone = useContext(Zone);
@@ -130,6 +130,7 @@ export function Lines({ result, axes, xRange, onZoom }) {
         data={data}
         height={260}
         xRange={xRange}
+        marks={marks}
         onZoom={onZoom}
         onPoint={isMany && ((...place) => setPointed(place))}
       />

@@ -1,24 +1,29 @@
-// The Explore view: logs, traces and metrics over a time range. All of its state is in the URL.
+// The Explore view: logs, traces, services and metrics over a time range. All of its state is in the URL.
 import { useContext, useEffect, useMemo, useRef, useState } from "preact/hooks";
 import { ErrorMessage } from "../components.jsx";
 import {
   FIRST_PAGE,
   NO_CONTEXT,
+  NO_CRITERIA,
   NO_TABLE,
   NO_TRACE,
   RANGES,
+  readAddress,
   readPlaceIn,
   readRange,
+  writeAddress,
   writeRange,
 } from "../explore/address.js";
 import { isSpans, listTimes, useCatalog, useTable } from "../explore/catalog.js";
 import { Logs } from "../explore/logs.jsx";
 import { Promql, SqlMetrics } from "../explore/metrics.jsx";
-import { Traces } from "../explore/traces.jsx";
+import { Services } from "../services/services.jsx";
 import { BROWSER_ZONE, chooseZone, findInstant, findOffset, formatClock, Zone } from "../time.js";
+import { Traces } from "../traces/traces.jsx";
 
 const LIVE_MS = 3000;
-const MODES = { logs: "Logs", traces: "Traces", sql: "Metrics in SQL", promql: "PromQL" };
+const MODES = { logs: "Logs", traces: "Traces", services: "Services", sql: "Metrics in SQL", promql: "PromQL" };
+const SPAN_MODES = ["traces", "services"];
 /** The parameters that change how the rows are shown. A range that ends now stays as it is when only they change. */
 const PRESENTATION = [
   "field",
@@ -107,17 +112,18 @@ export function Explore({ query, user }) {
     return () => clearInterval(timer);
   }, [isLive, isPaused]);
   const mode = Object.hasOwn(MODES, query.get("mode")) ? query.get("mode") : "logs";
-  const offered = mode == "promql" ? [] : mode == "traces" ? tables?.filter(isSpans) : tables;
-  const table = useTable(offered, query, mode, range);
+  const showsSpans = SPAN_MODES.includes(mode);
+  const offered = mode == "promql" ? [] : showsSpans ? tables?.filter(isSpans) : tables;
+  const table = useTable(offered, query, showsSpans ? "traces" : mode, range);
   if (!tables) return error ? <ErrorMessage error={error} /> : <p class="quiet">Loading…</p>;
 
   const isChoosing = !table && offered.length > 0;
   const isNamed = table?.name == query.get("table") && table?.schema == query.get("schema");
-  const times = table && mode != "traces" ? listTimes(table) : [];
+  const times = table && !showsSpans ? listTimes(table) : [];
   const time = times.find((name) => name == query.get("time")) ?? times[0];
   function linkTo(changes) {
     // `query` lacks a change that was made since the last rendering, as by leaving an input for a button.
-    const next = new URLSearchParams(location.hash.replace(/^[^?]*/, ""));
+    const next = readAddress(location.hash).query;
     // A link has to name its table, because other users may see other tables.
     const ofTable = table && !changes.mode ? { schema: table.schema, table: table.name } : {};
     const isOtherRows = Object.keys(changes).some((name) => !PRESENTATION.includes(name));
@@ -128,7 +134,7 @@ export function Explore({ query, user }) {
       for (const one of [value].flat()) if (one != null && one !== "") next.append(name, one);
     }
     next.sort();
-    return `#explore?${next}`;
+    return writeAddress(next);
   }
   /** Changes parameters of the URL. A detail gets no entry of its own in the browser's history. */
   function change(changes, { isDetail } = {}) {
@@ -141,8 +147,12 @@ export function Explore({ query, user }) {
   const onZoom = (from, to) => from < to && change(writeRange(from, to));
   function changeMode(next) {
     // Spans and logs are in different tables, usually of one schema.
-    const leavesTable = next != mode && [mode, next].includes("traces");
-    change({ mode: next, ...(leavesTable && { ...NO_TABLE, search: null, table: null, schema: table?.schema }) });
+    const leavesTable = showsSpans != SPAN_MODES.includes(next);
+    change({
+      mode: next,
+      ...(next == "services" && NO_CRITERIA),
+      ...(leavesTable && { ...NO_TABLE, search: null, table: null, schema: table?.schema }),
+    });
   }
   function changeTable(event) {
     const { schema, name } = offered[event.target.value];
@@ -180,7 +190,7 @@ export function Explore({ query, user }) {
         </div>
         {query.has("table") && !isNamed && mode != "promql" && (
           <p class="box YELLOW">
-            You cannot read the table that the link names, or it has no {mode == "traces" ? "spans" : "timestamps"}.
+            You cannot read the table that the link names, or it has no {showsSpans ? "spans" : "timestamps"}.
           </p>
         )}
         {isChoosing ? (
@@ -191,10 +201,12 @@ export function Explore({ query, user }) {
           <SqlMetrics {...shared} />
         ) : !table ? (
           <p class="quiet">
-            {mode == "traces"
-              ? "No table has spans yet. Send traces with OpenTelemetry."
+            {showsSpans
+              ? `No table has spans yet. Send traces with OpenTelemetry to ${new URL("v1/traces", location.href)}.`
               : "No table has a column of timestamps yet. Send logs from an agent, or import a file."}
           </p>
+        ) : mode == "services" ? (
+          <Services key={JSON.stringify(table)} {...shared} />
         ) : mode == "traces" ? (
           <Traces key={JSON.stringify(table)} {...shared} />
         ) : (
