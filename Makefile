@@ -172,7 +172,7 @@ drivers: .drivers/postgresql.jar .drivers/node_modules/pg .drivers/pgx  ## pgjdb
 .drivers/pgx: $(wildcard tests/processes/drivers/pgx/*)
 	@cd tests/processes/drivers/pgx && go build -o $(CURDIR)/.drivers/pgx .
 
-client-tools: .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/promtool .drivers/vmalert .drivers/telegraf .drivers/collector .drivers/rsyslog .drivers/syslog-ng .drivers/odbc .drivers/migrations .drivers/seaweedfs/bin/weed .drivers/clients/.installed  ## install what make clients runs (needs mvn, npm, go and micromamba)
+client-tools: .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/promtool .drivers/vmalert .drivers/telegraf .drivers/collector .drivers/jaeger .drivers/jaeger-ui .drivers/rsyslog .drivers/syslog-ng .drivers/odbc .drivers/migrations .drivers/seaweedfs/bin/weed .drivers/clients/.installed  ## install what make clients runs (needs mvn, npm, go and micromamba)
 
 clients: $(COMPILED) client-tools  ## drivers, ORMs, migration tools, data frames, dbt, agents and log shippers against three nodes, and a real S3 server
 	@$(BIN)/python -m pytest tests/clients --long $(ARGS)
@@ -216,6 +216,19 @@ clients: $(COMPILED) client-tools  ## drivers, ORMs, migration tools, data frame
 .drivers/victoria-logs: $(wildcard benchmarks/logs/victoria-logs/*)
 	@cd benchmarks/logs/victoria-logs && go build -o $(CURDIR)/$@ github.com/VictoriaMetrics/VictoriaLogs/app/victoria-logs
 
+# Its stores for Elasticsearch and Kafka are left out, because they would take most of the build's time.
+JAEGER := github.com/jaegertracing/jaeger@v1.75.0
+.drivers/jaeger:
+	@go mod download $(JAEGER) && mkdir -p $@.source && cp -r --no-preserve=mode "$$(go env GOMODCACHE)/$(JAEGER)/." $@.source
+	@sed -i -E '/v1\/(elasticsearch|kafka)"/d; /case (elasticsearch|kafka)StorageType/,+1d' $@.source/internal/storage/v1/factory/factory.go
+	@cd $@.source && CGO_ENABLED=0 go build -buildvcs=false -ldflags='-s -w' -o $(CURDIR)/$@ ./cmd/all-in-one
+	@rm -r $@.source
+
+# The Go module lacks Jaeger's UI, which this earlier release has.
+.drivers/jaeger-ui:
+	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs Jaeger's UI." >&2; exit 1; }
+	@micromamba create --yes --quiet --prefix $(CURDIR)/$@ --override-channels --channel conda-forge jaeger=1.31
+
 .drivers/go-drivers: $(wildcard tests/clients/drivers/go/*)
 	@cd tests/clients/drivers/go && go build -o $(CURDIR)/$@ .
 
@@ -246,7 +259,7 @@ layers: $(STAMP)  ## import-linter: packages import only downwards
 
 bench: $(if $(filter-out month,$(or $(ARGS),all)),.drivers/peers/.installed)
 bench: $(if $(filter month,$(or $(ARGS),month)),$(if $(shell command -v victoria-metrics || command -v victoria-metrics-prod),,.drivers/victoria-metrics))
-bench: $(COMPILED) .drivers/py-spy $(if $(filter logs,$(or $(ARGS),logs)),.drivers/victoria-logs)  ## benchmarks against PostgreSQL and DuckDB in the same run (needs Debian's postgresql)
+bench: $(COMPILED) .drivers/py-spy $(if $(filter logs,$(or $(ARGS),logs)),.drivers/victoria-logs) $(if $(filter traces,$(or $(ARGS),traces)),.drivers/jaeger)  ## benchmarks against PostgreSQL and DuckDB in the same run (needs Debian's postgresql)
 	@$(BIN)/python -m benchmarks $(ARGS)
 
 bench-storage: $(STAMP)  ## storage against raw Arrow, DuckDB, SQLite: ARGS="insert get"; BENCH_ROWS=1000000 is a short run
