@@ -94,6 +94,11 @@ def json_bytes(value: Any) -> bytes:
     return value.encode() if isinstance(value, str) else json_text(value).encode()
 
 
+def json_element_bytes(value: Any) -> bytes:
+    """Encode an untyped value as an element of ``json[]``, where clients expect a string to have its quotes."""
+    return json_text(value).encode()
+
+
 def format_point(value: list[float]) -> bytes:
     return f"({double_text(value[0])},{double_text(value[1])})".encode()
 

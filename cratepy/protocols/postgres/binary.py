@@ -10,11 +10,11 @@ from collections.abc import Callable
 from typing import Any
 
 from cratepy.protocols.postgres.text import json_array_encoder
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.data_types import JSON, DataType, TypeKind
 from cratepy.types.display_scales import pad_number
 from cratepy.types.registry import codec_of, is_json_array, postgres_type_oid, type_oid
 from cratepy.types.user_type_values import Bounds, parse_composite, parse_range
-from cratepy.types.wire_formats import NULL_LENGTH, encode_array, encode_numeric, pack_int4
+from cratepy.types.wire_formats import NULL_LENGTH, encode_array, encode_numeric, json_element_bytes, pack_int4
 
 BinaryEncoder = Callable[[Any], bytes]
 
@@ -27,8 +27,8 @@ def binary_encoder(data_type: DataType) -> BinaryEncoder:
     if is_json_array(data_type):
         return json_array_encoder(data_type)
     if (element := data_type.element) is not None:
-        encode = binary_encoder(element)
-        oid = postgres_type_oid(element)
+        encode = json_element_bytes if element.is_any_json else binary_encoder(element)
+        oid = postgres_type_oid(JSON if element.is_any_json else element)
         return lambda value: encode_array(value, encode, oid)
     if data_type.kind == TypeKind.RECORD:
         fields = [(type_oid(field.type), binary_encoder(field.type)) for field in data_type.fields]

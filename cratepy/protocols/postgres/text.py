@@ -15,7 +15,7 @@ from cratepy.types.casts import has_time_form
 from cratepy.types.data_types import INT2VECTOR, DataType, TypeKind
 from cratepy.types.display_scales import pad_number
 from cratepy.types.registry import codec_of, is_json_array
-from cratepy.types.wire_formats import format_array, format_oidvector, json_bytes, quote_if_needed
+from cratepy.types.wire_formats import format_array, format_oidvector, json_bytes, json_element_bytes, quote_if_needed
 
 TextEncoder = Callable[[Any], bytes]
 
@@ -27,7 +27,7 @@ def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncod
     if is_json_array(data_type):
         return json_array_encoder(data_type)
     if (element := data_type.element) is not None:
-        encode_element = text_encoder(element, styles)
+        encode_element = json_element_bytes if element.is_any_json else text_encoder(element, styles)
         is_bare = element.is_numeric or element.kind == TypeKind.BOOLEAN
         if not is_bare and styles is not None and styles.is_postgres and not styles.is_dump:
             return lambda value: format_array(value, lambda item: quote_if_needed(encode_element(item)))

@@ -72,6 +72,7 @@ from cratepy.types.data_types import (
     innermost,
     numeric,
     object_of,
+    with_element,
 )
 from cratepy.types.literal_format import type_text
 from cratepy.types.numeric_bounds import bounded_argument
@@ -114,6 +115,10 @@ def _build_cast(a: ExpressionAnalyzer, node: tree.CastNode, operand: Expression,
     if target.kind == TypeKind.UNDEFINED and not is_null_literal(operand):
         # No value has this type, so the operand is unchanged. An untyped parameter is the text that the client sends.
         return cast_to(a.context, operand, TEXT) if operand.type.kind == TypeKind.UNDEFINED else operand
+    if operand.type.element is not None and innermost(operand.type) == ANY_JSON and target.kind not in JSON_TEXT_KINDS:
+        # The elements are undeclared keys, which are read like the single one below.
+        is_read_as_text = node.is_try or target.element is None
+        operand = cast_to(a.context, operand, with_element(operand.type, TEXT) if is_read_as_text else target)
     if (operand.type.kind == TypeKind.UNDEFINED and not isinstance(operand, Literal)) or operand.type == ANY_JSON:
         # A parameter that is cast to a catalog type is read as a name, even if the client sends a number.
         is_named = isinstance(operand, Parameter) and target.kind in (

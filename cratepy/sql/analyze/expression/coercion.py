@@ -170,6 +170,8 @@ def cast_to(context: Context, expression: Expression, target: DataType) -> Expre
         return expression
     if source == ANY_JSON:
         return _read_as(expression, target)
+    if innermost(source) == ANY_JSON and target.element is not None:
+        return expression if innermost(target) == UNDEFINED else _read_as(expression, target)
     if isinstance(expression, Parameter) and source.kind == TypeKind.UNDEFINED:
         if (exact := operand_type(context, target)) != target:
             return cast_to(context, context.infer_parameter_type(expression, exact), target)  # The cast rounds.
@@ -254,9 +256,12 @@ def read_key_as_array(context: Context, expression: Expression) -> Expression:
 
 
 def _read_as(expression: Expression, target: DataType) -> Expression:
-    """Convert an ANY_JSON value from a subquery or view to ``target``, by the rules for reading an undeclared key."""
+    """Convert an ANY_JSON value, or an array of them, to ``target``, by the rules for reading an undeclared key."""
+    if expression.type.element is not None and isinstance(expression, Call) and expression.function == "subscript":
+        if expression.arguments[1].type == TEXT:  # The key is one of the objects in an array.
+            return Call("subscript", expression.arguments, target)
     name = Literal("value", TEXT)
-    carrier = Call("_map", (name, expression), object_of((Field("value", ANY_JSON),)))
+    carrier = Call("_map", (name, expression), object_of((Field("value", with_element(expression.type, ANY_JSON)),)))
     return Call("subscript", (carrier, name), target)
 
 
@@ -273,7 +278,7 @@ def resolve_overload(
     overload takes the string constants as text, they are untyped, as in ``coalesce(waited, '0 seconds')``.
     """
     known = floats_to_numerics(arguments)
-    types = [UNDEFINED if argument.type == ANY_JSON else argument.type for argument in known]
+    types = [without_any_json(argument.type) for argument in known]
     try:
         chosen = resolve(types)
     except FunctionUnknown:
@@ -284,7 +289,15 @@ def resolve_overload(
     for index, wanted in enumerate(chosen.argument_types):
         if wanted.kind == TypeKind.UNDEFINED and default_to_any_json(known[index]).type == ANY_JSON:
             known[index], types[index], is_retyped = default_to_any_json(known[index]), ANY_JSON, True
+        elif innermost(wanted) == UNDEFINED and innermost(known[index].type) == ANY_JSON != known[index].type:
+            types[index] = known[index].type
+            is_retyped = True
     return (resolve(types) if is_retyped else chosen), known
+
+
+def without_any_json(data_type: DataType) -> DataType:
+    """Return the type by which an overload is chosen. ANY_JSON fits any parameter, and an array of it any array."""
+    return with_element(data_type, UNDEFINED) if innermost(data_type) == ANY_JSON else data_type
 
 
 def _resolve_with_untyped_strings(
@@ -419,7 +432,7 @@ def merge_types(left: DataType, right: DataType) -> DataType:
     type of higher precedence is returned and the cast reports the error.
     """
     target = common_type(left, right)
-    if ANY_JSON in (left, right):
+    if ANY_JSON in (innermost(left), innermost(right)):
         return target
     if registry.can_cast(left, target, explicit=False) and registry.can_cast(right, target, explicit=False):
         return target

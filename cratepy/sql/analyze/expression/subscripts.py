@@ -176,6 +176,8 @@ def _build_subscript(a: ExpressionAnalyzer, base: Expression, index: Expression,
         if element.kind == TypeKind.OBJECT:
             part = _declared_field_type(a, element, str(index.value), base, node)
             arguments = _key_arguments(a, base, index, part)
+            if part == UNDEFINED:
+                part = ANY_JSON  # The engine has no array whose elements lack a type.
             for _ in range(depth):
                 part = array_of(part)
             return Call("subscript", arguments, part)

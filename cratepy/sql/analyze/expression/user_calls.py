@@ -14,10 +14,9 @@ from cratepy.functions.signatures import Signature, bind
 from cratepy.functions.user_functions import planned_name
 from cratepy.model.catalog.catalog_objects import UserFunction, argument_types
 from cratepy.model.plan.expressions import Call, Expression
-from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.coercion import cast_to, without_any_json
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.parse import tree
-from cratepy.types.data_types import ANY_JSON, UNDEFINED
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -39,7 +38,7 @@ def analyze_user_call(a: ExpressionAnalyzer, node: tree.Function, overloads: lis
         raise UnsupportedFeature(f"{format_syntax_node(node)} takes no DISTINCT, ORDER BY, FILTER or OVER")
     else:
         arguments = [a.analyze(argument) for argument in node.arguments]
-    types = [UNDEFINED if argument.type == ANY_JSON else argument.type for argument in arguments]
+    types = [without_any_json(argument.type) for argument in arguments]
     candidates = [Signature(argument_types(overload), overload.result) for overload in overloads]
     chosen = bind(candidates, types)
     if chosen is None:

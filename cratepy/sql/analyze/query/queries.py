@@ -55,7 +55,7 @@ from cratepy.sql.parse import tree
 from cratepy.sql.plan.decorrelation import localize_outer_columns
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.support.records import dataclass
-from cratepy.types.data_types import ANY_JSON, BIGINT, CHARACTER_KINDS, INTEGER, JSONB, DataType, TypeKind
+from cratepy.types.data_types import ANY_JSON, BIGINT, CHARACTER_KINDS, INTEGER, JSONB, DataType, TypeKind, innermost
 
 
 @dataclass(frozen=True, slots=True)
@@ -276,8 +276,8 @@ def ordinal(node: tree.Node) -> int | None:
 
 def sort_key(context: Context, expression: Expression, item: tree.SortItem) -> SortKey:
     """Build a sort key, with NULLs largest by default. Raise UnsupportedFeature for a type without an order."""
-    if expression.type == ANY_JSON and context.target.has_jsonb_order:
-        expression = Call(registry.resolve("to_jsonb", [ANY_JSON]).function, (expression,), JSONB)
+    if innermost(expression.type) == ANY_JSON and context.target.has_jsonb_order:
+        expression = Call(registry.resolve("to_jsonb", [expression.type]).function, (expression,), JSONB)
     if not can_order(context, expression.type):
         raise UnsupportedFeature(
             f"Cannot ORDER BY '{format_syntax_node(item.expression)}': invalid data type '{expression.type.name}'."
