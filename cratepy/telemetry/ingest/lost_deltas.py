@@ -43,12 +43,17 @@ async def report_lost_deltas(session: Session, batch: TableBatch, outcome: Outco
     except CrateError:
         outcome.warnings.append(_WARNING)
         return
-    lost = await trio.to_thread.run_sync(_find_lost, points, stored)
-    # A point that the table has refused for another reason is counted already.
+    lost = await trio.to_thread.run_sync(find_lost, points, stored, len(_KEY))
+    count_as_lost(batch, outcome, lost, BadRequest(_REASON))
+
+
+def count_as_lost(batch: TableBatch, outcome: Outcome, lost: list[int], error: CrateError) -> None:
+    """Count the records at some positions as refused, which have so far counted as skipped."""
+    # A record that the table has refused for another reason is counted already.
     del lost[outcome.skipped :]
     outcome.written, outcome.skipped = outcome.written - len(lost), outcome.skipped - len(lost)
     outcome.written_by_table[batch.table] -= len(lost)
-    outcome.refuse(lost, BadRequest(_REASON), table=batch.table)
+    outcome.refuse(lost, error, table=batch.table)
 
 
 def _list_deltas(batch: TableBatch) -> dict[int, tuple[Any, ...]]:
@@ -80,10 +85,11 @@ async def _read_points(
     return await collect_rows(await session.execute(compiled, keys))
 
 
-def _find_lost(points: dict[int, tuple[Any, ...]], stored: Sequence[Sequence[Any]]) -> list[int]:
-    """Return the positions of the points whose key is stored, but not with their values."""
-    keys, rows = {tuple(row[:2]) for row in stored}, set(map(_make_comparable, stored))
-    return [position for position, point in points.items() if point[:2] in keys and _make_comparable(point) not in rows]
+def find_lost(sent: dict[int, tuple[Any, ...]], stored: Sequence[Sequence[Any]], key_size: int) -> list[int]:
+    """Return the positions of the records whose key is stored, but not with their values."""
+    keys = {tuple(row[:key_size]) for row in stored}
+    rows = set(map(_make_comparable, stored))
+    return [position for position, row in sent.items() if row[:key_size] in keys and _make_comparable(row) not in rows]
 
 
 def _make_comparable(row: Sequence[Any]) -> tuple[Any, ...]:

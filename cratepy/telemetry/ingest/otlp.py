@@ -63,6 +63,10 @@ async def _export(call: Call, *, signal: str, table: str, noun: str, rejected_fi
         from cratepy.telemetry.ingest.lost_deltas import report_lost_deltas
 
         await report_lost_deltas(call.session, batches[0], outcome)
+    if outcome.skipped and signal == "traces":
+        from cratepy.telemetry.ingest.lost_spans import report_lost_spans
+
+        await report_lost_spans(call.session, batches[0], outcome)
     message = "; ".join([outcome.describe(noun), *outcome.warnings] if outcome.refused else outcome.warnings)
     body = encode_export_response(
         rejected_field=rejected_field, rejected=outcome.refused, message=message, is_json=is_json
