@@ -67,6 +67,8 @@ class ApiCall:
         self.schemas = tuple(dict.fromkeys(names))
         #: The warnings of the statements so far.
         self.annotations: list[str] = []
+        #: Whether a query refreshes its tables first, so that it sees every acknowledged write.
+        self.is_refreshed = False
         if parameters.text("timeout"):
             self._shorten_timeout(parameters.duration_ms("timeout"))
 
@@ -130,7 +132,9 @@ class ApiCall:
     async def _execute(self, text: str, arguments: Arguments, shown: str = "") -> AsyncIterator[Result]:
         """Run a query during the ``with`` block, and yield its result as batches."""
         compiled = await self._compile(text, arguments)
-        result = await self.session.execute(replace(compiled, text=shown or text), [value for _, value in arguments])
+        result = await self.session.execute(
+            replace(compiled, text=shown or text), [value for _, value in arguments], is_refreshed=self.is_refreshed
+        )
         try:
             if result.rows is None:
                 yield result

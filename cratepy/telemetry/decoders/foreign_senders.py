@@ -24,7 +24,7 @@ _METRICS: Final = "Send metrics as line protocol to /write, or by remote write t
 _PATH_PROTOCOLS: Final = (
     ForeignProtocol("splunk", r"/services/(?:collector|receivers)(?:/.*)?", f"Splunk's API is not supported. {_LOGS}"),
     ForeignProtocol("zipkin", r"/api/v[12]/spans", f"Zipkin's API is not supported. {_TRACES}"),
-    ForeignProtocol("jaeger", r"/api/traces", f"Jaeger's API is not supported. {_TRACES}"),
+    ForeignProtocol("jaeger", r"/api/traces", f"Jaeger's protocol for sending spans is not supported. {_TRACES}"),
     ForeignProtocol(
         "datadog",
         r"/api/v2/(?:logs|series)|/v1/input(?:/.*)?|/v0\.\d/traces|/intake/?|/api/v1/check_run",

@@ -11,7 +11,7 @@ from cratepy.execution.rows.executor import Row
 from cratepy.protocols.promql.parameters import invalid_parameter
 from cratepy.telemetry.traces.parameters import TraceParameters
 from cratepy.telemetry.traces.queries import Measures, Summary, TraceQueries
-from cratepy.telemetry.traces.span_tables import Period, SpanFilter, list_spellings, normalize_trace_id, write_among
+from cratepy.telemetry.traces.span_tables import Period, SpanFilter, list_spellings, normalize_trace_id
 from cratepy.telemetry.traces.spans import Object, encode_json, join_array
 
 #: The steps of a chart of spans.
@@ -67,13 +67,8 @@ async def _list_dependencies(queries: TraceQueries, parameters: TraceParameters)
 
 
 async def _list_names(queries: TraceQueries, parameters: TraceParameters) -> Object:
-    condition = _read_period(parameters).write_condition()
-    if service := parameters.text("service"):
-        rows = await queries.list_operations(f"{condition} AND {write_among(queries.table.service, [service])}")
-        names = [name for name, _ in rows]
-    else:
-        names = await queries.list_services(condition)
-    return {"names": list(filter(None, dict.fromkeys(names)))}
+    services = await queries.list_services(_read_period(parameters).write_condition())
+    return {"names": list(filter(None, services))}
 
 
 def _read_period(parameters: TraceParameters) -> Period:

@@ -57,4 +57,5 @@ def _list_texts(value: str, *, may_be_double: bool) -> list[str]:
 def _search_events(path: str, texts: list[str]) -> str:
     """Return the condition that some event has one of the texts at a path. ``field_text`` joins those of all events."""
     joined = f"chr(12) || field_text({{events = events}}, {quote_literal(f'events.{path}')}) || chr(12)"
-    return " OR ".join(f"strpos({joined}, chr(12) || {quote_literal(text)} || chr(12)) > 0" for text in texts)
+    found = " OR ".join(f"strpos({joined}, chr(12) || {quote_literal(text)} || chr(12)) > 0" for text in texts)
+    return f"(events IS NOT NULL AND ({found}))"

@@ -32,7 +32,8 @@ _CONSOLE_PATH: Final = re.compile(r"/_traces/(?P<resource>search|trace|services|
 def find_traces_endpoint(request: Request) -> Endpoint | None:
     """Return the endpoint that serves the request, or None if it does not ask for traces."""
     if _JAEGER_PATH.fullmatch(request.path):
-        return _JAEGER
+        # Jaeger's old clients post spans to /api/traces. The connection counts them, and tells them to use OTLP.
+        return _JAEGER if request.method in _JAEGER.methods else None
     return _CONSOLE if _CONSOLE_PATH.fullmatch(request.path) else None
 
 
@@ -84,7 +85,7 @@ _JAEGER: Final = Endpoint(
     is_query=True,
     handle=_handle,
     describe_error=_describe_jaeger_error,
-    methods=("GET",),
+    methods=("GET", "HEAD"),
     body_bytes_max=TRACES_FORM_BYTES_MAX,
 )
 _CONSOLE: Final = Endpoint(
