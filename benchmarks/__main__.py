@@ -51,6 +51,7 @@ from benchmarks.requests import report as requests
 from benchmarks.scale import report as scale
 from benchmarks.series import report as series
 from benchmarks.size import report as size
+from benchmarks.traces import report as traces
 
 BENCHMARKS = {
     "machine_data": machine_data.run,
@@ -77,6 +78,7 @@ BENCHMARKS = {
     "small_requests": small_requests.run,
     "loads_and_keys": loads_and_keys.run,
     "logs": logs.run,
+    "traces": traces.run,
     "container": container.run,
     "fair_shares": fair_shares.run,
     "overload": overload.run,

@@ -12,6 +12,7 @@ from opentelemetry.proto.collector.metrics.v1.metrics_service_pb2 import (
     ExportMetricsServiceResponse,
 )
 
+from harness.traces import to_any_value, to_pairs
 from tests.named_limits import limits
 from tests.processes.web import request
 
@@ -20,22 +21,6 @@ NOW = NOW_MS * 10**6
 TRACE, SPAN = "5B8EFFF798038103D269B633813FC60C", "EEE19B7EC3C1B174"
 PROTOBUF = "application/x-protobuf"
 ODD = "it's \"a\"['b'] \\ \n\0 ünï"
-
-
-def to_any_value(value):
-    match value:
-        case None:
-            return {}
-        case list():
-            return {"array_value": {"values": [to_any_value(one) for one in value]}}
-        case dict():
-            return {"kvlist_value": {"values": to_pairs(value)}}
-    kinds = {str: "string", bool: "bool", int: "int", float: "double", bytes: "bytes"}
-    return {f"{kinds[type(value)]}_value": value}
-
-
-def to_pairs(attributes):
-    return [{"key": key, "value": to_any_value(value)} for key, value in attributes.items()]
 
 
 def encode_logs(records):

@@ -19,7 +19,7 @@ from tests.processes.guides import blocks, run_shell, sql_blocks
 from tests.processes.promql_api import START, Api, metric, point, refresh, write_metrics, write_samples
 from tests.processes.web import request
 
-METRICS, SQL = yaml.safe_load(blocks("guides/grafana.md", "yaml")[0])["datasources"]
+METRICS, SQL, _ = yaml.safe_load(blocks("guides/grafana.md", "yaml")[0])["datasources"]
 DURATION = "http_server_request_duration_seconds"
 PERIOD = {"start": START, "end": START + 300}
 #: What the editor adds to each request for a list.
