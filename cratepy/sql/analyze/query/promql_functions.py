@@ -17,6 +17,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from cratepy import limits
 from cratepy.errors import SQLParseError, StatementTooComplex, UnsupportedFeature
 from cratepy.functions.promql.durations import DURATION_FUNCTION
 from cratepy.model.catalog.cut_keys import WarningText
@@ -41,7 +42,8 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import conjunction
 from cratepy.model.settings.cluster_settings import REPLICA_LABEL
 from cratepy.plan_analysis.volatility import is_constant
-from cratepy.resources.work_budget import expect_work
+from cratepy.resources.caches import Cache, CacheName
+from cratepy.resources.work_budget import count_text, expect_work
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, compare
@@ -91,6 +93,8 @@ PROMQL_FUNCTIONS: Final = {
 LOOKBACK_MS: Final = 300_000
 #: About the nanoseconds that analyzing and planning the scan of a selector announce.
 _SCAN_NS: Final = 2_500_000
+#: The syntax trees of the SQL that reads each source. All panels of a dashboard have the same few texts.
+_PARSED_SOURCES: Final = Cache[str, tree.Query](CacheName.PROMQL_QUERIES, limits.PROMQL_PARSED_CHARS_MAX)
 #: The internal option with the `RuleScope` of a rule.
 RULE_OPTION: Final = "_rule"
 
@@ -343,9 +347,14 @@ def _describe(context: Context, relation: str) -> dict[str, DataType]:
 def _analyze_select(context: Context, text: str) -> Project:
     from cratepy.sql.analyze.query.queries import analyze_query  # avoids an import cycle
 
-    (parsed,) = parse(text)
-    assert isinstance(parsed.tree, tree.Query)
-    project = analyze_query(context, parsed.tree, parent=None, with_names={}).relation
+    query = _PARSED_SOURCES.get(text)
+    if query is None:
+        (parsed,) = parse(text)
+        assert isinstance(parsed.tree, tree.Query)
+        query = _PARSED_SOURCES.put(text, parsed.tree, size=len(text))
+    else:
+        count_text(len(text))  # A statement's allowance of steps must not depend on what is cached.
+    project = analyze_query(context, query, parent=None, with_names={}).relation
     assert isinstance(project, Project)
     return project
 
