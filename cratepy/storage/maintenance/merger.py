@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -23,6 +23,7 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.errors import DiskFull, SegmentBuildFailed
+from cratepy.runtime.loop_priority import LOOP_PRIORITY
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance import segment_files
@@ -434,7 +435,7 @@ class ShardMerger:
             check()
 
         try:
-            with core.build_lock_for(plan.rows) if pause is no_pause else nullcontext():
+            with core.build_lock_for(plan.rows) if pause is no_pause else LOOP_PRIORITY.being_patient():
                 segment = segment_files.write_merged(
                     core.files,
                     core.directory,
