@@ -27,7 +27,7 @@ from harness.processes import START_TIMEOUT_S, Cluster, free_ports, polls
 from harness.prometheus import HEADERS, compress
 from tests import effort
 from tests.promql import samples
-from tests.promql.long_ranges import has_summaries
+from tests.promql.long_ranges import has_summaries, list_used_ways
 from tests.promql.queries import Generator, Request
 
 pytestmark = pytest.mark.processes
@@ -189,8 +189,11 @@ def test_long_ranges_with_late_and_deleted_samples_get_the_answers_of_prometheus
                 found, wanted = (_ask(f"{url}/api/v1/{asked.path}", asked) for url in (node.url, prometheus))
                 if problem := find_difference(found, wanted, is_ordered=asked.is_ordered):
                     failures.append(f"seed {seed}: {asked.form}: {problem}")
+        ways = list_used_ways(tmp_path)
         cluster.discard()
     assert not failures, f"{len(failures)} answers differ:\n" + "\n".join(sorted(failures, key=len)[:10])
+    assert ways >= {"cached", "streamed"}
+    assert ("summarized" in ways) == (summaries == "on")
 
 
 def _disturb(dataset: samples.Dataset) -> tuple[samples.Dataset, samples.Dataset]:
