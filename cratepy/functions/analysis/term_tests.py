@@ -235,8 +235,6 @@ def _spell_for_re2(regex: str, alphabet: str) -> str:
 
 def _make_kernel(types: tuple[DataType, ...], _result: DataType) -> Callable[..., pa.Array | None] | None:
     def kernel(values: pa.Array, texts: pa.Array, flags: pa.Array) -> pa.Array | None:
-        if values.null_count == len(values):
-            return pa.nulls(len(values), pa.bool_())
         text, has_wildcards = constant_value_of(texts), constant_value_of(flags)
         if text is None or has_wildcards is None:
             return None

@@ -247,7 +247,27 @@ class RowTests:
         if self._words.ask(term, _is_any_value) and not self._is_filter and any(map(self._fields.has_any_type, fields)):
             # The text of a missing key is NULL, but whether the key exists is always known.
             return self._call("coalesce", _any_of(tests), Literal(False, BOOLEAN))
+        if self._is_filter and any(map(self._fields.is_in_elements, fields)) and self._needs_words(term):
+            return _all_of([self._test_roughly(fields, term), _any_of(tests)])
         return self._in_any_place(tests)
+
+    def _needs_words(self, term: Term) -> bool:
+        """Return True if only a field that has the words of a term can match it."""
+        is_plain = term.operator in (":", EXACT) and not term.has_wildcards
+        return is_plain and self._has_term_tests and self._words.ask(term, _is_visible)
+
+    def _test_roughly(self, fields: Sequence[Field], term: Term) -> Expression:
+        """Return a test that passes all matching rows, and looks for the term in whole arrays instead of in one key.
+
+        A scan answers this from its columns, so that only the events of the remaining rows have to be decoded.
+        """
+        tests = []
+        for field in fields:
+            if self._fields.is_in_elements(field):
+                tests.append(self._has_term(self._a.analyze(tree.Name(field.column)), term))
+            else:
+                tests += self._test_field(field, term, is_wanted=False)
+        return _any_of(tests)
 
     def _test_network(self, term: Term) -> Expression:
         """Return the test that any of the fields with the term's name has an address in its network."""
