@@ -62,6 +62,9 @@ _shows_syslog: Final = re.compile(
 ).match
 #: The address, the identity and the user.
 _WORDS_BEFORE_TIME: Final = 3
+#: These spare most texts a call of ``read_scalar``.
+_is_integer: Final = re.compile(r"[1-9][0-9]{0,14}").fullmatch
+_may_be_scalar: Final = re.compile(r"-?[0-9]++(?:\.[0-9]++)?|true|false").fullmatch
 _NO_VALUES: Final = (None, "", "-")
 
 #: The matches of an expression, by the indexes of their lines.
@@ -73,7 +76,7 @@ def match_syslog(lines: Sequence[str], *, is_certain: bool) -> Matches:
     matches = {}
     for index in range(len(lines)) if is_certain else compress(count(), map(_shows_syslog, lines)):
         line = lines[index][:LOG_LINE_CHARS_MAX]
-        if found := _match_rfc_5424(line) or _match_rfc_3164(line):
+        if found := _match_rfc_3164(line) or _match_rfc_5424(line):
             matches[index] = found
     return matches
 
@@ -112,8 +115,13 @@ def _join_columns(columns: Mapping[str, list[Any]]) -> list[Fields]:
     """Return the fields of each row, with numbers for digits, and without dashes. Equal texts are read only once."""
     values = []
     for texts in columns.values():
-        readings = {text: read_scalar(text) for text in set(texts).difference(_NO_VALUES)}
-        values.append(list(map(readings.get, texts)))
+        distinct = set(texts).difference(_NO_VALUES)
+        integers = list(filter(_is_integer, distinct))
+        others = list(filter(_may_be_scalar, distinct.difference(integers)))
+        readings: dict[str | None, Any] = dict.fromkeys(_NO_VALUES)
+        readings.update(zip(integers, map(int, integers), strict=True))
+        readings.update(zip(others, map(read_scalar, others), strict=True))
+        values.append(list(map(readings.get, texts, texts)))
     pairs = map(zip, repeat(tuple(columns)), zip(*values, strict=True))
     are_present = zip(*(map(is_not, column, repeat(None)) for column in values), strict=True)
     return list(map(dict, map(compress, pairs, are_present)))

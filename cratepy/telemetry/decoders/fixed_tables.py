@@ -362,14 +362,14 @@ def build_arrays(table: FixedTable, rows: Sequence[Row], indexes: np.ndarray | N
     for name, kind in table.columns.items():
         if name in names and (values := _list_values(rows, name)).count(None) < len(values):
             if kind.arrow in (None, TEXT.arrow):
-                arrays[name] = _build_texts(values, kind, indexes)
+                arrays[name] = build_texts(values, kind, indexes)
             else:
                 array = pa.array(values, kind.arrow)
                 arrays[name] = array if indexes is None else array.take(indexes)
     return arrays
 
 
-def _build_texts(values: list[Any], kind: ColumnType, indexes: np.ndarray | None) -> pa.Array:
+def build_texts(values: list[Any], kind: ColumnType, indexes: np.ndarray | None) -> pa.Array:
     """Return strings or JSON texts as an array, in which row ``i`` has ``values[indexes[i]]`` if there are indexes.
 
     Texts that are equal are a dictionary. A small request can give one long text to very many rows, and the writer

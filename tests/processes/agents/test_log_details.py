@@ -103,7 +103,10 @@ def test_a_table_refuses_no_line_for_its_details(node, schema, columns, more, ha
     lines = [make_detailed_line(chance, f"w{number}")[0].replace("web-1  | ", "") for number in range(100)]
     for part in (lines[:80], lines[80:]):
         post(node, "/jsonlines", schema, shippers.encode_lines({"message": line} for line in part))
-    assert count_lines(node, schema) == dict.fromkeys(lines, 1)
+    records = [{"time_unix_nano": FINE_NS, "body": {"string_value": line}} for line in lines * 6]
+    otlp = ExportLogsServiceRequest(resource_logs=[{"scope_logs": [{"log_records": records}]}])
+    post(node, "/v1/logs", schema, otlp.SerializeToString(), PROTOBUF)
+    assert count_lines(node, schema) == dict.fromkeys(lines, 7)
     found = node.sql(f"SELECT count(field_text(attributes, 'path')) > 0 FROM {schema}.logs")["rows"]
     assert found == [[has_details]]
 

@@ -5,9 +5,12 @@ import json
 import random
 
 import pytest
+from opentelemetry.proto.collector.logs.v1.logs_service_pb2 import ExportLogsServiceRequest
 
+from cratepy.telemetry.decoders.otlp.decoder import decode_export_request
 from cratepy.telemetry.ingest.retries import IdScope, make_record_ids
 from harness import shippers
+from tests.named_limits import limits
 from tests.protocols.log_reader.detailed_lines import RSYSLOG_TIME, make_access_line, make_documents, make_traced_line
 from tests.protocols.log_reader.logger_lines import ISO, LINES, LOCAL, make_line
 from tests.protocols.log_reader.test_reader import decode_otlp
@@ -88,3 +91,29 @@ def test_a_large_request_of_otlp_gets_the_ids_that_its_records_lack():
         records.append({"time_unix_nano": NOW_NS, "body": {"string_value": line}, **given})
         expected.append(trace_id)
     assert [row["trace_id"] for row in decode_otlp(records)] == expected
+
+
+def test_both_decoders_of_otlp_give_the_same_details(monkeypatch):
+    chance = random.Random(0)
+    pairs = [{"key": key, "value": {"string_value": "given"}} for key in ("service.name", "host", "status")]
+    groups = []
+    for count in range(3):
+        lines = [document["message"] for document in make_documents(chance, 150)] + list(map(make_line, LINES))
+        bodies = [{"string_value": line} for line in lines] + [{"kvlist_value": {"values": pairs}}, {}]
+        records = [{"time_unix_nano": NOW_NS, "body": body, "attributes": chance.sample(pairs, 1)} for body in bodies]
+        groups.append({"resource": {"attributes": pairs[:count]}, "scope_logs": [{"log_records": records}]})
+    body = ExportLogsServiceRequest(resource_logs=groups).SerializeToString()
+
+    def decode():
+        return decode_export_request(body, signal="logs", is_json=False, schema="s", now_us=NOW_NS // 1000)[0][0]
+
+    by_columns = decode()
+    monkeypatch.setattr(limits, "INGEST_COLUMNAR_LOGS_BYTES_MIN", len(body) + 1)
+    by_records = decode()
+    assert by_records.flat is None
+    assert by_columns.rows.to_pylist() == by_records.rows.to_pylist()
+    for name in ("attributes", "resource"):
+        objects = list(map(json.loads, by_columns.rows[name].to_pylist()))
+        described = {(key, type(value)) for example in by_columns.flat.examples[name] for key, value in example.items()}
+        assert {(key, type(value)) for fields in objects for key, value in fields.items()} == described
+        assert by_columns.flat.keys[name] == set().union(*objects)

@@ -227,13 +227,10 @@ def _add_log_columns(
 
     if (columns := decode_log_columns(body, list_origins, records.allowance, now_us=context.now_us)) is None:
         return None
-    given_times_ns = columns.times_ns | columns.observed_ns  # Zero where the sender has given neither time.
-    if (rows := complete_columns(columns.rows, given_times_ns, context)) is None:
+    if (completed := complete_columns(columns, context)) is None:
         records.allowance.used_bytes -= columns.rows.nbytes
         return None
-    flat = columns.flat
-    if rows is not columns.rows:
-        flat = replace(flat, text_bytes=flat.text_bytes + rows.nbytes - columns.rows.nbytes)
+    rows, flat = completed
     positions = np.arange(1, records.advance(columns.rows.num_rows) + 1)
     records.add_columns(LOGS, ColumnRows(rows=rows, positions=positions, conflicts=np.arange(0), flat=flat))
     return SentRecords(digest=digest_request(body, "otlp"), times_ns=columns.times_ns, observed_ns=columns.observed_ns)
