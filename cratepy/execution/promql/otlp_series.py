@@ -35,6 +35,7 @@ from cratepy.execution.promql.input_rows import InputRows, as_column
 from cratepy.execution.promql.otlp_streams import DescribedRuns, StoredSeries, StreamFinder
 from cratepy.functions.promql import otlp_names
 from cratepy.functions.promql.arrays import expand_runs, owners_of, to_offsets
+from cratepy.functions.promql.labels import SELECTIONS
 from cratepy.functions.promql.matchers import list_accepted, select_values
 from cratepy.functions.promql.series import Context
 from cratepy.functions.promql.streams import DELTA, INTERVALS
@@ -46,6 +47,7 @@ from cratepy.resources.caches import Cache, CacheName
 from cratepy.resources.work_budget import spend_bytes, spend_work
 from cratepy.storage.series.runs import Runs, keep_runs_with_values
 from cratepy.storage.series.sample_rows import DerivedRows, SampleRows, encode_values, read_array, read_values
+from cratepy.storage.series.streamed_rows import StreamedRows
 from cratepy.types.data_types import BOOLEAN, DOUBLE, TypeKind
 
 #: The label sets that a process keeps, so that it need not read them again.
@@ -121,6 +123,7 @@ class OtlpSeries:
         #: Two queries give a stored series the same labels if they agree in this.
         self._signature = (
             *(sources.get(self._columns[name].id) for name in _IDENTITY if name in self._columns),
+            tuple([sources.get(key.id) for key in self._keys]),
             *given.promoted,
         )
         name_matchers = [matcher for matcher in selector.matchers if matcher.name == NAME_LABEL]
@@ -132,6 +135,8 @@ class OtlpSeries:
             if matcher.name not in (NAME_LABEL, "le", "quantile") and (values := list_accepted(matcher)) is not None
         ]
         self._known: dict[Hashable, StoredSeries] = {}
+        #: The indexes of the label sets of stored series, for each ending and further labels, and those of all others.
+        self._series_numbers: dict[Hashable, dict[StoredSeries, int]] = {}
         self._numbers: dict[Hashable, int] = {}
         #: The lists that were read last. Each bucket of a histogram asks for the same ones.
         self._last_table: _ItemTable | None = None
@@ -160,7 +165,7 @@ class OtlpSeries:
                     needs_targets = False
             described.append(DescribedRuns(runs, series))
         for runs, series in self._streams.label(described, is_partial=is_partial) if self._stream_use else described:
-            kinds = [stored.kind if self._has_listed_values(stored.labels) else "" for stored in series]
+            kinds = self._list_kinds(series)
             for kind in sorted(set(kinds) - {""}):
                 for split in self._split_kind(kind, *_keep(runs, series, [found == kind for found in kinds])):
                     yield split
@@ -207,13 +212,29 @@ class OtlpSeries:
             kept.append(np.unique(encode("resource"), return_index=True)[1])
         return runs.take(np.unique(np.concatenate(kept)))
 
-    def _has_listed_values(self, labels: LabelSet) -> bool:
-        """Return False if a matcher such as ``job=~"a|b"`` rules out a series before it is split."""
-        return all([labels.get(name, "") in values for name, values in self._listed])  # noqa: C419 - it is faster
+    def _list_kinds(self, series: Sequence[StoredSeries]) -> list[str]:
+        """Return the kind of each series, or "" if a matcher such as ``job=~"a|b"`` rules it out."""
+        kinds = [stored.kind for stored in series]
+        for name, values in self._listed:
+            pairs = zip(kinds, series, strict=True)
+            kinds = [kind if stored.labels.get(name, "") in values else "" for kind, stored in pairs]
+        return kinds
 
     def _describe(self, runs: Runs) -> Sequence[StoredSeries]:
-        """Return the stored series of each run."""
+        """Return the stored series of each run. A panel finds the same ones again, so their list is cached too."""
+        if runs.known is None or runs.rows.origin is None:
+            return self._describe_keys(runs, _read_keys(runs, self._keys))
+        selection = ("OTLP", runs.rows.origin, self._signature, runs.known.numbers.astype(np.int64).tobytes())
+        if (cached := SELECTIONS.get(selection)) is not None:
+            return list(map(self._known.setdefault, *cached))
         keys = _read_keys(runs, self._keys)
+        series = self._describe_keys(runs, keys)
+        # A long range has so many blocks that it would displace the dashboards.
+        if not isinstance(runs.rows, StreamedRows):
+            SELECTIONS.put(selection, (keys, series), size=sum([stored.size_bytes for stored in series]))
+        return series
+
+    def _describe_keys(self, runs: Runs, keys: Sequence[Hashable]) -> list[StoredSeries]:
         known = self._known
         origin = runs.rows.origin
         # A series is described once for each query, and once for each segment among all queries.
@@ -232,7 +253,7 @@ class OtlpSeries:
                 series = _describe_series(self._input.given.promoted, key, *identity)
                 known[key] = series
                 if origin is not None:
-                    _SERIES.put((origin, self._signature, key), series, size=_measure_series(series))
+                    _SERIES.put((origin, self._signature, key), series, size=series.size_bytes)
         return [known[key] for key in keys]
 
     def _read(self, runs: Runs, name: str, positions: np.ndarray) -> list[Any]:
@@ -414,13 +435,13 @@ class OtlpSeries:
         self, series: Sequence[StoredSeries], ending: str, further: tuple[tuple[str, str], ...] = ()
     ) -> list[int]:
         """Return the indexes of the label sets that stored series have with an ending and further labels."""
-        numbers = self._numbers
+        numbers = self._series_numbers.setdefault((ending, further), {})
+        further_labels = dict(further)
         for stored in series:
-            key = (stored, ending, further)
-            if key not in numbers:
-                numbers[key] = len(self._label_sets)
-                self._label_sets.append({**stored.labels, **dict(further), NAME_LABEL: stored.name + ending})
-        return [numbers[stored, ending, further] for stored in series]
+            if stored not in numbers:
+                numbers[stored] = len(self._label_sets)
+                self._label_sets.append({**stored.labels, **further_labels, NAME_LABEL: stored.name + ending})
+        return [numbers[stored] for stored in series]
 
     def _number_target(self, target: tuple[tuple[str, str], ...]) -> int:
         """Return the index of the label set of a ``target_info``."""
@@ -464,12 +485,12 @@ def _describe_series(
         is_delta=temporality == "delta",
         id=xxhash.xxh3_64_intdigest(repr(key).encode()) % 10**18,
         labels_hash=hash((name, frozenset(labels.items()))),
+        size_bytes=_measure_series([*labels.items(), *target.items()]),
     )
 
 
-def _measure_series(series: StoredSeries) -> int:
+def _measure_series(labels: Sequence[tuple[str, str]]) -> int:
     """Return the memory of a cached series in bytes."""
-    labels = (*series.labels.items(), *series.target)
     return _SERIES_BYTES + sum([_LABEL_BYTES + len(name) + len(value) for name, value in labels])
 
 

@@ -25,7 +25,8 @@ from cratepy.model.plan.relations import SeriesInput
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.series.run_samples import to_milliseconds
 from cratepy.storage.series.runs import Runs
-from cratepy.storage.series.sample_rows import Positions, SampleRows, StoredRows
+from cratepy.storage.series.sample_rows import Positions, SampleRows
+from cratepy.storage.series.streamed_rows import StreamedRows
 
 #: The rough time in nanoseconds for sorting a row into its stream, and for labelling a run.
 _ROW_NS, _RUN_NS = 100, 3_000
@@ -46,6 +47,7 @@ class StoredSeries(msgspec.Struct, frozen=True, eq=False):
     id: int
     #: A hash of the name and the labels.
     labels_hash: int
+    size_bytes: int
 
 
 class DescribedRuns(NamedTuple):
@@ -104,7 +106,7 @@ class StreamFinder:
         return len({stored.labels_hash for stored, _ in streams if takes_deltas or not stored.is_delta}) == len(streams)
 
     def _find_starts(self, runs: Runs) -> list[int] | None:
-        """Return the start time of each run, or None if a run has several. Those in segments are cached."""
+        """Return the start time of each run, or None if a run has several. Those of long ranges are cached."""
         if self._start is None or not runs.rows.may_be_true(self._start):
             return [0] * len(runs.starts)
 
@@ -114,9 +116,9 @@ class StreamFinder:
             firsts = starts[runs.starts]
             return None if np.count_nonzero(starts != firsts.repeat(runs.lengths)) else firsts.tolist()
 
-        if runs.stretches is None:
+        # A short range of a dashboard moves on, and its blocks are cached anyway.
+        if runs.stretches is None or not isinstance(runs.rows, StreamedRows):
             return read()
-        assert isinstance(runs.rows, StoredRows)
         key = ("starts", runs.rows.origin, runs.rows.sources[self._start.id], runs.stretches.table.tobytes())
         size = _ENTRY_BYTES + _RUN_BYTES * len(runs.starts)
         cached: tuple[list[int] | None] = SELECTIONS.get(key) or SELECTIONS.put(key, (read(),), size=size)
