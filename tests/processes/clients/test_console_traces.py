@@ -192,6 +192,7 @@ def test_traces_are_searched_and_a_dot_opens_its_trace(page, node, shop):
     expect(locate_group(page, "Operations of the trace").get_by_role("button").first).to_have_text("charge card")
 
 
+@pytest.mark.long
 def test_an_exemplar_opens_its_trace(page, node, shop):
     explore(page, node, mode="promql", promql="sum(rate(http_requests_total[1m]))")
     page.locator(".mark").last.click()

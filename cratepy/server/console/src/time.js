@@ -11,6 +11,7 @@ const DURATION_UNITS = [
   ["ms", 1, 1],
   ["µs", 0.001, Number.MIN_VALUE],
 ];
+const THREE_DIGITS = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 const formats = new Map();
 
 export const BROWSER_ZONE = Intl.DateTimeFormat().resolvedOptions().timeZone ?? "UTC";
@@ -58,5 +59,5 @@ export const findInstant = (clockMs, zone) => clockMs - findOffset(clockMs - fin
 export function formatDuration(ms) {
   const size = Math.abs(ms);
   const [unit, factor] = DURATION_UNITS.find(([, , least]) => size >= least) ?? ["ms", 1];
-  return `${(ms / factor).toLocaleString("en", { maximumSignificantDigits: 3 })} ${unit}`;
+  return `${THREE_DIGITS.format(ms / factor)} ${unit}`;
 }

@@ -6,18 +6,22 @@ const WIDTH = 2400;
 const HEIGHT = 96;
 const BAR_PIXELS_MIN = 3;
 const BAR_PIXELS_MAX = 12;
+const FAILURE_PIXELS_MIN = 10;
 const DRAG_SHARE_MIN = 0.003;
 
 function draw(canvas, { spans, failed, range }) {
   const context = canvas.getContext("2d");
-  const scale = (WIDTH - BAR_PIXELS_MIN) / (range.to - range.from || 1);
+  const scale = WIDTH / (range.to - range.from || 1);
   const thickness = Math.min(BAR_PIXELS_MAX, Math.max(BAR_PIXELS_MIN, HEIGHT / spans.length - 2));
   context.clearRect(0, 0, WIDTH, HEIGHT);
   // Failures are drawn again at the end, so that nothing covers them.
   for (const span of spans.concat(failed)) {
-    const top = ((span.index + 0.5) / spans.length) * (HEIGHT - thickness);
+    const least = span.hasFailed ? FAILURE_PIXELS_MIN : BAR_PIXELS_MIN;
+    const height = Math.max(least, thickness);
+    const left = Math.min(WIDTH - least, (span.start - range.from) * scale);
+    const top = ((span.index + 0.5) / spans.length) * (HEIGHT - height);
     context.fillStyle = span.hasFailed ? FAILED_COLOR : colorService(span.service);
-    context.fillRect((span.start - range.from) * scale, top, Math.max(BAR_PIXELS_MIN, span.ms * scale), thickness);
+    context.fillRect(left, top, Math.max(least, span.ms * scale), height);
   }
 }
 
