@@ -90,8 +90,9 @@ def test_a_slow_service_leads_to_its_span_and_its_log_line(page, node, shop):
     sees(page, "Slowest payments: charge card", effort.is_long and "service-trace")
 
 
+@pytest.mark.long
 def test_a_large_trace_is_whole_and_can_be_folded_and_searched(page, node):
-    count = 50_000 if effort.is_long else 2500
+    count = 50_000
     inserts = [make_span(number, f"insert {number}.", start_ms=number, parent=1) for number in range(2, count)]
     inserts[1200]["attributes"] = encode_attributes({"tenant": "acme"})
     commit = make_span(count, "commit", start_ms=count, ms=900, parent=1, status=FAILED)
