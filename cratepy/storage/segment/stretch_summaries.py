@@ -138,7 +138,7 @@ def _summarize_block(
     values, is_valid = to_numpy(block.read_ranges(source, [range(block.row_count)]))
     values = values.astype(np.float64, copy=False)
     # A series ends with a staleness marker. That becomes a run of its own, so that the rest can have a summary.
-    lasts = offsets[1:] - 1
+    lasts: np.ndarray = offsets[1:] - 1
     is_marked = is_wanted & (np.diff(offsets) > SUMMARY_ROWS_MIN) & (values.view(np.int64)[lasts] == STALE_BITS)
     ended = is_marked.nonzero()[0]
     if len(ended):

@@ -67,7 +67,7 @@ class _CachedStretches(NamedTuple):
     skipped: list[int]
 
     def take_rows(self, rows: np.ndarray) -> _Values:
-        places = rows - np.take(self.skipped, np.searchsorted(self.starts, rows, side="right") - 1)
+        places: np.ndarray = rows - np.take(self.skipped, np.searchsorted(self.starts, rows, side="right") - 1)
         return self.values[places], None if self.is_valid is None else self.is_valid[places]
 
     def take_ranges(self, ranges: Sequence[range]) -> _Values:
