@@ -24,7 +24,7 @@ from cratepy.telemetry.traces.spans import (
 )
 
 #: Jaeger's name for the service of a resource that names none.
-NO_SERVICE: Final = "OTLPResourceNoServiceName"
+NO_SERVICE: Final = "missing-service-name"
 KINDS: Final = ("internal", "server", "client", "producer", "consumer")
 _TAG_TYPES: Final = {str: "string", bool: "bool", int: "int64", float: "float64"}
 #: JavaScript would round a larger integer, so it is sent as a string.

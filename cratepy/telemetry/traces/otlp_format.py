@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
+from cratepy.telemetry.traces.jaeger_format import NO_SERVICE
 from cratepy.telemetry.traces.spans import (
     Object,
     PrintedParts,
@@ -66,9 +67,8 @@ def print_trace(trace_id: str, spans: Sequence[PrintedSpan]) -> bytes:
 
 
 def _print_resource(span: Span) -> bytes:
-    attributes = span.resource or {}
-    if span.service:
-        attributes = attributes | {"service.name": span.service}  # A view may have renamed the service.
+    # The column decides, because a view may have renamed the service.
+    attributes = (span.resource or {}) | {"service.name": span.service or NO_SERVICE}
     resource = _omit_defaults(
         attributes=_convert_attributes(attributes), droppedAttributesCount=span.resource_dropped_attributes
     )

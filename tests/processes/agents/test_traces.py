@@ -8,11 +8,14 @@ import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceResponse
 
 from tests.processes.web import request
+from tests.telemetry.traces import replies
 from tests.telemetry.traces.seeded import (
     HOUR_US,
     MARKUP,
     START_US,
     encode_spans,
+    generate_traces,
+    list_questions,
     make_span,
     print_time,
 )
@@ -46,6 +49,15 @@ def node(cluster):
     body = encode_spans("jobs", [job]) + encode_spans("db", inserts) + encode_spans("web", [*pages, orphan])
     send(cluster.node(0), "traced", body)
     return cluster.node(1)
+
+
+def test_every_route_gives_the_answer_that_jaeger_gave(cluster):
+    body, traces = generate_traces(replies.RECORDED_SEED, replies.RECORDED_TRACES)
+    send(cluster.node(0), "seeded_traces", body)
+    recorded = json.loads(replies.RECORDED.read_text())
+    for path in list_questions(traces, replies.RECORDED_SERVICES):
+        answer = replies.normalize(*request(cluster.node(1), "GET", f"/schemas/seeded_traces{path}"))
+        assert replies.digest(answer) == recorded[path], (path, answer)
 
 
 def test_a_search_reports_whole_traces_even_if_one_has_most_of_the_spans(node):

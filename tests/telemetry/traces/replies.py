@@ -17,8 +17,8 @@ def normalize(status, body):
     reply = json.loads(body, parse_float=lambda text: int(float(text)) if float(text).is_integer() else float(text))
     if "result" in reply:
         return status, _sort(_list_otlp_spans(reply["result"]))
-    if reply.get("data"):
-        reply["data"] = _sort(_normalize_trace(item) if "spans" in item else item for item in reply["data"])
+    if status == 200 and "data" in reply:  # Jaeger writes some empty lists as null.
+        reply["data"] = _sort(_normalize_trace(item) if "spans" in item else item for item in reply["data"] or ())
     for name in ("services", "operations"):
         # Jaeger 1 leaves out empty values, which today's UI insists on.
         items = reply.pop(name, [])
@@ -48,6 +48,7 @@ def _list_otlp_spans(traces):
             for span in scoped["spans"]:
                 for owner in (span, *span.get("events", ()), *span.get("links", ())):
                     owner["attributes"] = _normalize_attributes(owner)
+                span["events"] = _sort(span.get("events", ()))
                 yield span | {"resource": _normalize_attributes(group["resource"]), "scope": scoped["scope"]}
 
 

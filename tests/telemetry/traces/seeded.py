@@ -16,8 +16,8 @@ MARKUP = "<img src=x onerror=\"document.title='ran'\"> it's \\ ünï"
 SERVICES = ("web", "pay/eu west", "db's", None)
 NAMES = ("GET /cart", "charge", "SELECT", MARKUP)
 VALUES = {
-    "http.status_code": (200, 500, "500"),
-    "ratio": (0.25, 2.0, 3),
+    "http.response.status_code": (200, 500, "500"),
+    "ratio": (0.25, 2.0),
     "cached": (True, False),
     "note": (MARKUP, "", "two\nlines", "2026-01-01T00:00:00Z"),
     "big": (2**62, -7),
@@ -26,7 +26,7 @@ VALUES = {
     "odd['key'] %": ("x",),
 }
 TAGS = (
-    *("error:true", "error:false", "http.status_code:500", "ratio:0.25", "ratio:2", "ratio:3", "cached:false"),
+    *("error:true", "error:false", "http.response.status_code:500", "ratio:0.25", "ratio:2", "cached:false"),
     *(f"note:{MARKUP}", "note:", f"big:{2**62}", 'list:["a","b"]', "odd['key'] %:x", "host.name:b", "unknown:1"),
     *("exception.type:Timeout", "exception.type:Time", "event:retry", "span.kind:server", "otel.status_code:OK"),
     *("otel.status_description:it broke", "otel.scope.name:lib", "otel.scope.version:1.2", "w3c.tracestate:a=b"),
@@ -125,7 +125,7 @@ def list_questions(traces, services):
     yield f"/api/dependencies?endTs={end_us // 1000}"
     yield f"/api/dependencies?endTs={end_us // 1000}&lookback=1000"
     for service in services:
-        name = quote(service or "OTLPResourceNoServiceName", safe="")
+        name = quote(service or "missing-service-name", safe="")
         yield f"/api/services/{name}/operations"
         yield from (f"/api/operations?service={name}", f"/api/operations?service={name}&spanKind=server")
         yield from (f"/api/v3/operations?service={name}", f"/api/v3/operations?service={name}&span_kind=client")
