@@ -38,7 +38,7 @@ class Steps:
     def times(self) -> Indexes:
         if not self.step_ms:
             return np.full(self.count, self.start_ms, np.int64)
-        return np.arange(self.start_ms, self.start_ms + self.step_ms * self.count, self.step_ms, np.int64)
+        return np.arange(self.start_ms, self.start_ms + self.step_ms * self.count, self.step_ms, dtype=np.int64)
 
 
 @dataclass(frozen=True, slots=True)
