@@ -130,7 +130,7 @@ class StreamFinder:
         starts = _read_micros(runs.rows, self._start, runs.positions, runs.row_count)
         times = _read_micros(runs.rows, self._time, runs.positions, runs.row_count)
         # Some senders claim a restart with every point. Such a run stays whole, instead of giving a stream for each.
-        is_restart = np.append(True, (starts[1:] >= times[:-1]) & (times[1:] > times[:-1]))
+        is_restart: np.ndarray = np.append(True, (starts[1:] >= times[:-1]) & (times[1:] > times[:-1]))
         is_restart[runs.starts] = True
         is_whole = np.logical_and.reduceat(is_restart, runs.starts) & (runs.lengths > 2)
         is_whole |= [stored.kind == "gauge" for stored in part.series]
@@ -188,11 +188,11 @@ def _read_micros(rows: SampleRows, column: Column | None, positions: Positions, 
 def _count_repeats(runs: Runs, times: np.ndarray) -> np.ndarray:
     """Return for each row how many earlier rows of its run have the same time."""
     repeats: np.ndarray = np.zeros(len(times), np.int64)
-    is_later = np.append(True, times[1:] > times[:-1])
+    is_later: np.ndarray = np.append(True, times[1:] > times[:-1])
     is_later[runs.starts] = True
     if not is_later.all():
         order = np.lexsort((times, owners_of(runs.lengths)))
-        is_first = np.append(True, np.diff(times[order]) != 0)
+        is_first: np.ndarray = np.append(True, np.diff(times[order]) != 0)
         is_first[runs.starts] = True
         places = np.arange(len(times))
         repeats[order] = places - np.maximum.accumulate(places * is_first)

@@ -130,7 +130,7 @@ def _add_latest_rates(chunk: Samples, windows: Windows, intervals_ms: Floats, me
     rounds = _find_rounds(chunk, intervals_ms)
     starts = np.clip(rounds.take(windows.ends - 1, mode="clip"), windows.starts, windows.ends)
     # A round misses a process, or has it twice, if the processes change their order or the range is too short.
-    is_irregular = np.append(False, (np.diff(rounds) != 1) & (np.diff(chunk.times) > 0))
+    is_irregular: np.ndarray = np.append(False, (np.diff(rounds) != 1) & (np.diff(chunk.times) > 0))
     is_irregular[chunk.offsets[:-1]] = False
     if (is_irregular.take(windows.ends - 1, mode="clip") & (windows.counts > 0)).any():
         _warn_of_processes(windows.context, metric)

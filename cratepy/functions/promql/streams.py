@@ -203,11 +203,13 @@ class _Streams:
         owners = owners_of(np.diff(samples.offsets))
         is_interval = _has_label(samples.labels, INTERVALS)[owners]
         # In this order, each delta is followed by its interval if it has one.
-        positions = np.append((self._is_delta[owners] & ~is_interval).nonzero()[0], is_interval.nonzero()[0])
+        positions: np.ndarray = np.append(
+            (self._is_delta[owners] & ~is_interval).nonzero()[0], is_interval.nonzero()[0]
+        )
         pairs = label_sets.group(label_sets.drop(samples.labels, [INTERVALS]))[0][owners]
         positions = positions[series.order_by_series_and_time(pairs[positions], samples.times[positions])]
         has_interval = (np.diff(pairs[positions]) == 0) & (np.diff(samples.times[positions]) == 0)
-        intervals = np.append(np.where(has_interval, samples.values[positions[1:]], np.nan), np.nan)
+        intervals: np.ndarray = np.append(np.where(has_interval, samples.values[positions[1:]], np.nan), np.nan)
         intervals = intervals[~is_interval[positions]]
         positions = positions[~is_interval[positions]]
 

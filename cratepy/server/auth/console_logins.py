@@ -22,6 +22,7 @@ from cratepy.model.token_secrets import digest_secret
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.clock import Clock
 from cratepy.statements.logins import Login, admit_by_secret
+from cratepy.support.decoders import make_json_decoder
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -45,10 +46,13 @@ class LoginKey(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fiel
         return base64.urlsafe_b64encode(msgspec.json.encode(self)).decode()
 
 
+_KEY_DECODER: Final = make_json_decoder(LoginKey)
+
+
 def parse_key(text: str) -> LoginKey:
     """Return the key in a header. Raises Unauthorized if it is malformed."""
     try:
-        return msgspec.json.decode(base64.urlsafe_b64decode(text), type=LoginKey)
+        return _KEY_DECODER.decode(base64.urlsafe_b64decode(text))
     except (ValueError, msgspec.DecodeError):
         raise Unauthorized("The key of the login is malformed") from None
 
