@@ -91,7 +91,7 @@ _EXPLAINED = {
         *("status:5xx", "status:500..599", "status:range[500, 599]", "status:500-599", "status:50X", "status:500+"),
         *("status between 500 599", "status gte 500", "status => 500"),
     ),
-    "*part*": ("path like /a", "path not contains a"),
+    "*part*": ("path like /a", "timeout path not contains a"),
     "field:*": ("path is not null", "path exists", "status eq 502"),
     "wildcard is *": ("path:/a%",),
     "network": ("path:10.0.0.1-10.0.0.9", "path:10.0.x.x", "path:10/8", "path:10.0.0.0/33", "path>10.0.0.9"),

@@ -160,15 +160,15 @@ def _find_levels(read: ReadRecords, details: Details, context: ReadContext) -> N
         return
     bodies = [_strip_header(read.bodies[index]) for index in doubtful]
     # The reader gets a time for each line, so that it does not parse one.
-    own = read_records([{} for _ in bodies], bodies, [1] * len(bodies), context)
+    reread = read_records([{} for _ in bodies], bodies, [1] * len(bodies), context)
     for at, index in enumerate(doubtful):
-        level = own.severity_texts[at]
+        level = reread.severity_texts[at]
         number = read.severity_numbers[index]
         is_number_given = number != usual.number_severity(read.severity_texts[index])
-        if level and own.severity_numbers[at] not in (None, number) and not is_number_given:
+        if level and reread.severity_numbers[at] not in (None, number) and not is_number_given:
             details.levels[index] = level
-        if at in own.body_fields and index not in read.body_fields and not read.is_body_json[index]:
-            details.attributes[index] = details.attributes.get(index, {}) | own.body_fields[at]
+        if at in reread.body_fields and index not in read.body_fields and not read.is_body_json[index]:
+            details.attributes[index] = details.attributes.get(index, {}) | reread.body_fields[at]
 
 
 def _strip_header(body: str) -> str:

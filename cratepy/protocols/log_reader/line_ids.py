@@ -10,7 +10,7 @@ from typing import Final
 from cratepy.protocols.log_reader.known_logs import LOG_LINE_CHARS_MAX
 
 #: An id of zeros says that there is no trace.
-_TRACE: Final = r"(?!0++\b)(?P<trace>(?:[0-9a-fA-F]{16}){1,2}+)\b"
+_TRACE: Final = r"(?!0++\b)(?P<trace>(?>[0-9a-fA-F]{16}){1,2}+)\b"
 _SPAN: Final = r"(?!0++\b)(?P<span>[0-9a-fA-F]{16})\b"
 _ASSIGNMENT: Final = r"""\\?["']? ?[=:\[(] ?\\?["']?"""
 _AFTER_TRACE: Final = (

@@ -58,7 +58,7 @@ _NEXT_ITEM: Final = rf"\s*+,\s*+(?:{_ITEM.pattern})"
 #: What follows the name in ``status in (502, 503)``, ``status not in [502]``, ``status:in(502)`` or ``status:(1, 2)``.
 _LIST: Final = re.compile(
     rf"(?:(?:\s++(?P<negation>(?i:not)\s++)?(?i:in)\s*+|:in)|:(?=[(\[]\s*+(?:{_ITEM.pattern}){_NEXT_ITEM}))"
-    rf"[(\[]\s*+(?P<items>(?:{_ITEM.pattern})(?:{_NEXT_ITEM})*+)\s*+[)\]](?![^\s)])"
+    rf"[(\[]\s*+(?P<items>(?:{_ITEM.pattern})(?>{_NEXT_ITEM})*+)\s*+[)\]](?![^\s)])"
 )
 _SELECTOR: Final = re.compile(rf"(?:_stream:)?\{{(?=\s*+{NAME.pattern}\s*+(?:[=!]~|!?=)\s*+[\"`'])")  # {app="api"}
 _MATCHER: Final = re.compile(rf"({NAME.pattern})\s*+([=!]~|!=|==?)\s*+(?=[\"`'])")  # app=~"api.*"
@@ -247,8 +247,8 @@ class DialectParser(BasicParser):
         end = written.end()
         patterns = (_FIELD_OPERATOR, _SPACED_COLON, OPERATOR, SPACED_OPERATOR)
         found = next(filter(None, (pattern.match(text, end) for pattern in patterns)), None)
-        if found is None and written.re is NAME and not self._follows(self._word_end):
-            hint = find_operator_hint(name, text[end:])
+        if found is None and written.re is NAME:
+            hint = find_operator_hint(name, text[end:], follows_word=self._follows(self._word_end))
             if hint and name in self._names:
                 self.notices.append(hint)
         if found is None or (self._is_stored and name not in self._names):
@@ -382,12 +382,12 @@ class DialectParser(BasicParser):
             values.append(self._make_term(name, value, item.start(), has_wildcards=not is_quoted and "*" in value))
         self._at = found.end()
         # As in SQL, "in" compares whole values, whereas a list after a colon is short for (a OR b).
-        test = mark_terms(AnyOf(tuple(values)), is_whole=not found[0].startswith((":(", ":[")))
+        is_whole = not found[0].startswith((":(", ":["))
+        test = mark_terms(AnyOf(tuple(values)), is_whole=is_whole, is_tentative=True)
         if has_colon:
-            pasted = self._make_term(name, found["items"], start)
+            pasted = self._make_term(name, found[0][1:] if is_whole else found["items"], start)
         else:
             pasted = self._make_term(None, text[start : self._at], start)
-        test = mark_terms(test, is_tentative=True)
         return AnyOf((Not(test) if found["negation"] else test, mark_terms(pasted, is_tentative=True)))
 
     def _parse_existence(self) -> Condition | None:

@@ -32,7 +32,7 @@ _FOR_TERMS: Final = (
     (r"![\w=].*", _NEGATIONS),
     (r"%\w.*%", "The wildcard is *, as in *time*"),
     (rf"{_ADDRESS}(?:-|\.\.)[0-9.]++|(?:[0-9]{{1,3}}\.){{1,3}}[xX.]++", _NETWORKS),
-    (rf"{_ADDRESS}[/0-9]*+(?:[,;|]{_ADDRESS}[/0-9]*+)++", _ALTERNATIVES),
+    (rf"{_ADDRESS}[/0-9]*+(?>[,;|]{_ADDRESS}[/0-9]*+)++", _ALTERNATIVES),
 )
 #: The same for bare words alone.
 _FOR_WORDS: Final = (
@@ -73,10 +73,14 @@ _FOR_OPERATORS: Final = (
     (r"is|exists|eq|neq?|equals|===|!==|\u2260", "Write field:value, -field:value, or field:* for any value"),
     (r"<<=?|within", _NETWORKS),
 )
+#: What follows the name of a field in a sentence, such as "the service is down".
+_PROSE: Final = re.compile(r" (?:not )?(?:is|in|has|exists)\b(?! (?:not )?null)")
 
 
-def find_operator_hint(name: str, rest: str) -> str | None:
+def find_operator_hint(name: str, rest: str, *, follows_word: bool) -> str | None:
     """Return a notice if the text after the name of a field begins with a foreign operator, as in ``path like a%``."""
+    if follows_word and _PROSE.match(rest):
+        return None
     for pattern, advice in _FOR_OPERATORS:
         if found := re.match(rf"\s*+(?:not\s++)?(?:{pattern})(?:(?<!\w)|(?!\w))", rest, re.IGNORECASE):
             return f'"{name}{found[0]}" is searched as text. {advice}'
