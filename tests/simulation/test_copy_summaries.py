@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import json
 import random
 from collections.abc import Sequence
@@ -102,6 +103,22 @@ def test_a_list_reads_one_of_the_days_that_have_the_same_answer(route: str) -> N
         assert len(await cluster.sql(_list(", values_of => 'app_id'"))) == 2
 
     run(script)
+
+
+def test_a_summary_keeps_no_file_of_a_dropped_table_mapped() -> None:
+    async def script(cluster: Cluster) -> None:
+        await _write(cluster, "otlp", 0, [("a", {"pod": "p"}, range(24))])
+        with mock.patch.object(gc, "collect"):
+            await _wait_until_summarized(cluster)
+            await cluster.sql("DROP TABLE doc.metrics")
+            await trio.sleep(5)
+            assert not [path for node in cluster.processes for path in node.statements.store.list_deleted_files().paths]
+
+    gc.disable()
+    try:
+        run(script)
+    finally:
+        gc.enable()
 
 
 def test_a_day_from_before_a_column_with_a_default_does_not_stand_for_one_without_values() -> None:

@@ -101,6 +101,11 @@ class ColumnCache:
         for cache in (self, self.indexes, self.unpacked):
             cache.drop(lambda key: key[0] in keys)
 
+    def clear(self) -> None:
+        """Remove all entries. They refer to this cache, so their files would stay mapped until a garbage collection."""
+        for cache in (self, self.indexes, self.unpacked):
+            cache.drop(lambda _key: True)
+
     def drop_retired(self) -> None:
         """Remove the entries that scans have added for segments after those were retired."""
         for cache in (self, self.indexes, self.unpacked):

@@ -38,8 +38,9 @@ def summarize(core: ShardCore) -> None:
     No lock is held while the rows are read. Without space or descriptors, the copy goes without a summary.
     """
     manifest = core.manifest
+    cache = ColumnCache(SUMMARY_CACHE_BYTES_MAX)
     try:
-        segments = recovery.open_segments(core.source, manifest, ColumnCache(SUMMARY_CACHE_BYTES_MAX))
+        segments = recovery.open_segments(core.source, manifest, cache)
         parts = encode_summary(manifest, segments, core.layout)
         with core.maintenance_lock:
             # The directory of a closed copy may be deleted or replaced at any moment.
@@ -52,3 +53,5 @@ def summarize(core: ShardCore) -> None:
                 core.health.fail(error)
     except OSError:
         return
+    finally:
+        cache.clear()
