@@ -24,7 +24,8 @@ from cratepy.functions.promql.ranges import over_range
 from cratepy.functions.promql.replicas import COUNTER_FUNCTIONS, join_replicas
 from cratepy.functions.promql.selection import select_instant, select_range
 from cratepy.functions.promql.series import Context, Samples, Scalar, Steps, Vector
-from cratepy.functions.promql.streams import STREAM, evaluate_streams
+from cratepy.functions.promql.stream_identities import STREAM
+from cratepy.functions.promql.streams import evaluate_streams
 from cratepy.model.plan.promql import (
     SMOOTHED,
     VECTOR,

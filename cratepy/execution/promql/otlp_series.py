@@ -38,7 +38,7 @@ from cratepy.functions.promql.arrays import expand_runs, owners_of, to_offsets
 from cratepy.functions.promql.labels import SELECTIONS
 from cratepy.functions.promql.matchers import list_accepted, select_values
 from cratepy.functions.promql.series import Context
-from cratepy.functions.promql.streams import DELTA, INTERVALS
+from cratepy.functions.promql.stream_identities import DELTA, INTERVALS
 from cratepy.limits import MIB
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.promql import AS_RATES, NAME_LABEL, Selector

@@ -18,7 +18,7 @@ from cratepy.execution.promql.input_rows import as_column
 from cratepy.functions.promql.arrays import owners_of
 from cratepy.functions.promql.labels import SELECTIONS
 from cratepy.functions.promql.series import Context
-from cratepy.functions.promql.streams import DELTA, STREAM
+from cratepy.functions.promql.stream_identities import DELTA, RESTARTING, STREAM
 from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.promql import AS_RATES, AS_SUMS, AS_VALUES
 from cratepy.model.plan.relations import SeriesInput
@@ -133,10 +133,15 @@ class StreamFinder:
         is_restart: np.ndarray = np.append(True, (starts[1:] >= times[:-1]) & (times[1:] > times[:-1]))
         is_restart[runs.starts] = True
         is_whole = np.logical_and.reduceat(is_restart, runs.starts) & (runs.lengths > 2)
-        is_whole |= [stored.kind == "gauge" for stored in part.series]
+        is_gauge = np.array([stored.kind == "gauge" for stored in part.series])
+        is_restarting = (is_whole & ~is_gauge & np.logical_and.reduceat(starts < times, runs.starts)).tolist()
+        is_whole |= is_gauge
         starts = np.where(is_whole.repeat(runs.lengths), starts[runs.starts].repeat(runs.lengths), starts)
         split, origins = _split_runs(runs, starts)
-        return DescribedRuns(split, [self._label_stream(part.series[run], start) for run, start in origins])
+        streams = [
+            self._label_stream(part.series[run], start, is_restarting=is_restarting[run]) for run, start in origins
+        ]
+        return DescribedRuns(split, streams)
 
     def _split_deltas(self, part: DescribedRuns) -> DescribedRuns:
         """Label deltas so that no two of one millisecond have the same labels, because only one would be read."""
@@ -159,12 +164,18 @@ class StreamFinder:
         self._lanes[stored, lane] = (min(used[0], first_ms), max(used[1], last_ms))
         return lane
 
-    def _label_stream(self, stored: StoredSeries, start: int, lane: str = "0") -> StoredSeries:
-        key = (stored, start, lane)
+    def _label_stream(
+        self, stored: StoredSeries, start: int, lane: str = "0", *, is_restarting: bool = False
+    ) -> StoredSeries:
+        key = (stored, start, lane, is_restarting)
         if key not in self._streams:
             # The start of a gauge means nothing. The id of a column stands for its table on every node.
             start = 0 if stored.kind == "gauge" else max(start, 0)
-            labels = {**stored.labels, STREAM: f"{self._time.id} {stored.id} {start}"}
+            # Unless they are deltas, sum_over_time has to see the same samples as count_over_time.
+            stored_id = 0 if self._use == AS_SUMS and not stored.is_delta else stored.id
+            labels = {**stored.labels, STREAM: f"{self._time.id} {stored_id} {start}"}
+            if is_restarting:
+                labels[RESTARTING] = "true"
             if stored.is_delta:
                 labels[DELTA] = lane
             self._streams[key] = msgspec.structs.replace(stored, labels=labels)

@@ -13,7 +13,6 @@ import numpy as np
 
 from cratepy.functions.promql import counters, histograms, native_ranges, series, statistics
 from cratepy.functions.promql.arrays import Floats, Indexes, Mask, owners_of
-from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.series import CELL_BYTES, Context, Samples, Steps, Vector
 from cratepy.functions.promql.windows import Windows, find_ranges, search_times, split_series
 
@@ -61,7 +60,9 @@ def compute_delta_rates(
                 if name == "rate":
                     factors /= range_ms / 1000
                 sums = _add_up(chunk, windows, metric)
-                vector = replace(sums, values=sums.values * factors, histograms=_scale(sums.histograms, factors))
+                vector = replace(
+                    sums, values=sums.values * factors, histograms=histograms.scale_cells(sums.histograms, factors)
+                )
         vectors.append(vector)
     return series.relabel(series.concat(vectors, steps.count), samples.labels)
 
@@ -126,7 +127,9 @@ def _fit_to_range(chunk: Samples, windows: Windows, intervals_ms: Floats, metric
 def _add_latest_rates(chunk: Samples, windows: Windows, intervals_ms: Floats, metric: str) -> Vector:
     """Return the rate during the last delta of each window, added up for all processes that send the series."""
     per_second = 1000 / np.where(np.isnan(intervals_ms), windows.range_ms, intervals_ms)
-    rates = replace(chunk, values=chunk.values * per_second, histograms=_scale(chunk.histograms, per_second))
+    rates = replace(
+        chunk, values=chunk.values * per_second, histograms=histograms.scale_cells(chunk.histograms, per_second)
+    )
     rounds = _find_rounds(chunk, intervals_ms)
     starts = np.clip(rounds.take(windows.ends - 1, mode="clip"), windows.starts, windows.ends)
     # A round misses a process, or has it twice, if the processes change their order or the range is too short.
@@ -152,13 +155,4 @@ def _add_up(chunk: Samples, windows: Windows, metric: str) -> Vector:
         return Vector(chunk.labels, *add_floats(windows))
     return Vector(
         chunk.labels, *native_ranges.over_range("sum_over_time", windows, chunk.histograms, add_floats, metric)
-    )
-
-
-def _scale(cells: HistogramCells | None, factors: Floats) -> HistogramCells | None:
-    if cells is None:
-        return None
-    is_used = cells.slots >= 0
-    return histograms.place(
-        is_used, histograms.scaled(histograms.take(cells.table, cells.slots[is_used]), factors[is_used])
     )

@@ -129,6 +129,14 @@ def scaled(table: Histograms, factors: Floats, operation: np.ufunc = np.multiply
     return without_empty_buckets(Histograms(fields, table.offsets, table.keys, counts))
 
 
+def scale_cells(cells: HistogramCells | None, factors: Floats) -> HistogramCells | None:
+    """Multiply the histogram in each cell by that cell's factor."""
+    if cells is None:
+        return None
+    is_used = cells.slots >= 0
+    return place(is_used, scaled(take(cells.table, cells.slots[is_used]), factors[is_used]))
+
+
 def without_empty_buckets(table: Histograms) -> Histograms:
     """Drop the exponential buckets without observations."""
     is_kept = (table.counts != 0) | (table.fields[SCALE] == CUSTOM)[table.owners]

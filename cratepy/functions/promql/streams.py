@@ -6,7 +6,7 @@ whose mixed values would look like a reset at every other sample::
     host a   1000      1010      1020
     host b          0        10        20        rate = rate(a) + rate(b)
 
-The reader (``execution.promql.otlp_streams``) keeps streams apart by the labels below, which no result has.
+The reader (``execution.promql.otlp_streams``) keeps streams apart by internal labels, which no result has.
 See docs/architecture/promql.md#streams-of-otlp.
 """
 
@@ -19,30 +19,33 @@ from typing import Final
 import numpy as np
 import pyarrow as pa
 
-from cratepy.functions.promql import aggregations, series
+from cratepy.functions.promql import aggregations, histograms, series
 from cratepy.functions.promql import labels as label_sets
-from cratepy.functions.promql.arrays import Floats, Indexes, Mask, expand_runs, owners_of, to_offsets
+from cratepy.functions.promql.arrays import Indexes, Mask, expand_runs, owners_of, to_offsets
 from cratepy.functions.promql.deltas import compute_delta_rates
-from cratepy.functions.promql.histograms import COUNT, HistogramCells
+from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import NAME, Labels
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
+from cratepy.functions.promql.stream_identities import (
+    DELTA,
+    INTERVALS,
+    RESTARTING,
+    STREAM,
+    STREAM_LABELS,
+    has_label,
+    join_split_counters,
+    parse_streams,
+    read_counts,
+)
 from cratepy.functions.promql.windows import find_ranges, split_series
 from cratepy.model.plan.promql import ANCHORED, AS_RATES, AS_SUMS, AS_TOTALS, Selector
 from cratepy.resources.work_budget import spend_work
-from cratepy.types import lazy_compute as pc
 
-#: The numbers of the table and of the stored series, and the start in microseconds or 0, with spaces between them.
-STREAM: Final = "__otlp stream__"
-#: Marks deltas. A series has one sample for each millisecond, so further deltas of that time have other values here.
-DELTA: Final = "__otlp delta__"
-#: Marks a series whose values are the milliseconds of the deltas that have the same labels otherwise.
-INTERVALS: Final = "__otlp intervals__"
-STREAM_LABELS: Final = (STREAM, DELTA, INTERVALS)
-
-_STREAM_PATTERN: Final = r"^(?P<table>\d{1,18}) (?P<stored>\d{1,18}) (?P<start>\d{1,18})$"
 _ROW: Final = "row"
 #: Unless its start proves it, a stream continues another only if that implies at most this multiple of their rates.
 _HANDOVER_RATE_FACTOR: Final = 4
+#: A restart that implies this multiple of their rates may bring a total that was counted before its start.
+_JUMP_RATE_FACTOR: Final = 100
 #: For ``irate``, a stream has ended once another of its series is ahead by this many of its intervals.
 _ENDED_INTERVALS: Final = 1.5
 #: A counter that falls repeatedly, and at least once in so many samples, is hardly that of one process.
@@ -50,6 +53,7 @@ _SAMPLES_PER_FALL: Final = 5
 #: The rough time in nanoseconds for a chunk, a stream and a sample, and the memory for a sample.
 _CHUNK_NS, _STREAM_NS, _SAMPLE_NS, _SAMPLE_BYTES = 600_000, 2_000, 100, 120
 _ADVICE: Final = "Give each sender a service.instance.id, or set promql.promote_resource_attributes"
+_SINGLE_POINTS: Final = "has senders that report only once, so its rate may be too low. Let them send deltas"
 
 
 def evaluate_streams(
@@ -62,6 +66,8 @@ def evaluate_streams(
 ) -> Vector:
     """Apply a selector or its function to streams. ``evaluate`` does that for ordinary series."""
     labels = label_sets.drop(samples.labels, STREAM_LABELS)
+    if RESTARTING in samples.labels.columns and (is_restarting := has_label(samples.labels, RESTARTING)).any():
+        context.warn(f"{series.metric_name(labels, int(is_restarting.argmax()))} {_SINGLE_POINTS}")
     if DELTA not in samples.labels.columns and len(label_sets.group(labels)[1]) == labels.count:
         return evaluate(replace(samples, labels=labels))
     spend_work(_CHUNK_NS + _STREAM_NS * labels.count + _SAMPLE_NS * len(samples.times))
@@ -69,7 +75,10 @@ def evaluate_streams(
     unmarked = series.without_markers(samples)
     if not len(unmarked.times):
         return series.empty_vector(steps.count)
-    streams = _Streams(_take(unmarked, np.diff(unmarked.offsets).nonzero()[0]), selector, context)
+    unmarked = _take(unmarked, np.diff(unmarked.offsets).nonzero()[0])
+    if selector.stream_use == AS_RATES:
+        unmarked = join_split_counters(unmarked, context)
+    streams = _Streams(unmarked, selector, context)
     if selector.stream_use in (AS_RATES, AS_SUMS):
         return streams.add_results(function, steps, evaluate)
     streams.warn_of_mixing()
@@ -79,7 +88,7 @@ def evaluate_streams(
 def warn_of_frequent_falls(samples: Samples, context: Context) -> None:
     """Warn if a counter looks like the mixed values of senders that nothing in the stored points tells apart."""
     is_fall: Mask = np.zeros(len(samples.values) + 1, np.bool_)
-    counts = samples.values if samples.histograms is None else _read_counts(samples, np.arange(len(samples.values)))
+    counts = samples.values if samples.histograms is None else read_counts(samples, np.arange(len(samples.values)))
     np.less(counts[1:], counts[:-1], out=is_fall[1:-1])
     is_fall[samples.offsets] = False
     falls = is_fall.nonzero()[0]
@@ -88,7 +97,7 @@ def warn_of_frequent_falls(samples: Samples, context: Context) -> None:
     fall_counts = np.diff(falls.searchsorted(samples.offsets))
     offsets = samples.offsets if samples.weights is None else to_offsets(samples.weights)[samples.offsets]
     is_suspect = (fall_counts > 1) & (fall_counts * _SAMPLES_PER_FALL >= np.diff(offsets))
-    is_suspect &= ~_has_label(samples.labels, DELTA)
+    is_suspect &= ~has_label(samples.labels, DELTA)
     if is_suspect.any():
         metric = series.metric_name(samples.labels, int(is_suspect.argmax()))
         context.warn(
@@ -104,14 +113,15 @@ class _Streams:
         self._samples = samples
         self._selector = selector
         self._context = context
-        parsed = pc.extract_regex(samples.labels.column(STREAM), _STREAM_PATTERN)
-        tables, self._stored_ids, starts = (
-            field.cast(pa.int64()).fill_null(0).to_numpy() for field in parsed.flatten()
-        )
-        self._start_times = starts / 1000
+        tables, self._stored_ids, self._start_times = parse_streams(samples.labels)
         self._first_times = samples.times[samples.offsets[:-1]]
         self._last_times = samples.times[samples.offsets[1:] - 1]
-        self._is_delta = _has_label(samples.labels, DELTA)
+        self._first_values = read_counts(samples, samples.offsets[:-1])
+        self._last_values = read_counts(samples, samples.offsets[1:] - 1)
+        with np.errstate(all="ignore"):
+            durations_ms = np.maximum(self._last_times - self._first_times, 1)
+            self._rates_per_ms = (self._last_values - self._first_values) / durations_ms
+        self._is_delta = has_label(samples.labels, DELTA)
         with_replicas = label_sets.drop(samples.labels, STREAM_LABELS)
         self._labels = label_sets.drop(with_replicas, selector.replica_labels)
         self._series = label_sets.group(self._labels)[0]
@@ -125,6 +135,16 @@ class _Streams:
         self._earlier = order[:-1][is_pair]
         self._later = order[1:][is_pair]
         self._gaps_ms = self._first_times[self._later] - self._last_times[self._earlier]
+        # A start that equals the time of its point means that the true start is unknown.
+        self._ages_ms = self._first_times - self._start_times
+        later_ages = self._ages_ms[self._later]
+        self._is_restart = (later_ages > 0) & (later_ages <= self._gaps_ms)
+        with np.errstate(all="ignore"):
+            self._changes = self._first_values[self._later] - self._last_values[self._earlier]
+            #: What a rate counts between the streams of a pair if they are joined, and what their own rates suggest.
+            self._growth = np.where(self._changes < 0, self._first_values[self._later], self._changes)
+            higher_rates = np.maximum(self._rates_per_ms[self._earlier], self._rates_per_ms[self._later])
+            self._usual_growth = higher_rates * self._gaps_ms
 
     def warn_of_mixing(self) -> None:
         """Warn if the streams give a misleading answer when they are read as ordinary series."""
@@ -147,17 +167,22 @@ class _Streams:
         needs_intervals = self._is_delta & are_rates
         if function == "resets":
             self._warn_of_deltas()
-            needs_intervals = _has_label(self._samples.labels, INTERVALS)
+            needs_intervals = has_label(self._samples.labels, INTERVALS)
         is_apart = np.isin(
             self._series, self._series[np.append(self._later[~is_handover], needs_intervals.nonzero()[0])]
         )
         ordinary = []
         if not is_apart.all():
-            ordinary.append(evaluate(_merge(_take(self._samples, (~is_apart).nonzero()[0]))))
+            joined = [_take(self._samples, (~is_apart).nonzero()[0])]
+            if are_rates and len(hidden := self._find_hidden_resets(~is_apart[self._later])):
+                joined.append(self._make_zeros(hidden))
+            ordinary.append(evaluate(_merge(*joined)))
+        if are_rates:
+            self._warn_of_single_points(is_apart)
         results = []
         if len(rows := (is_apart & ~needs_intervals).nonzero()[0]):
             results.append(evaluate(replace(_take(self._samples, rows), labels=self._label_rows(rows))))
-        if function != "resets" and (needs_intervals & ~_has_label(self._samples.labels, INTERVALS)).any():
+        if function != "resets" and (needs_intervals & ~has_label(self._samples.labels, INTERVALS)).any():
             results.append(self._compute_deltas(function, steps))
         apart = series.concat(results, steps.count)
         if apart.labels.count:
@@ -168,23 +193,17 @@ class _Streams:
 
     def _find_handovers(self) -> Mask:
         """Return in which pairs the later stream continues the earlier one, as it does after a restart."""
-        samples = self._samples
         earlier = self._earlier
         later = self._later
         starts = self._start_times
-        is_restart = starts[later] >= self._last_times[earlier]
         # If the starts are equal or unknown, an attribute of the resource may have changed, or this is another host.
         is_undecided = (starts[later] == starts[earlier]) | (starts[later] == 0) | (starts[earlier] == 0)
-        first_values = _read_counts(samples, samples.offsets[:-1])
-        last_values = _read_counts(samples, samples.offsets[1:] - 1)
-        with np.errstate(all="ignore"):
-            rates = (last_values - first_values) / np.maximum(self._last_times - self._first_times, 1)
-            change = first_values[later] - last_values[earlier]
-            growth = np.where(change < 0, first_values[later], change)
-            is_plausible = growth <= _HANDOVER_RATE_FACTOR * np.maximum(rates[earlier], rates[later]) * self._gaps_ms
-        is_handover: Mask = (self._gaps_ms > 0) & (is_restart | (is_undecided & is_plausible))
+        is_plausible = self._growth <= _HANDOVER_RATE_FACTOR * self._usual_growth
+        is_same_stored = self._stored_ids[earlier] == self._stored_ids[later]
+        is_resumed = (self._ages_ms[later] <= 0) & (is_same_stored | is_plausible)
+        is_handover: Mask = (self._gaps_ms > 0) & (self._is_restart | is_resumed | (is_undecided & is_plausible))
         # A sender that computes its start anew for each point would otherwise have no rate at all.
-        is_drift = (self._stored_ids[earlier] == self._stored_ids[later]) & (self._gaps_ms > 0) & (change >= 0)
+        is_drift = is_same_stored & (self._gaps_ms > 0) & (self._changes >= 0)
         has_own_rate = (self._last_times > self._first_times) | self._is_delta
         is_drift &= ~is_handover & ~np.isin(self._copies[later], self._copies[has_own_rate])
         self._warn(
@@ -192,6 +211,43 @@ class _Streams:
         )
         is_handover |= is_drift
         return is_handover
+
+    def _find_hidden_resets(self, is_joined: Mask) -> Indexes:
+        """Return the joined pairs whose counter began at zero again, but has passed its old value by its first point.
+
+        A new start alone does not prove that: an SDK that observes a total of the kernel goes on with that total.
+        """
+        later = self._later
+        is_restart = is_joined & self._is_restart & (self._gaps_ms > 1)
+        has_no_fall = (self._changes >= 0) & (self._last_values[self._earlier] > 0)
+        own_growth = self._rates_per_ms[later] * self._ages_ms[later]
+        is_from_zero = self._first_values[later] <= _HANDOVER_RATE_FACTOR * own_growth
+        is_continued = self._changes < _HANDOVER_RATE_FACTOR * self._usual_growth
+        is_jump = (self._usual_growth > 0) & (self._growth > _JUMP_RATE_FACTOR * self._usual_growth)
+        self._warn(
+            later[is_restart & ~is_from_zero & (is_jump | (has_no_fall & ~is_continued))],
+            "has a new start time, but may not have counted from zero since then, so its rate there may be wrong",
+        )
+        hidden: Indexes = (is_restart & has_no_fall & is_from_zero).nonzero()[0]
+        return hidden
+
+    def _make_zeros(self, pairs: Indexes) -> Samples:
+        """Return a sample of zero at the start of the later stream of each of these pairs."""
+        rows = self._later[pairs]
+        labels = label_sets.take(self._samples.labels, rows)
+        times = np.maximum(self._start_times[rows].astype(np.int64), self._last_times[self._earlier[pairs]] + 1)
+        cells = self._samples.histograms
+        if cells is not None:
+            cells = HistogramCells(cells.slots[self._samples.offsets[rows]], cells.table)
+        zeros = np.zeros(len(rows))
+        return Samples(labels, np.arange(len(rows) + 1), times, zeros, histograms.scale_cells(cells, zeros))
+
+    def _warn_of_single_points(self, is_apart: Mask) -> None:
+        """Warn of the streams that have begun and ended within the period, and whose only point gives no rate."""
+        is_single = is_apart & (self._first_times == self._last_times) & (self._first_values > 0)
+        has_begun = self._start_times >= self._first_times.min()
+        has_ended = self._last_times + _ENDED_INTERVALS * self._ages_ms < self._last_times.max()
+        self._warn((is_single & has_begun & has_ended).nonzero()[0], _SINGLE_POINTS)
 
     def _label_rows(self, rows: Indexes) -> Labels:
         """Return labels by which the results of some streams can be traced back to them."""
@@ -201,7 +257,7 @@ class _Streams:
         """Return the result for each stream of deltas, whose samples may have come in several series."""
         samples = self._samples
         owners = owners_of(np.diff(samples.offsets))
-        is_interval = _has_label(samples.labels, INTERVALS)[owners]
+        is_interval = has_label(samples.labels, INTERVALS)[owners]
         # In this order, each delta is followed by its interval if it has one.
         positions: np.ndarray = np.append(
             (self._is_delta[owners] & ~is_interval).nonzero()[0], is_interval.nonzero()[0]
@@ -238,7 +294,7 @@ class _Streams:
         self._context.reserve(4 * series.CELL_BYTES * len(ids) * steps.count)
         newest = np.full((len(self._first_of_copy), steps.count), -np.inf)
         due = np.full((len(first_rows), steps.count), np.nan)
-        has_intervals = _has_label(samples.labels, INTERVALS)[:, None]
+        has_intervals = has_label(samples.labels, INTERVALS)[:, None]
         for rows, chunk in split_series(samples, steps.count, self._context):
             starts, ends = find_ranges(chunk, steps, self._selector.range_ms)
             last = np.where(ends > starts, chunk.times.take(ends - 1, mode="clip"), np.nan)
@@ -257,9 +313,9 @@ class _Streams:
         return series.drop_name(series.compact(series.merge_rows(sums, *label_sets.group(sums.labels))))
 
 
-def _merge(samples: Samples) -> Samples:
+def _merge(*parts: Samples) -> Samples:
     """Return the ordinary series that have the samples of all their streams."""
-    return series.merge_samples([replace(samples, labels=label_sets.drop(samples.labels, STREAM_LABELS))])
+    return series.merge_samples([replace(part, labels=label_sets.drop(part.labels, STREAM_LABELS)) for part in parts])
 
 
 def _take(samples: Samples, rows: Indexes) -> Samples:
@@ -274,22 +330,6 @@ def _gather(samples: Samples, positions: Indexes, labels: Labels, lengths: Index
     cells = samples.histograms and HistogramCells(samples.histograms.slots[positions], samples.histograms.table)
     weights = None if samples.weights is None else samples.weights[positions]
     return Samples(labels, to_offsets(lengths), samples.times[positions], samples.values[positions], cells, weights)
-
-
-def _read_counts(samples: Samples, positions: Indexes) -> Floats:
-    """Return the values of some samples, with its number of observations for a histogram."""
-    values = samples.values[positions]
-    if samples.histograms is not None:
-        slots = samples.histograms.slots[positions]
-        values[slots >= 0] = samples.histograms.table.fields[COUNT, slots[slots >= 0]]
-    return values
-
-
-def _has_label(labels: Labels, name: str) -> Mask:
-    if name not in labels.columns:
-        return np.zeros(labels.count, np.bool_)
-    has_label: Mask = pc.not_equal(labels.column(name), label_sets.EMPTY).to_numpy(zero_copy_only=False)
-    return has_label
 
 
 def _to_texts(numbers: Indexes) -> pa.Array:

@@ -151,6 +151,73 @@ def test_what_the_points_cannot_answer_gets_a_warning(node, schema):
     assert "several senders" in ask(node, schema, "sum(orders_total)", 200)[1]
 
 
+def send_totals(node, schema, name, rows, host="a"):
+    """Send a cumulative counter. Each row has the second of a point, that of its start, and its value."""
+    points = [
+        point(second, start_time_unix_nano=START * 10**9 + round(start * 10**9), as_int=total)
+        for second, start, total in rows
+    ]
+    write_metrics(node, schema, SHOP | {"host.name": host}, metric(name, "sum", *points, is_monotonic=True))
+
+
+@pytest.mark.parametrize("interval", [10, 3600])
+def test_a_counter_whose_start_or_resource_varies_counts_once(node, schema, interval):
+    chance = random.Random(interval)
+    seconds = range(0, 61 * interval, interval)
+    for name, starts in {"rounded": [-1, -2], "computed": [-millis / 1000 for millis in range(1, 99)]}.items():
+        send_totals(node, schema, name, [(second, chance.choice(starts), second) for second in seconds])
+        send_totals(node, schema, name, [(second, -500, second + 500) for second in seconds], "b")
+    names = ["rounded", "computed"]
+    if interval == 10:  # In a long range, two nodes would each thin their part.
+        names.append("routed")
+        shuffled = chance.sample(seconds, len(seconds))
+        for host in (0, 1):
+            send_totals(node, schema, "routed", [(second, -1, 2 * second) for second in shuffled[host::2]], host)
+            send_totals(node, schema, "turns", [(second, -1, second) for second in seconds[host::2]], host)
+        assert "the same counter" in ask(node, schema, "rate(turns_total[5m])", 600)[1]
+    node.sql(f"OPTIMIZE TABLE {schema}.metrics")
+    for name in names:
+        for function in ("rate", "irate"):
+            query = f"{function}({name}_total[{50 * interval}s])"
+            assert ask(node, schema, query, seconds[-1]) == (pytest.approx([2]), ""), query
+
+
+def test_a_restart_counts_from_zero_even_if_the_counter_does_not_fall(node, schema):
+    send(node, schema, SHOP, range(0, 31, 10), since=-10)
+    send(node, schema, SHOP, range(40, 101, 10), since=30, per_second=10)
+    for query in ("increase(orders_total[90s] anchored)", "histogram_count(increase(native[90s] anchored))"):
+        assert ask(node, schema, query, 100) == ([20 + 700], "")
+    assert ask(node, schema, "resets(orders_total[90s])", 100) == ([1], "")
+
+
+def test_a_total_from_before_its_start_is_continued_or_gets_a_warning(node, schema):
+    before = [(second, -5, 10**6 + second) for second in range(0, 300, 10)]
+    for name, start, base in (("same", 295, 10**6), ("unknown", 300, 10**7), ("up", 295, 10**7), ("down", 295, 10**5)):
+        send_totals(node, schema, name, before)
+        send_totals(node, schema, name, [(second, start, base + second) for second in range(300, 601, 10)], "b")
+    for name in ("same", "unknown"):
+        assert ask(node, schema, f"rate({name}_total[5m])", 400) == (pytest.approx([1]), "")
+    for name in ("up", "down"):
+        assert "new start time" in ask(node, schema, f"rate({name}_total[5m])", 400)[1]
+
+
+def test_jobs_that_report_only_once_get_a_warning(node, schema):
+    seconds = range(0, 300, 10)
+    send_totals(node, schema, "jobs", [(second, second - 2, 10) for second in seconds])
+    send_totals(node, schema, "beside", [(105, 102, 70), *((second, -5, second) for second in seconds)])
+    send_totals(node, schema, "scraped", [(second, second, second) for second in seconds])
+    for name in ("jobs", "beside"):
+        assert "only once" in ask(node, schema, f"rate({name}_total[4m])", 290)[1]
+    assert ask(node, schema, "rate(scraped_total[4m])", 290) == (pytest.approx([1]), "")
+
+
+def test_the_sum_and_the_count_of_a_gauge_have_the_same_samples(node, schema):
+    for host in "ab":
+        gauge = metric("queue", "gauge", point(10, as_int=5), point(20, as_int=7))
+        write_metrics(node, schema, SHOP | {"host.name": host}, gauge)
+    assert ask(node, schema, "sum_over_time(queue[1m]) / count_over_time(queue[1m])", 30) == ([6], "")
+
+
 def test_a_view_tells_senders_apart_and_does_not_count_them_twice(node, schema):
     for number in (1, 2):
         send(node, schema, SHOP | {"host.name": number}, range(0, 300, 10), per_second=number)
