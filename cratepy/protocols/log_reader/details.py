@@ -32,8 +32,12 @@ LOG_DETAIL_CHUNK_LINES: Final = 256
 _LINE_BYTES: Final = 1_000
 #: The level that rsyslog, syslog-ng and ``logger`` give to any line of a file, and that of a service's output.
 _DEFAULT_LEVELS: Final = frozenset({"notice", "Notice", "informational", "Informational"})
-#: Applications also say "info", so that counts as a default only in the fields of a record of syslog.
-_DOUBTFUL_DEFAULT_LEVEL: Final = "info"
+#: Applications also say these, so they count as defaults only in the fields of a record of syslog.
+_DOUBTFUL_DEFAULT_LEVELS: Final = frozenset({"info", "Info", "INFO", "NOTICE", None})
+#: The fields by which a program says its own name. Others, such as ``container`` or ``job``, name what it works on.
+_OWN_NAMES: Final = frozenset({"service.name", "service_name", "service", "app", "application", "app_name", "appname"})
+#: Among the fields for a resource, this replaces the service that the first step has taken from the body.
+_CORRECTED_SERVICE: Final = "corrected service"
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,8 +86,9 @@ def find_details(read: ReadRecords, context: ReadContext) -> Details:
             details.ids.update({start + at: found for at, found in ids.items() if not read.trace_ids[start + at]})
     _find_levels(read, details, context)
     allowance.used_bytes = used_before  # The caller counts the fields in the form in which it keeps them.
-    if not read.has_adopted_services:
+    if read.adopted_services is None:
         _find_services(read, details)
+    _prefer_programs(read, details)
     allowance.has_optional_parts |= bool(details)
     return details
 
@@ -93,6 +98,9 @@ def extend_resource(resource: Fields, fields: Fields) -> tuple[Fields, Fields]:
 
     The sender's values stay. If a relay calls itself ``host``, the host that the line names becomes an attribute.
     """
+    if _CORRECTED_SERVICE in fields:
+        fields = fields.copy()
+        resource = resource | {"service.name": fields.pop(_CORRECTED_SERVICE)}
     extended = fields | resource
     if service := usual.find_service(resource) or usual.find_service(fields):
         extended["service.name"] = resource.get("service.name", service)
@@ -145,6 +153,16 @@ def _find_services(read: ReadRecords, details: Details) -> None:
         details.resources.setdefault(index, {})["service.name"] = service
 
 
+def _prefer_programs(read: ReadRecords, details: Details) -> None:
+    """Make ``dockerd`` the service of a line like ``… dockerd[9]: msg=stopped container=ab12``."""
+    for index in details.resources.keys() & read.body_fields.keys():
+        fields = details.resources[index]
+        if isinstance(fields.get("program"), str) and _OWN_NAMES.isdisjoint(read.body_fields[index]):
+            fields.pop("service.name", None)
+            if index in (read.adopted_services or ()):
+                fields[_CORRECTED_SERVICE] = fields["program"]
+
+
 def _find_levels(read: ReadRecords, details: Details, context: ReadContext) -> None:
     """Add the levels in syslog's rarer fields, and those of the lines whose records have only a default of syslog."""
     levels = read.severity_texts
@@ -154,7 +172,7 @@ def _find_levels(read: ReadRecords, details: Details, context: ReadContext) -> N
         for index in compress(count(), map(not_, read.severity_numbers)):
             if (level := named[index]) and not levels[index]:
                 levels[index] = details.levels[index] = level
-    doubtful = [index for index in read.relayed if levels[index] in (_DOUBTFUL_DEFAULT_LEVEL, None)]
+    doubtful = [index for index in read.relayed if levels[index] in _DOUBTFUL_DEFAULT_LEVELS]
     doubtful += compress(count(), map(_DEFAULT_LEVELS.__contains__, levels))
     if not doubtful:
         return

@@ -55,11 +55,19 @@ _HOST: Final = rf"(?!(?i:{'|'.join(sorted(LEVEL_WORDS))}|stdout|stderr) )\w[\w.-
 _shows_syslog: Final = re.compile(
     r"<\d{1,3}>"
     rf"|[A-Z][a-z][a-z] [ \d]?\d {_CLOCK}[.\d]*+ (?![A-Z][a-z]++ [a-z]++: ){_HOST} [^\s\[:]++(?:\[\d++\])?:(?: |$)"
+    rf"|[A-Z][a-z][a-z] [ \d]?\d {_CLOCK} [a-z][\w./-]*+\[\d++\]: "  # A process without a host, as dnsmasq writes
     r"|\d{4}-\d\d-\d\dT[\d:.]++(?:"
     rf"\S*+ (?=\S++ (?:[^\s\[:]++\[\d++\]|kernel|sudo|su|rsyslogd|systemd): ){_HOST} "  # A process, or the system
     rf"|[+-][\d:]++ (?=[a-z][a-z-]*+\d\S*+ [^\s\[:]++: ){_HOST} )",  # The zone of rsyslog, and a numbered host
     re.ASCII,
 ).match
+#: An address of IPv4 before the time. aiohttp writes no user, and ingress-nginx has written a second address.
+_find_client: Final = re.compile(
+    r"(?<![\w.])(?<!::)(?<!(?i:ffff):)(?P<address>\d{1,3}(?:\.\d{1,3}){3})(?: - \[[\d., ]++\])?"
+    r"(?: -(?: (?P<user>[^\s\[]++))?)? (?=\[\d\d/)",
+    re.ASCII,
+).search
+_CAPITAL_LEVELS: Final = frozenset(word.upper() for word in LEVEL_WORDS)
 #: The address, the identity and the user.
 _WORDS_BEFORE_TIME: Final = 3
 #: These spare most texts a call of ``read_scalar``.
@@ -85,15 +93,25 @@ def match_access_log(lines: Sequence[str]) -> Matches:
     """Return the lines of an access log, also after the prefix of a collector such as Docker Compose."""
     matches = {}
     for index in compress(count(), map(contains, lines, repeat('] "'))):
-        line = lines[index][:LOG_LINE_CHARS_MAX]
-        found = _match_access(line) or _match_access(read_head(line.lstrip()).payload)
-        if found and "- " in found["remote_user"]:
-            # A prefix has moved the dash after the address into the place of the user.
-            words = found.string[: found.end("remote_user")].rsplit(" ", _WORDS_BEFORE_TIME)
-            found = _match_access(found.string[len(words[0]) + 1 :]) or found
+        line = lines[index][:LOG_LINE_CHARS_MAX].partition("\n")[0]
+        found = _match_access(line)
+        if not found or found["remote_user"] != "-" or ":" in found["remote_addr"]:
+            found = _match_after_prefix(line, found)
         if found:
             matches[index] = found
     return matches
+
+
+def _match_after_prefix(line: str, found: re.Match[str] | None) -> re.Match[str] | None:
+    """Match a line whose first words may be a logger's, and not the client's. ``found`` is the match of all of it."""
+    if client := _find_client(line, 0, line.find('] "')):
+        return _match_access(f"{client['address']} - {client['user'] or '-'} {line[client.end() :]}")
+    found = found or _match_access(read_head(line.lstrip()).payload)
+    if found and "- " in found["remote_user"]:
+        # A prefix has moved the dash after the address into the place of the user.
+        words = found.string[: found.end("remote_user")].rsplit(" ", _WORDS_BEFORE_TIME)
+        return _match_access(found.string[len(words[0]) + 1 :]) or found
+    return found
 
 
 def read_access_fields(matches: Matches) -> dict[int, Fields]:
@@ -106,6 +124,9 @@ def read_syslog_fields(matches: Matches) -> dict[int, Fields]:
     """Return the fields of each line of syslog, without its time and its severity."""
     groups = list(map(re.Match.groupdict, matches.values()))
     columns: dict[str, list[Any]] = {name: list(map(dict.get, groups, repeat(name))) for name in SYSLOG_FIELDS}
+    for name in ("host", "program"):
+        if not _CAPITAL_LEVELS.isdisjoint(columns[name]):  # In "web1 ERROR: down", the header has no program.
+            columns[name] = [None if word in _CAPITAL_LEVELS else word for word in columns[name]]
     priorities = map(itemgetter("priority"), groups)
     columns["facility"] = [priority and FACILITIES[int(priority) // 8] for priority in priorities]
     return dict(zip(matches, _join_columns(columns), strict=True))

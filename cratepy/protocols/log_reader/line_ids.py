@@ -9,24 +9,30 @@ from typing import Final
 
 from cratepy.protocols.log_reader.known_logs import LOG_LINE_CHARS_MAX
 
-#: An id of zeros says that there is no trace.
-_TRACE: Final = r"(?!0++\b)(?P<trace>(?>[0-9a-fA-F]{16}){1,2}+)\b"
-_SPAN: Final = r"(?!0++\b)(?P<span>[0-9a-fA-F]{16})\b"
-_ASSIGNMENT: Final = r"""\\?["']? ?[=:\[(] ?\\?["']?"""
+#: An id of zeros says that there is no trace. One that goes on after a dot is SkyWalking's.
+_TRACE: Final = r"(?:0x)?(?!0++\b)(?P<trace>(?>[0-9a-fA-F]{16}){1,2}+)\b(?!\.\d)"
+_SPAN: Final = r"(?:0x)?(?!0++\b)(?P<span>[0-9a-fA-F]{16})\b"
+#: Loggers for terminals, such as logrus and structlog, color names and values.
+_COLORS: Final = r"(?:\x1b\[[\d;]{0,12}m){0,3}"
+_ASSIGNMENT: Final = rf"""{_COLORS}\\?["']? ?(?:=>|[=:\[(])[ \t]?{_COLORS}\\?["']?"""
 _AFTER_TRACE: Final = (
     # The word begins a name. "parent_trace_id" is another trace, and Datadog's "dd.trace_id" is decimal.
-    r"(?i:(?<=\btrace)(?<!\bdd\.trace)(?<!parent.trace)|(?<=\boteltrace)|(?<=\botel_trace))"
-    rf"(?:(?i:[-_. ]?id)(?:{_ASSIGNMENT}| )|=|(?P<header>(?i:parent){_ASSIGNMENT}00-)){_TRACE}(?(header)-{_SPAN})"
+    r"(?i:(?<=\btrace)(?<!\bdd\.trace)(?<!parent.trace)(?<!.dd.:\{.trace)(?<!.dd.: \{.trace)"
+    r"|(?<=\boteltrace)|(?<=\botel_trace)|(?<=\b(?:mdc|ctx)_trace)|(?<=\bx_trace)|(?<=\dmtrace))"
+    rf"(?:(?i:[-_. ]?id)(?:{_ASSIGNMENT}| )|=|(?P<header>(?i:parent|_?id){_ASSIGNMENT}00-))"
+    rf"{_TRACE}(?(header)-{_SPAN})"
 )
+_SERVICE: Final = r"(?!\d++,|[0-9a-fA-F]{16})[\w.-]*+"
 #: Each expression begins with a literal, because Python finds that ten times faster than one of several.
 _TRACE_PATTERNS: Final = (
     re.compile(f"race{_AFTER_TRACE}", re.ASCII),
     re.compile(f"RACE{_AFTER_TRACE}", re.ASCII),
-    # Spring Boot writes [trace-span], and Sleuth [service,trace,span].
-    re.compile(rf"\[(?:(?=\w{{32}}-)|[\w.-]*+,){_TRACE}[,-]{_SPAN}(?:,true|,false)?\]", re.ASCII),
+    # Spring Boot writes [trace-span], and Sleuth [service,trace,span]. A list of numbers or ids is neither.
+    re.compile(rf"\[(?:(?=\w{{32}}[-,/])|{_SERVICE},){_TRACE}[-,/]{_SPAN}(?:,true|,false)?\]", re.ASCII),
 )
 _NAMED_SPAN: Final = re.compile(
-    r"(?:pan|PAN)(?i:(?<=\bspan)(?<!\bdd\.span)(?<!parent.span)|(?<=\botelspan)|(?<=\botel_span))"
+    r"(?:pan|PAN)(?i:(?<=\bspan)(?<!\bdd\.span)(?<!parent.span)|(?<=\botelspan)|(?<=\botel_span)"
+    r"|(?<=\b(?:mdc|ctx)_span)|(?<=\bx_span)|(?<=\dmspan))"
     rf"(?:(?i:[-_. ]?id)(?:{_ASSIGNMENT}| )|=){_SPAN}",
     re.ASCII,
 )

@@ -57,8 +57,8 @@ class ReadRecords:
     span_ids: list[str | None]
     #: The indexes of the records that have the fields of syslog or of the journal.
     relayed: set[int]
-    #: True if the services that the bodies name have been given to the records.
-    has_adopted_services: bool = False
+    #: The indexes of the records that have got the services that their bodies name, or None if that was not tried.
+    adopted_services: set[int] | None = None
 
     def merge_body_fields(self) -> list[Fields]:
         """Add the fields of each body to its record's attributes, without replacing any, and return the attributes."""
@@ -114,11 +114,12 @@ def _take_bodies(
 
 def _adopt_services(read: ReadRecords) -> None:
     """Give the records without a service the one that their body names."""
-    read.has_adopted_services = True
+    read.adopted_services = set()
     for index, fields in read.body_fields.items():
         service = usual.find_service(fields)
-        if service and not usual.find_service(read.attributes[index]):
-            read.attributes[index].setdefault("service.name", service)
+        if service and "service.name" not in read.attributes[index] and not usual.find_service(read.attributes[index]):
+            read.adopted_services.add(index)
+            read.attributes[index]["service.name"] = service
             read.names.add("service.name")
 
 

@@ -46,7 +46,10 @@ SYSLOG_SEVERITY_FIELDS: Final = (
 #: A record with all fields of one of these sets has been relayed by the journal, syslog-ng or rsyslog.
 RELAY_FIELDS: Final = tuple(
     frozenset(names.split())
-    for names in ("PRIORITY", "LEVEL PROGRAM", "syslogseverity-text", "syslogtag", "facility", "severity host app")
+    for names in (
+        *("PRIORITY", "LEVEL PROGRAM", "syslogseverity-text", "syslogtag", "programname", "fromhost", "facility"),
+        "severity host app",
+    )
 )
 #: Only a record with one of these fields gets a severity from :func:`imply_severity`.
 IMPLYING_FIELDS: Final = ("ctx", "@mt", "@i", "M")

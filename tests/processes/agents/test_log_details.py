@@ -70,6 +70,8 @@ def test_every_route_and_a_file_give_a_line_the_same_fields(node, tmp_path, seed
     # A few records take another path to their shard than many do.
     expected = dict(make_detailed_line(chance, f"w{number}") for number in range(400 if seed % 2 else 30))
     expected |= {make_line(name, name): {} for name in (LINES if seed % 2 else ())}
+    expected["Mar 23 09:00:01 gate dockerd[9]: msg=stopped container=ab12"] = {"service": "dockerd"}
+    expected["Mar 23 09:00:01 gate java[9]: msg=started service=pay"] = {"service": "pay"}
     lines = chance.sample(list(expected), len(expected))
     routes = len(list(send_by_every_route(node, schema, lines, tmp_path)))
     records = {line: [] for line in lines}

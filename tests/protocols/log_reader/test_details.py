@@ -17,6 +17,8 @@ from tests.protocols.log_reader.test_reader import decode_otlp
 from tests.telemetry.decoders.shippers.test_shippers import DECODERS, NOW_NS, decode_one, make_target
 
 TRACE = "4bf92f3577b34da6a3ce929d0e0e4736"
+SPAN = "00f067aa0ba902b7"
+REQUEST = '[23/Mar/2026:09:00:01 +0000] "GET /a HTTP/1.1" 500 17'
 RSYSLOG = {"host": "web1", "app": "pay"}
 
 
@@ -43,6 +45,8 @@ def test_records_with_ids_get_the_row_ids_of_release_0_4():
         *("Mar 23 09:00:01 ERROR shop: down", "Mar 23 09:00:01 Connection failed: late", '[a] "GET /" 200 1'),
         *(f"saw parent_trace_id={TRACE}", f"saw backtrace={TRACE}", f"saw trace_id={TRACE}0", f"saw {TRACE}"),
         *(f"saw trace_id={'0' * 32}", "saw dd.trace_id=1234567890123456", f"saw trace_id={TRACE[:24]}"),
+        *("saw [1711184401000000,1711184401000001,1711184401000002]", f"saw traceId={TRACE}.12.3"),
+        *('saw {"dd":{"trace_id":"1234567890123456"}}', f"ERROR bad line\nof input\n10.0.0.1 - - {REQUEST}"),
     ],
 )
 def test_a_similar_line_has_no_details(line):
@@ -61,6 +65,8 @@ def test_a_similar_line_has_no_details(line):
         ({"severity": "notice", "severity_number": 11}, "ERROR declined", "notice", 11),
         ({"severity": "info", **RSYSLOG}, "ERROR declined", "info", 17),
         ({"severity": "crit", **RSYSLOG}, "INFO up", "crit", 18),
+        ({"severity": "NOTICE", "facility": "user"}, "ERROR declined", "NOTICE", 17),
+        ({"severity": "info", "programname": "pay"}, "ERROR declined", "info", 17),
         ({"PRIORITY": "6"}, "ERROR declined", "info", 17),
         ({"level": "info"}, "ERROR declined", "info", 9),
         ({"log": {"syslog": {"severity": {"code": 3}}}}, "declined", "err", 17),
@@ -69,6 +75,39 @@ def test_a_similar_line_has_no_details(line):
 def test_only_a_default_of_syslog_yields_to_the_level_of_its_line(fields, message, text, number):
     row = decode_one({"message": message, **fields})
     assert (row["severity_text"], row["severity_number"]) == (text, number)
+
+
+@pytest.mark.parametrize(
+    "form",
+    [
+        *("trace_id=0x{} span_id=0x{}", '"traceId" => "{}", "spanId" => "{}"', "traceId=00-{}-{}-01", "[{},{}]"),
+        *("\x1b[36mtrace_id\x1b[0m=\x1b[35m{}\x1b[0m \x1b[2mspan_id=\x1b[0m{}", "mdc_trace_id={} mdc_span_id={}"),
+    ],
+)
+def test_rarer_forms_of_ids_are_found(form):
+    row = decode_one({"message": f"ERROR not paid {form.format(TRACE, SPAN)}"})
+    assert (row["trace_id"], row["span_id"]) == (TRACE, SPAN)
+
+
+@pytest.mark.parametrize(
+    ("form", "address"),
+    [
+        *((form, "10.0.0.1") for form in ("INFO:access:{} - -", f"{LOCAL} INFO aiohttp.access {{}}", "{} -")),
+        ("{} - [10.0.0.2] - -", "10.0.0.1"),
+        ("{} - -", "::ffff:10.0.0.1"),
+    ],
+)
+def test_the_words_of_a_logger_are_not_taken_for_the_client(form, address):
+    fields = decode_one({"message": f"{form.format(address)} {REQUEST}"})["attributes"]
+    assert (fields["remote_addr"], fields.get("remote_user"), fields["status"]) == (address, None, 500)
+
+
+@pytest.mark.parametrize(
+    ("header", "host", "service"), [("web1 ERROR:", "web1", None), ("dnsmasq[3]:", None, "dnsmasq")]
+)
+def test_a_header_of_syslog_may_lack_a_part(header, host, service):
+    row = decode_one({"message": f"Mar 23 09:00:01 {header} down"})
+    assert (row["resource"].get("host"), row.get("service")) == (host, service)
 
 
 def test_details_replace_nothing_that_the_sender_says():
