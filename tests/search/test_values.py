@@ -34,11 +34,13 @@ def test_a_network_finds_its_addresses_in_texts(tmp_path):
         for bits in (0, 8, 9, 15, 22, 24, 29, 32):
             network = ip_network((base, bits), strict=False)
             wanted = "".join(name for name, address in addresses.items() if address in network)
-            for text in (f"client:{network}", f'msg:"{network}"', f"client in ({network}, none)"):
+            for text in (f"client:{network}", f"msg:{network}", f"client in ({network}, none)"):
                 assert await ask(node, "search_record", text) == (wanted, ""), text
         assert await ask(node, "search_record", "-client:0.0.0.0/0") == ("abcvwxyz", "")
         assert (await ask(node, "search_record", "client:2001:db8::/32"))[0] == "v"
         assert await ask(node, "search_record", "client:172.16.0.0/30") == ("y", "")
+        found, notice = await ask(node, "search_record", 'msg:"10.0.0.0/8"')
+        assert (found, "quotes" in notice) == ("", True)
         found, notice = await ask(node, "search", "client:10.0.0.0/8")
         assert (found, "search_record" in notice) == ("", True)
 
@@ -56,6 +58,19 @@ def test_each_spelling_of_a_short_trace_id_finds_all(tmp_path):
                 for text in (f"trace_id:{value}", f"traceId={value}", f"trace_id:{value[1:]}"):
                     assert (await ask(node, form, text))[0] == "ps", (form, text)
                 assert await ask(node, form, f"-trace_id:{value}") == ("abctu", "")
+                assert await ask(node, form, f"trace_id:0x{value}") == ("ps", "")
+        assert await ask(node, "search", f"trace_id:{SHORT_ID[:8]}*") == ("psu", "")
+
+    run_local_script(script, tmp_path)
+
+
+def test_a_comma_between_the_words_of_a_message_makes_no_list(tmp_path):
+    async def script(node):
+        await create_logs(node)
+        await insert(node, "body", [("d", "failed, retrying"), ("e", "retrying")])
+        for form in ("search", "search_record"):
+            for name in ("msg", "body"):
+                assert (await ask(node, form, f"{name}:(failed, retrying)"))[0] == "d", (form, name)
 
     run_local_script(script, tmp_path)
 
@@ -65,13 +80,14 @@ def test_a_span_is_found_by_the_attributes_of_its_events(tmp_path):
     retry = "{attributes = {attempt = 1, peer = '10.1.2.3'}, name = 'retry'}"
     searches = {
         "a": (
-            *("exception.type:CardDeclined", "exception.type:=shop.CardDeclined", "exception.type:*", "attempt:3"),
+            *("exception.type:CardDeclined", "exception.type:=shop.CardDeclined", "exception.type:*"),
+            *("events.attempt:3", "event.attempt>2", "event.name:exception"),
             *("events.attributes.exception.type:shop.*", "events.exception.type:CardDeclined", "events.name:exception"),
             *("events['attributes']['exception.type']:CardDeclined", "exception.type in (shop.CardDeclined, x)"),
         ),
-        "ab": ("peer:10.0.0.0/8", "attempt:1"),
-        "ac": ("attempt>2",),
-        "bc": ("attempt:* -exception.type:CardDeclined",),
+        "ab": ("peer:10.0.0.0/8", "events.attempt:1"),
+        "c": ("attempt>2", "attempt:*"),
+        "b": ("events.attempt:* -exception.type:CardDeclined",),
         "": ("exception.message:CardDeclined", "links.attempt:1"),
     }
 

@@ -366,6 +366,8 @@ class DialectParser(BasicParser):
         if written is None or (found := _LIST.match(text, written.end())) is None:
             return None
         name = written[0]
+        if found[0].startswith(":(") and (name == "body" or self._names.is_searched_message(name)):
+            return None  # In msg:(failed, retrying), the comma is punctuation, and both words are wanted.
         has_colon = found[0].startswith(":")
         if name not in self._names:
             if self._is_stored or not self._names.is_full or found["negation"]:

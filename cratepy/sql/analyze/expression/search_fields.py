@@ -215,9 +215,9 @@ class Fields:
             return [field for field in found if (field.column[-1], *field.keys) != copied]
         found = short or self._find_below_objects(name)
         found = found + _list_undeclared(self._open_objects, name, found)
-        if self.is_record or not short or name in _EXCEPTION_NAMES:
-            found += _list_undeclared(self._element_attributes, name, found)
-        return found + self._find_in_elements(name)
+        if short and name not in _EXCEPTION_NAMES:
+            return found  # A span with the status 200 does not have the 503 of a retry among its events.
+        return found + _list_undeclared(self._element_attributes, name, found) + self._find_in_elements(name)
 
     @functools.cached_property
     def _element_attributes(self) -> list[Field]:
@@ -233,10 +233,12 @@ class Fields:
         ]
 
     def _find_in_elements(self, name: str) -> list[Field]:
-        """Return the attribute that ``events.exception.type`` or ``event.exception.type`` stands for."""
+        """Return the fields that ``events.exception.type``, ``event.exception.type`` or ``event.name`` stands for."""
         prefix, _, key = name.partition(".")
         owners = [field for field in self._element_attributes if field.column[-1] in (prefix, f"{prefix}s")]
-        return _list_undeclared(owners, key, ()) if key and not key.startswith(f"{_ATTRIBUTES}.") else []
+        if not owners or not key or key.startswith(f"{_ATTRIBUTES}."):
+            return []
+        return self._find_full(f"{prefix}s.{key}") + _list_undeclared(owners, key, ())
 
     def is_in_elements(self, field: Field) -> bool:
         """Return True for an attribute of the elements of an array."""

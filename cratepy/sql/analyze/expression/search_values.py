@@ -20,8 +20,9 @@ from cratepy.types.data_types import TypeKind
 _TRACE_ID: Final = "trace_id"
 _SHORT_DIGITS: Final = 16
 _LONG_DIGITS: Final = 32
-#: Jaeger's clients print an id without its leading zeros.
-_ID: Final = re.compile(r"[0-9a-fA-F]{14,16}|[0-9a-fA-F]{30,32}")
+#: Jaeger's clients print an id without its leading zeros, and OpenTelemetry's console exporter with "0x".
+_ID: Final = re.compile(r"(?:0x)?(?:[0-9a-fA-F]{14,16}|[0-9a-fA-F]{30,32})")
+_ID_PREFIX: Final = re.compile(r"[0-9a-fA-F]{6,16}\*")
 
 
 def add_meanings(reading: Reading, fields: Fields) -> Reading:
@@ -33,6 +34,8 @@ def add_meanings(reading: Reading, fields: Fields) -> Reading:
         others: list[Term] = []
         if term.operator in (":", EXACT) and _ID.fullmatch(term.value):
             others = _respell_trace_id(term, fields)
+        elif term.has_wildcards and term.field in TRACE_FIELDS and _ID_PREFIX.fullmatch(term.value):
+            others = [replace(term, value="0" * _SHORT_DIGITS + term.value, is_tentative=True)]
         elif term.operator == ":" and parse_network(term.value) is not None:
             return _add_network(term, fields, notices)
         return AnyOf((term, *others)) if others else term
@@ -45,7 +48,7 @@ def _respell_trace_id(term: Term, fields: Fields) -> list[Term]:
     is_named = term.field in (*TRACE_FIELDS, f"links.{_TRACE_ID}")
     if _TRACE_ID not in fields.columns or not (is_named or (term.field is None and fields.is_record)):
         return []
-    digits = term.value.lower().lstrip("0")
+    digits = term.value.lower().removeprefix("0x").lstrip("0")
     spellings = [digits.zfill(length) for length in (_SHORT_DIGITS, _LONG_DIGITS) if len(digits) <= length]
     others = []
     for spelling in spellings:
@@ -67,6 +70,9 @@ def _add_network(term: Term, fields: Fields, notices: list[str]) -> Condition:
     if not fields.is_record:
         # Programs rely on what search leaves out, for example in a DELETE.
         notices.append(f"search compares {term.field} with the text {term.value}. For a network, use search_record")
+        return term
+    if term.is_quoted and not term.is_tentative:  # The items of a list are tentative.
+        notices.append(f'"{term.value}" is searched as text. For the addresses in it, leave out the quotes')
         return term
     tentative = replace(term, is_tentative=True)
     if any(field.type.is_numeric for field in fields.find(term.field)):
