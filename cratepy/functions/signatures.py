@@ -31,6 +31,7 @@ from cratepy.types.cast_rules import can_cast, common_type
 from cratepy.types.data_types import (
     DATETIME_KINDS,
     INT2VECTOR,
+    JSONB,
     UNDEFINED,
     DataType,
     TypeKind,
@@ -246,6 +247,8 @@ def _needs_surprising_cast(parameters: Sequence[DeclaredType], arguments: Sequen
     kinds = [parameter.kind for parameter in parameters if isinstance(parameter, DataType)]
     if len(parameters) == 1 and TypeKind.DATE in kinds:
         return arguments[0].kind not in (TypeKind.DATE, TypeKind.UNDEFINED)
+    if len(parameters) == 1 and isinstance(parameters[0], DataType) and parameters[0].element == JSONB:
+        return arguments[0].element != JSONB  # Objects have no order, although they can be cast.
     if len(parameters) == 2 and TypeKind.INTERVAL in kinds:
         return any(
             isinstance(p, DataType)

@@ -47,4 +47,5 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     has_set_positions: bool = True  # WITH ORDINALITY numbers its rows with ``generate_series``.
     has_term_tests: bool = True  # ``search`` tests rows with regular expressions and casts.
     has_element_texts: bool = True  # ``search`` puts an array into an object to pass it to ``field_text``.
+    has_jsonb_extremes: bool = True  # ``array_min`` and ``array_max`` read undeclared keys as characters.
     has_cratedb_queries: bool = True  # Stored SQL cannot use output names within the expressions of ORDER BY.

@@ -141,6 +141,7 @@ def make_target(level: int) -> Target:
         has_set_positions=level >= Capability.SET_POSITIONS,
         has_term_tests=level >= Capability.TERM_TESTS,
         has_element_texts=level >= Capability.ELEMENT_TEXTS,
+        has_jsonb_extremes=level >= Capability.JSONB_EXTREMES,
         has_cratedb_queries=level >= Capability.CRATEDB_QUERIES,
     )
 

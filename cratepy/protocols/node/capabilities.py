@@ -107,6 +107,7 @@ class Capability(IntEnum):
     OTLP_STREAMS = 21  # Obeys ``Selector.stream_use``, and so labels the streams of the samples that it sends.
     CONSOLE_LOGINS = 21  # Knows ``StoreConsoleLogin``, and keeps those logins in the cluster state.
     ELEMENT_TEXTS = 21  # Has ``field_text`` for an array of objects.
+    JSONB_EXTREMES = 21  # Has ``array_min`` and ``array_max`` for ``jsonb``.
 
 
 #: The protocol level of this node.

@@ -32,6 +32,10 @@ _ORDERED: Final = (
     "timestamp",
     "date",
 )
+_EXTREME_SIGNATURES: Final = (
+    *signatures(*(f"{name}[] -> {name}" for name in _ORDERED)),
+    *signatures("jsonb[] -> jsonb", protocol_level=21),
+)
 
 
 def _drop_nulls(array: list[Any]) -> list[Any]:
@@ -87,13 +91,13 @@ def _add_in_order(numbers: list[Any]) -> Any:
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="array_min",
-        signatures=signatures(*(f"{n}[] -> {n}" for n in _ORDERED)),
+        signatures=_EXTREME_SIGNATURES,
         row_of=_min_max_row(min),
         arrow=min_max_kernel(is_largest=False),
     ),
     Declaration(
         name="array_max",
-        signatures=signatures(*(f"{n}[] -> {n}" for n in _ORDERED)),
+        signatures=_EXTREME_SIGNATURES,
         row_of=_min_max_row(max),
         arrow=min_max_kernel(is_largest=True),
     ),

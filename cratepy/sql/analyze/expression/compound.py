@@ -138,7 +138,8 @@ def check_common_type(a: ExpressionAnalyzer, expressions: Sequence[Expression], 
         is_string = (isinstance(expression, Literal) and kind.kind == TypeKind.TEXT) or is_untyped_string(
             expression, target
         )
-        if not is_string and kind != ANY_JSON and not can_cast(kind, target, explicit=False):
+        is_key = kind == ANY_JSON or (innermost(kind) == ANY_JSON and target.element is not None)
+        if not is_string and not is_key and not can_cast(kind, target, explicit=False):
             given = ", ".join(kind.name for kind in types)
             raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)} with ({given}). Valid types: {valid}")
 

@@ -42,7 +42,7 @@ from cratepy.sql.analyze.expression.compound import (
     build_balanced_tree,
 )
 from cratepy.sql.analyze.expression.kept_objects import align_compared_objects
-from cratepy.sql.analyze.expression.key_numbers import build_with_key_numbers, keep_key_fractions
+from cratepy.sql.analyze.expression.key_numbers import build_with_key_numbers, keep_key_fractions, orders_or_adds_keys
 from cratepy.sql.analyze.expression.literals import (
     analyze_bit_string,
     analyze_boolean,
@@ -546,6 +546,9 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
         right = analyze_array(a, node.right, is_compared=True)
     else:
         left, right = align_compared_objects(a.context, left, a.analyze(node.right), is_quantified=True)
+    function = f"op_{node.quantifier}_{node.operator.replace(' ', '_')}"
+    if orders_or_adds_keys(a.context, function, [left, right]):
+        return a.call(function, [left, right], node)
     if (
         left.type.kind == TypeKind.CHARACTER
         and node.operator in _COMPARISONS
@@ -560,10 +563,9 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
     if left.type.kind == TypeKind.UNDEFINED and right.type.element is not None:
         left = cast_to(a.context, left, fit_operands(a.context, right.type.element, (left, right), is_comparison=True))
     left, right = align_with_time(a.context, *narrow_beside_reals(a.context, left, right))
-    operator = node.operator.replace(" ", "_")
-    if node.quantifier == "any" and operator.endswith("like") and _is_earlier_pattern(a.context, left):
-        operator += "_either"
-    return a.call(f"op_{node.quantifier}_{operator}", [left, right], node)
+    if node.quantifier == "any" and function.endswith("like") and _is_earlier_pattern(a.context, left):
+        function += "_either"
+    return a.call(function, [left, right], node)
 
 
 # --- expressions that other modules analyze ---------------------------------------------------------------------------

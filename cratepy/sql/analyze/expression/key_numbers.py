@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 from cratepy.functions.registry import Resolution
 from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Column, Expression, Literal
-from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.types.data_types import (
@@ -26,10 +26,12 @@ from cratepy.types.data_types import (
     DATETIME_KINDS,
     DOUBLE,
     INTEGER,
+    JSONB,
     NUMERIC,
     OBJECT,
     TEXT,
     DataType,
+    array_of,
 )
 
 _Expression = TypeVar("_Expression", bound=Expression)
@@ -42,6 +44,11 @@ _OF_ONE_NUMBER: Final = _ROUNDING | {"op_negate", "abs", "sign", "sum"}
 _CHOICES: Final = frozenset({"case", "if", "coalesce", "nullif", "greatest", "least", "min", "max", "lag", "lead"})
 #: The constructs that give an integer for integers.
 _KEEP_INTEGERS: Final = _ARITHMETIC | _OF_ONE_NUMBER | _CHOICES
+_ORDERINGS: Final = frozenset({"op_<", "op_<=", "op_>", "op_>="})
+_QUANTIFIED_ORDERINGS: Final = frozenset(name.replace("_", word) for name in _ORDERINGS for word in ("_any_", "_all_"))
+_ARRAY_EXTREMES: Final = frozenset({"array_min", "array_max"})
+#: Without a typed argument, these would read keys as texts, characters or bytes.
+_NEED_TYPES: Final = _ORDERINGS | _QUANTIFIED_ORDERINGS | _ARRAY_EXTREMES | {"array_sum", "array_avg"}
 
 
 def keep_key_fractions(
@@ -69,6 +76,8 @@ def keep_key_fractions(
 
 def build_with_key_numbers(context: Context, build: Build, name: str, arguments: list[Expression]) -> Expression:
     """Build the call of a scalar function or an operator, whose arguments may be key numbers or undeclared keys."""
+    if orders_or_adds_keys(context, name, arguments):
+        return _build_for_keys(context, build, name, arguments)
     if context.key_numbers and name in ("op_+", "op_-") and len(arguments) == 2:
         left, right = arguments
         arguments = [count_time_units(context, left, right.type), count_time_units(context, right, left.type)]
@@ -77,6 +86,35 @@ def build_with_key_numbers(context: Context, build: Build, name: str, arguments:
         numbers = [cast_to(context, argument, NUMERIC) for argument in arguments]
         found = share_operands(numbers, lambda shared: _divide(build, *shared), uses=4)
     return note_key_number(context, name, arguments, found)
+
+
+def orders_or_adds_keys(context: Context, name: str, arguments: Sequence[Expression]) -> bool:
+    """Return True for such a call of keys alone, unless an older node or stored SQL needs the earlier reading."""
+    if name not in _NEED_TYPES:
+        return False
+    for argument in arguments:
+        is_array_of_keys = argument.type.element == ANY_JSON and name not in _ORDERINGS
+        if not _is_key(argument) and not is_array_of_keys:
+            return False
+    is_supported = context.target.has_jsonb_extremes if name in _ARRAY_EXTREMES else context.target.has_jsonb_order
+    return is_supported and context.follows_revised_rule(kept_from=Stored.TABLE_EXPRESSION, revision=2)
+
+
+def _build_for_keys(context: Context, build: Build, name: str, keys: list[Expression]) -> Expression:
+    """Build a call that orders undeclared keys like ``jsonb``, as ORDER BY does, or that adds them as numerics."""
+    if name in _ORDERINGS:
+        return build(name, [build("to_jsonb", [default_to_any_json(key)]) for key in keys])
+    if name in _QUANTIFIED_ORDERINGS:
+        key, array = keys
+        return build(name, [build("to_jsonb", [default_to_any_json(key)]), cast_to(context, array, array_of(JSONB))])
+    if name in _ARRAY_EXTREMES:
+        extreme = build(name, [cast_to(context, key, array_of(JSONB)) for key in keys])
+        context.ordered_keys[id(extreme)] = extreme
+        return as_key_value(extreme)
+    result = build(name, [cast_to(context, key, array_of(NUMERIC)) for key in keys])
+    if name == "array_sum":
+        context.key_numbers[id(result)] = result
+    return result
 
 
 def note_key_number(context: Context, name: str, arguments: Sequence[Expression], result: _Expression) -> _Expression:
