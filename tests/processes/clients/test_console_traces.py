@@ -246,3 +246,62 @@ def test_a_view_with_few_columns_is_enough_for_its_reader(page, node, shop):
     expect(page.get_by_role("alert")).to_have_count(0)
     node.sql("DROP USER bob")
     node.sql("DROP VIEW team.calls")
+
+
+@pytest.mark.long
+def test_spans_with_one_id_and_kind_are_told_apart(page, node):
+    tries = [
+        make_span(1, f"try {turn}", start_ms=turn, attributes=encode_attributes({"peer": peer}))
+        for turn, peer in enumerate(("alpha", "beta"))
+    ]
+    send(node, "e1", "retrier", *tries)
+    explore(page, node, mode="traces", trace="e1")
+    for turn, peer in enumerate(("alpha", "beta")):
+        page.get_by_label("Find in the trace").fill(f"peer:{peer}")
+        expect(page.locator(".match > button")).to_have_text([re.compile(f"try {turn}")])
+        page.locator(".match > button").click()
+        expect(locate_group(page, f"Details of try {turn}")).to_contain_text(peer)
+
+
+@pytest.mark.long
+def test_an_error_after_many_records_is_shown(page, node):
+    send(node, "e2", "talker", make_span(1, "copy"))
+    node.sql("CREATE TABLE talk.logs (ts TIMESTAMPTZ, message TEXT, level TEXT, trace_id TEXT, span_id TEXT)")
+    lines = [("copied", None)] * 300 + [("disk nearly full", "warn"), ("disk full", "error")]
+    rows = [[SHOP_START_MS + 24 * HOUR_MS + number, *line] for number, line in enumerate(lines)]
+    node.sql("INSERT INTO talk.logs VALUES (?, ?, ?, 'e2', '1')", bulk_args=rows)
+    explore(page, node, mode="traces", trace="e2")
+    shown = ["disk full", "disk nearly full", *["copied"] * 198]
+    for button in (page.get_by_title("1 error, 1 warning"), page.get_by_role("button", name="Logged errors")):
+        button.click()
+        expect(page.locator(".record summary > span")).to_have_text(shown)
+
+
+@pytest.mark.long
+def test_a_quiet_service_among_very_many_has_its_page(page, node):
+    node.sql(
+        "CREATE VIEW many.spans AS SELECT '2026-01-02T00:01:00Z'::timestamptz AS time, n::text AS trace_id, "
+        "'1' AS span_id, '' AS parent_span_id, 'work' AS name, 1000 AS duration_ns, 's' || n AS service "
+        "FROM generate_series(100, 400) AS numbers (n)"
+    )
+    explore(page, node, mode="services", schema="many", table="spans", service="s400", **NEXT_DAY)
+    expect(locate_group(page, "Traces")).to_contain_text("s400: work")
+    node.sql("DROP VIEW many.spans")
+
+
+@pytest.mark.long
+def test_all_tabs_follow_a_login_and_forget_their_text_at_a_logout(page, node):
+    node.sql("CREATE USER cy WITH (password = 'open sesame')")
+    with page.context.browser.new_context() as context:
+        first, second = (context.new_page() for _ in range(2))
+        for tab in (first, second):
+            tab.goto(f"{node.url}/#sql")
+        press(first, "Log out crate")
+        log_in(first, "cy")
+        expect(second.get_by_role("button", name="Log out cy")).to_be_visible()
+        second.locator(".cm-content").fill("SELECT 'private'")
+        press(first, "Log out cy")
+        sees(first, "Log in to cratepy")
+        log_in(second, "cy")
+        expect(second.locator(".cm-content")).not_to_contain_text("private")
+    node.sql("DROP USER cy")

@@ -62,6 +62,13 @@ def test_a_root_is_not_blamed_for_a_span_whose_parent_is_missing():
     assert [span["ownMs"] for span in tree] == [10, 90]
 
 
+def test_a_root_is_not_blamed_for_many_consumers_that_outlast_their_producer():
+    consumers = [make_row(3 + turn, parent=2, period=range(10 * turn + 1, 10 * turn + 10)) for turn in range(100)]
+    (tree,) = build_trees([[make_row(1, parent=0, period=range(1000)), make_row(2, parent=1), *consumers]])
+    assert tree[0]["ownMs"] == 99
+
+
 def test_a_trace_may_be_as_deep_as_it_has_spans():
-    (tree,) = build_trees([[make_row(number + 1, parent=number) for number in range(20_000)]])
+    chain = [make_row(number + 1, parent=number, period=range(2 * number, 2 * number + 1)) for number in range(20_000)]
+    (tree,) = build_trees([chain])
     assert tree[-1]["depth"] == tree[0]["descendants"] == 19_999

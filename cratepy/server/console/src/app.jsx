@@ -3,7 +3,7 @@ import { render } from "preact";
 import { useEffect, useState } from "preact/hooks";
 import { logIn, logOut, select } from "./api.js";
 import { ErrorMessage, THEME_SWITCHED } from "./components.jsx";
-import { KEY_ITEM, LOGIN_ENDED } from "./credentials.js";
+import { keepPassword, KEY_ITEM, LOGIN_ENDED } from "./credentials.js";
 import { readAddress } from "./explore/address.js";
 import { Agents } from "./views/agents.jsx";
 import { Alerts } from "./views/alerts.jsx";
@@ -127,6 +127,9 @@ function Console({ user, onLogout }) {
   );
 }
 
+/** Tells the other tabs of a logout. Unlike an expired login, it also clears their editors. */
+const logouts = new BroadcastChannel(KEY_ITEM);
+
 function App({ initialUser, startError }) {
   const [{ user, error }, setState] = useState({ user: initialUser, error: startError });
   const onLogin = (user) => setState({ user });
@@ -134,7 +137,16 @@ function App({ initialUser, startError }) {
     sessionStorage.clear();
     setState({});
   }
+  async function onLogout() {
+    await logOut();
+    logouts.postMessage(null);
+    leave();
+  }
   useEffect(() => {
+    logouts.onmessage = () => {
+      keepPassword(null);
+      leave();
+    };
     addEventListener(LOGIN_ENDED, ({ detail }) => setState({ error: detail }));
     // Another tab has logged in or out.
     addEventListener("storage", ({ key, newValue }) => {
@@ -147,7 +159,7 @@ function App({ initialUser, startError }) {
   // The editor's text outlasts an expired login, but only for the same user.
   if ((sessionStorage.owner ?? user.name) != user.name) sessionStorage.clear();
   sessionStorage.owner = user.name;
-  return <Console key={user.name} user={user} onLogout={() => logOut().then(leave)} />;
+  return <Console key={user.name} user={user} onLogout={onLogout} />;
 }
 
 document.documentElement.style.colorScheme = localStorage.theme ?? "";

@@ -10,7 +10,9 @@ export function drawMarks(chart, layer, marks = []) {
     const { min, max } = chart.scales[axis];
     return `${chart.valToPos(Math.min(max, Math.max(min, value)), axis)}px`;
   }
-  const dots = marks.map(({ x, y, title, href, hasFailed, hasOtherUnit }) => (
+  // Failures are drawn last, so that other dots do not cover them.
+  const ordered = marks.toSorted((a, b) => Boolean(a.hasFailed) - Boolean(b.hasFailed));
+  const dots = ordered.map(({ x, y, title, href, hasFailed, hasOtherUnit }) => (
     <a
       class={hasFailed ? "mark failed" : "mark"}
       style={{ left: place(x, "x"), top: place(hasOtherUnit ? -Infinity : y, "y") }}

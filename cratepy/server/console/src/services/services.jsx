@@ -43,7 +43,8 @@ export function Services({ table, tables, query, range, round, change, linkTo, o
   const row = rows.find(({ name }) => name == service);
   const linkToTraces = (criteria) =>
     linkTo({ ...NO_CRITERIA, mode: "traces", schema: table.schema, table: table.name, ...criteria });
-  const isEmpty = service ? !row : !rows.length;
+  // Among very many services, a quiet one has no row, but still has its operations and traces.
+  const isEmpty = service ? !row && operations.result?.rows.length == 0 : !rows.length;
   return (
     <div class="traces services" aria-busy={services.isLoading}>
       {service && <Heading {...{ service, table, tables, linkTo, linkToTraces }} />}
@@ -53,7 +54,7 @@ export function Services({ table, tables, query, range, round, change, linkTo, o
           No spans {service && "of this service "}in this range.
         </EmptyRange>
       ) : service ? (
-        <Service details={services.details} {...{ row, operations, slowest, linkTo, linkToTraces, onZoom }} />
+        <Service details={services.details} {...{ service, row, operations, slowest, linkTo, linkToTraces, onZoom }} />
       ) : (
         <>
           <h2>
@@ -108,12 +109,11 @@ function Heading({ service, table, tables, linkTo, linkToTraces }) {
   );
 }
 
-function Service({ row, details, operations, slowest, linkTo, linkToTraces, onZoom }) {
-  const service = row.name;
+function Service({ service, row, details, operations, slowest, linkTo, linkToTraces, onZoom }) {
   // The answers about the service before stay until the new ones arrive.
   const readCurrent = (answer) => (answer.details?.service == service ? answer.result : undefined);
   const traces = readCurrent(slowest)?.traces;
-  const chart = { points: row.points, details, onZoom };
+  const chart = { points: row?.points, details, onZoom };
   const linkToOperation = ({ name }, more) => linkToTraces({ service, operation: name, ...more });
   const renderName = (operation) => (
     <>
@@ -123,10 +123,12 @@ function Service({ row, details, operations, slowest, linkTo, linkToTraces, onZo
   );
   return (
     <>
-      <div class="charts cards">
-        <CountChart {...chart} noun="request" />
-        <DurationChart {...chart} marks={markTraces(traces ?? [], true, linkTo)} />
-      </div>
+      {row && (
+        <div class="charts cards">
+          <CountChart {...chart} noun="request" />
+          <DurationChart {...chart} marks={markTraces(traces ?? [], true, linkTo)} />
+        </div>
+      )}
       <h2>Operations</h2>
       {readCurrent(operations) ? (
         <Figures

@@ -12,7 +12,8 @@ export function useMatches(table, trace, text) {
   const matches = useMemo(() => {
     if (!search) return new Set();
     const found = Map.groupBy(isLoading ? [] : (result?.rows ?? []), ([id]) => String(id));
-    const isFound = (span) => found.get(span.id)?.some(([, kind]) => !span.sharesId || kind == span.kind);
+    const isFound = (span) =>
+      found.get(span.id)?.some(([, kind, start]) => !span.sharesId || (kind == span.kind && start == span.startMicros));
     const isNamed = (span) => `${span.service} ${span.name}`.toLowerCase().includes(search.toLowerCase());
     const identified = trace.byKey.get(normalizeId(search));
     return new Set(trace.spans.filter((span) => isFound(span) || isNamed(span) || span == identified));

@@ -6,6 +6,7 @@ import { listSpellings } from "./ids.js";
 
 /** Logs are looked for this long before and after their trace, because clocks differ and shippers are late. */
 const MARGIN_MS = 3_600_000;
+const START_MICROS = 'round(extract(epoch FROM "time") * 1000000)::bigint';
 
 /** A user's own table may lack some columns. */
 const optional = (table, name) => (hasColumns(table, name) ? quoteName(name) : "NULL::text");
@@ -16,9 +17,9 @@ const logsOf = ({ table, time }, { id, range }) =>
   `FROM ${quoteTable(table)}\nWHERE ${hasId("trace_id", id)}\n` +
   `  AND ${quoteName(time)} BETWEEN ${quoteTime(range.from - MARGIN_MS)} AND ${quoteTime(range.to + MARGIN_MS)}`;
 
-/** Returns the query of the ids and kinds of a trace's spans that match a search. */
+/** Returns the query of the ids, kinds and starts of a trace's spans that match a search. */
 export const matchingSpansQuery = (table, trace, search) => ({
-  stmt: `SELECT span_id, ${optional(table, "kind")}\n${spansOf(table, trace)} AND search_record(name, ?)`,
+  stmt: `SELECT span_id, ${optional(table, "kind")}, ${START_MICROS}\n${spansOf(table, trace)} AND search_record(name, ?)`,
   args: [search],
 });
 
@@ -26,14 +27,28 @@ export const matchingSpansQuery = (table, trace, search) => ({
 export const spanRowQuery = (source, trace, span) =>
   `SELECT ${listColumns(source)}\n${spansOf(source.table, trace)} AND span_id = ${quoteText(span.id)}\n` +
   `  AND "time" BETWEEN ${quoteTime(span.start - 1)} AND ${quoteTime(span.start + 1)}` +
+  (span.sharesId ? ` AND ${START_MICROS} = ${span.startMicros}` : "") +
   `${span.sharesId && span.kind ? ` AND kind = ${quoteText(span.kind)}` : ""} LIMIT 1`;
 
-/** Returns the query of each span's id, number of log records, spelling of the trace's id, and first and last time. */
-export const logCountsQuery = (log, trace) =>
-  `SELECT ${optional(log.table, "span_id")}, count(*), trace_id, ` +
-  `min(${quoteName(log.time)}), max(${quoteName(log.time)})\n${logsOf(log, trace)}\nGROUP BY 1, 3`;
+/** Returns the expression for a record's severity as one text, such as `17 ERROR`. Either part may be empty. */
+const writeSeverity = ({ table, levelNumber, level }) =>
+  `concat(${optional(table, levelNumber)}::text, ' ', ${optional(table, level)}::text)`;
 
-/** Returns the query of the first log records of a span, or of the whole trace without one. */
-export const logRowsQuery = (log, trace, span, limit) =>
-  `SELECT ${listColumns(log)}\n${logsOf(log, trace)}\n${span ? `  AND ${hasId("span_id", span.id)}\n` : ""}` +
-  `ORDER BY ${quoteName(log.time)} LIMIT ${limit}`;
+/** Returns the query that counts log records by span, spelling of the trace's id and severity, with their times. */
+export const logCountsQuery = (log, trace) =>
+  `SELECT ${optional(log.table, "span_id")}, trace_id, ${writeSeverity(log)}, count(*), ` +
+  `min(${quoteName(log.time)}), max(${quoteName(log.time)})\n${logsOf(log, trace)}\nGROUP BY 1, 2, 3`;
+
+/**
+ * Returns the query of the first log records of a span, or of the whole trace without one. `preferred` has sets of
+ * severities whose records come before all others.
+ */
+export function logRowsQuery(log, trace, span, preferred, limit) {
+  const ranks = preferred
+    .filter((severities) => severities.size)
+    .map((severities) => `${writeSeverity(log)} IN (${[...severities].map(quoteText).join(", ")}) DESC`);
+  return (
+    `SELECT ${listColumns(log)}\n${logsOf(log, trace)}\n${span ? `  AND ${hasId("span_id", span.id)}\n` : ""}` +
+    `ORDER BY ${[...ranks, quoteName(log.time)].join(", ")} LIMIT ${limit}`
+  );
+}

@@ -30,7 +30,7 @@ function SpanLogs({ span, trace, logs, round, onLogs }) {
   return (
     <div class="logs">
       <Part title="Logs" isEmpty={!logs.sources.length && !logs.isLoading && !logs.error}>
-        {source ? <TraceRecords log={source.log} {...{ trace, span, round }} /> : <ErrorMessage error={logs.error} />}
+        {source ? <TraceRecords {...{ source, trace, span, round }} /> : <ErrorMessage error={logs.error} />}
         {!source && logs.sources.length > 0 && (
           <p>
             This span has none.{" "}
@@ -60,7 +60,6 @@ export function SpanDetails({ span, trace, table, logs, round, onTrace, onLogs }
       <SpanLogs {...{ span, trace, logs, round, onLogs }} />
       {events.length > 0 && (
         <div class="events">
-          {" "}
           <Part title={`Events${count(events)}`}>
             {events.slice(0, ITEMS_MAX).map((event) => (
               <>

@@ -12,9 +12,10 @@ const REPEATS_MIN = 5;
 const nameSpan = ({ service, name }) => showName(service ? `${service}: ${name}` : name, NAME_CHARS_MAX);
 
 /** `busiest` is the operation with the most own time. Repeated clicks on a button go on from the `current` span. */
-export function Summary({ trace, busiest, current, onSpan, onOperations }) {
+export function Summary({ trace, busiest, logCounts, current, onSpan, onOperations, onLogs }) {
   const { spans, range, services, slowest, failed, orphans } = trace;
   const zone = useContext(Zone);
+  const worstLog = ["error", "warning"].find((grade) => logCounts.some((counts) => counts[grade]));
   return (
     <>
       <div class="bar summary">
@@ -51,6 +52,11 @@ export function Summary({ trace, busiest, current, onSpan, onOperations }) {
         {busiest.count >= REPEATS_MIN && (
           <button class="YELLOW" title="Show the time of each operation" onClick={onOperations}>
             <b>{formatNumber(busiest.count)} times</b> {nameSpan(busiest)}, {formatDuration(busiest.ownMs)} in all
+          </button>
+        )}
+        {worstLog && (
+          <button class={worstLog == "error" ? "RED" : "YELLOW"} title="Read the records of the trace" onClick={onLogs}>
+            <b>Logged</b> {worstLog}s
           </button>
         )}
         {orphans.length > 0 && (

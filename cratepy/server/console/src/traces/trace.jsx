@@ -103,6 +103,8 @@ function TraceViews({ trace, table, logs, query, search, round, change }) {
         busiest={operations[0]}
         current={target.span}
         onSpan={onSpan}
+        logCounts={logs.sources.map(({ counts }) => counts)}
+        onLogs={() => setTab("Logs")}
         onOperations={() => setTab("Operations")}
       />
       <div class="bar tools">
@@ -162,11 +164,11 @@ const AllLogs = ({ logs, change, ...shared }) => (
       <>
         <div class="bar">
           <b>
-            {plural(source.count, "record")} in {nameTable(source.log.table)}
+            {plural(source.counts.all, "record")} in {nameTable(source.log.table)}
           </b>
           <button onClick={() => change(writeLogSearch(source))}>Search them</button>
         </div>
-        <TraceRecords log={source.log} {...shared} />
+        <TraceRecords source={source} {...shared} />
       </>
     ))}
     {!logs.sources.length && (

@@ -27,7 +27,7 @@ function SpanSearch({ table, range, search, user, input, change }) {
   return (
     <SearchBox
       {...{ source, fields, keys, user, input }}
-      placeholder="Search spans: checkout http.status_code>=500 exception.type:Timeout*"
+      placeholder="Search spans: checkout status:error http.status_code>=500 exception.type:Timeout*"
       onSearch={(search) => change({ search })}
     >
       <button class="primary">Search</button>

@@ -2,8 +2,11 @@
 // Times and durations are in milliseconds.
 import { normalizeId } from "./ids.js";
 
-/** The most periods that a span reports to its parent in which its descendants run before or after it. */
-const OUTSIDE_PERIODS_MAX = 16;
+/**
+ * A span tells its parent the periods in which its descendants run before or after it. In a long chain that work is
+ * quadratic, so after this many periods in a trace, the gaps between them are ignored.
+ */
+const OUTSIDE_PERIODS_MAX = 2_000_000;
 
 export const findLargest = (items, measure) =>
   items.reduce((best, item) => (measure(item) > measure(best) ? item : best), items[0]);
@@ -40,6 +43,7 @@ function readSpan([id, parentId, service, name, startMicros, micros, status, kin
     service: String(service ?? ""),
     name: String(name ?? ""),
     kind,
+    startMicros,
     start,
     ms,
     end: start + ms,
@@ -95,13 +99,17 @@ const isRoot = (span) => !span.parent && !span.lacksParent && !span.isInCycle;
 /** Counts each span's descendants, and finds its own time, during which none of them runs. */
 function measureSubtrees(spans) {
   const orphans = spans.filter((span) => span.lacksParent);
+  let periodsLeft = OUTSIDE_PERIODS_MAX;
   for (const span of spans.toReversed()) {
     // Whichever spans are missing, the orphans descend from the root.
     const below = span.index == 0 && isRoot(span) ? span.children.concat(orphans) : span.children;
     const busy = mergePeriods(below.flatMap((child) => [child, ...child.outside]));
     const overlap = ({ start, end }) => Math.max(0, Math.min(end, span.end) - Math.max(start, span.start));
     span.ownMs = Math.max(0, span.ms - busy.reduce((sum, period) => sum + overlap(period), 0));
-    span.outside = busy.filter(({ start, end }) => start < span.start || end > span.end).slice(0, OUTSIDE_PERIODS_MAX);
+    span.outside = busy.filter(({ start, end }) => start < span.start || end > span.end);
+    periodsLeft -= span.outside.length;
+    if (periodsLeft < 0 && span.outside.length)
+      span.outside = [{ start: span.outside[0].start, end: span.outside.at(-1).end }];
     span.descendants = span.children.reduce((sum, child) => sum + 1 + child.descendants, 0);
     span.hasFailedBelow = span.children.some((child) => child.hasFailed || child.hasFailedBelow);
   }

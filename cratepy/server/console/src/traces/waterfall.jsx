@@ -39,7 +39,16 @@ const Tag = ({ color, title, children }) => (
   </>
 );
 
-const Label = ({ span, isSlowest, isFolded, logCount }) => (
+function LogCount({ all, error, warning }) {
+  if (!error && !warning) return <small>{plural(all, "log")}</small>;
+  return (
+    <Tag color={error ? "RED" : "YELLOW"} title={`${plural(error, "error")}, ${plural(warning, "warning")}`}>
+      {plural(all, "log")}
+    </Tag>
+  );
+}
+
+const Label = ({ span, isSlowest, isFolded, logCounts }) => (
   <span class="label">
     <span title={`${showText(span.service)} ${showText(span.name)}`}>
       <i>{showText(span.service)}</i> {showText(span.name)}
@@ -62,7 +71,7 @@ const Label = ({ span, isSlowest, isFolded, logCount }) => (
       </Tag>
     )}
     {isFolded && <Tag color="GRAY">+{formatNumber(span.descendants)}</Tag>}
-    {logCount > 0 && <small>{plural(logCount, "log")}</small>}
+    {logCounts.all > 0 && <LogCount {...logCounts} />}
   </span>
 );
 
@@ -121,7 +130,7 @@ export function Waterfall({
     return (
       <li key={span.key} class={classes} style={style} aria-posinset={number + 1} aria-setsize={rows.length}>
         <button class="plain" aria-expanded={open.has(span)} onClick={() => onToggle(span)}>
-          <Label span={span} isSlowest={span == trace.slowest} isFolded={isFolded} logCount={countLogs(span)} />
+          <Label span={span} isSlowest={span == trace.slowest} isFolded={isFolded} logCounts={countLogs(span)} />
           <Track span={span} period={period} />
           <span>{formatDuration(span.ms)}</span>
         </button>
