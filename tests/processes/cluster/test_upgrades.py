@@ -43,12 +43,14 @@ All fixtures were made by killing the nodes.
 - ``nodes_26``: generated and constrained keys, a restored counter, a barrier with the revised rules for reals, a user
   with a role, a receiver with labels and headers, the senders of metrics, and a snapshot with a sequence and a schema.
 - ``nodes_27``: three nodes with a table of logs that has grown to three shards, and the summary of an idle partition.
+- ``nodes_28``: one node with a login of the console that lasts a century, its headers in a table, and a tiny segment.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
 import os
@@ -68,6 +70,7 @@ from cratepy.telemetry.alerts.state_files import StateFiles
 from harness.processes import Cluster, Node, SqlError
 from tests.archives import unpack
 from tests.processes.agents.test_repeated_requests import FINE_NS, PROTOCOLS, Lines, count_lines, send
+from tests.processes.clients.test_console_logins import Browser
 from tests.processes.cold_tables import list_files, list_kinds
 from tests.processes.waiting import wait_for, wait_until_green
 from tests.processes.web import request
@@ -730,6 +733,21 @@ def test_a_grown_table_keeps_its_shards_and_recognizes_retries_after_an_upgrade(
             urllib.request.urlopen(request).close()
         node.sql("REFRESH TABLE logs")
         assert node.sql("SELECT count(*) FROM logs")["rows"] == [[3600]]
+
+
+def test_a_login_of_the_console_and_a_tiny_segment_outlast_an_upgrade(tmp_path: Path) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_28.tar.gz", tmp_path)
+    del cluster.nodes[1:]
+    with cluster:
+        (node,) = cluster.nodes
+        wait_until_green(node)
+        assert node.sql("SELECT celsius FROM room ORDER BY 1")["rows"] == [[number / 4] for number in range(200)]
+        browser = Browser(node)
+        [[browser.headers]] = node.sql("SELECT headers FROM browser")["rows"]
+        with contextlib.closing(browser.connection):
+            assert browser.ask() == "ann"
+            node.sql("ALTER USER ann SET (password = 'another')")
+            assert browser.ask() == 401
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:
