@@ -28,7 +28,8 @@ async def answer(queries: TraceQueries, parameters: TraceParameters, *, resource
 async def _search(queries: TraceQueries, parameters: TraceParameters) -> Object:
     is_by_duration = parameters.choice("order", ("newest", "slowest")) == "slowest"
     limit = parameters.limit("limit")
-    matches = await queries.find_traces(_read_filter(parameters), limit, is_by_duration=is_by_duration)
+    wanted = await _read_filter(queries, parameters)
+    matches = await queries.find_traces(wanted, limit, is_by_duration=is_by_duration)
     summaries = await queries.summarize(matches)
     return {"traces": await trio.to_thread.run_sync(lambda: list(map(_convert_summary, summaries)))}
 
@@ -41,18 +42,18 @@ async def _get_trace(queries: TraceQueries, parameters: TraceParameters) -> Obje
 
 
 async def _measure_services(queries: TraceQueries, parameters: TraceParameters) -> Object:
-    wanted = SpanFilter(period=_read_period(parameters), service=parameters.text("service"))
+    wanted = await _read_filter(queries, parameters)
     step_us = _read_step(parameters, wanted.period)
     kinds: list[Row] = []
     if wanted.service:
         measures, kinds = await queries.measure_operations(wanted, step_us)
     else:
-        measures = await queries.measure_services(wanted.period, step_us)
+        measures = await queries.measure_services(wanted, step_us)
     return {"rows": await trio.to_thread.run_sync(_convert_measures, measures, kinds)}
 
 
 async def _measure_steps(queries: TraceQueries, parameters: TraceParameters) -> Object:
-    wanted = _read_filter(parameters)
+    wanted = await _read_filter(queries, parameters)
     parameters.require("step")
     measures = await queries.measure(wanted, _read_step(parameters, wanted.period))
     return {"points": [_convert_point(step) for step in measures if step.time_us is not None]}
@@ -67,7 +68,8 @@ async def _list_dependencies(queries: TraceQueries, parameters: TraceParameters)
 
 
 async def _list_names(queries: TraceQueries, parameters: TraceParameters) -> Object:
-    services = await queries.list_services(_read_period(parameters).write_condition())
+    wanted = await _read_filter(queries, parameters)
+    services = await queries.list_services(queries.table.write_time_condition(wanted))
     return {"names": list(filter(None, services))}
 
 
@@ -84,8 +86,8 @@ def _read_step(parameters: TraceParameters, period: Period) -> int | None:
     return step_us
 
 
-def _read_filter(parameters: TraceParameters) -> SpanFilter:
-    return SpanFilter(
+async def _read_filter(queries: TraceQueries, parameters: TraceParameters) -> SpanFilter:
+    wanted = SpanFilter(
         period=_read_period(parameters),
         service=parameters.text("service"),
         operation=parameters.text("operation"),
@@ -94,6 +96,7 @@ def _read_filter(parameters: TraceParameters) -> SpanFilter:
         max_duration_ns=parameters.number("max_duration", scale=1000),
         search=parameters.text("q"),
     )
+    return await queries.include_long_spans(wanted)
 
 
 def _print_span(row: Row) -> bytes:

@@ -48,7 +48,8 @@ def _list_texts(value: str, *, may_be_double: bool) -> list[str]:
     texts = [value.replace(SEPARATOR, INNER_SEPARATOR)]
     if may_be_double and re.fullmatch("-?[0-9]+", value):
         texts.append(f"{value}.0")
-    if value.startswith(("[", "{")):
+    has_exponent = may_be_double and re.fullmatch("-?[0-9.]+e[-+][0-9]+", value)
+    if has_exponent or value.startswith(("[", "{")):
         with contextlib.suppress(orjson.JSONDecodeError):
             texts.append(read_field_text({"tag": orjson.loads(value)}, "tag") or value)
     return texts

@@ -25,6 +25,8 @@ TRACES_MEASURED_NAMES_MAX: Final = 200
 TRACES_CROSSING_MAX: Final = 2_000
 #: The pairs of services that are listed as calling each other.
 TRACES_DEPENDENCIES_MAX: Final = 10_000
+#: The days before a time range in which the long spans that ended in it are looked for. Older partitions stay unread.
+TRACES_LONG_SPAN_DAYS_MAX: Final = 7
 #: A search first reads only so many of the newest or slowest spans for each trace that it wants, which needs no full
 #: sort. It goes on to the next number if they belong to too few traces. None means all spans.
 _SPANS_PER_TRACE: Final = (20, 400, None)
@@ -103,6 +105,23 @@ class TraceQueries:
         self.statements: list[str] = []
         self.warnings = api.annotations
 
+    async def include_long_spans(self, wanted: SpanFilter) -> SpanFilter:
+        """Return a filter that also passes the long spans that began before its period and ended in it.
+
+        A span is sent when it ends, so a job of three hours would otherwise never appear in the last 15 minutes.
+        Most periods have no such span, and keep their simpler condition.
+        """
+        table = self.table
+        if not table.columns:
+            return wanted
+        start_us = wanted.period.start_us
+        before = Period(start_us - TRACES_LONG_SPAN_DAYS_MAX * 86_400 * 10**6, start_us)
+        long_spans = SpanFilter(period=before, conditions=[table.write_long_span_condition(wanted.period)])
+        rows: list[Row] = []
+        # The user is not shown this statement, because the following ones contain its result.
+        await self._api.scan_values(f"SELECT min({table.start}) {table.select_spans(long_spans)}", (), rows.extend)
+        return replace(wanted, long_spans_since_us=rows[0][0])
+
     # --- names -------------------------------------------------------------------------------------------------------
 
     async def list_services(self, condition: str = "true") -> list[str | None]:
@@ -151,7 +170,7 @@ class TraceQueries:
         # A span without an end, or with one before its start, counts as an instant.
         duration = f"greatest({table.duration_ns}, 0)"
         end = f"{count_microseconds(table.start)} + {duration} / 1000"
-        roots = f"FILTER (WHERE {table.parent_id} IS NULL)"
+        roots = f"FILTER (WHERE {table.is_root})"
         rows = await self._select(
             f"SELECT {table.trace_id}, {table.service}, count(*), count(*) FILTER (WHERE {table.has_failed}),\n"
             f"  min({table.start}), max({end}), count(*) {roots} > 0,\n"
@@ -193,14 +212,16 @@ class TraceQueries:
 
     # --- rates, errors and durations ---------------------------------------------------------------------------------
 
-    async def measure_services(self, period: Period, step_us: int | None) -> list[Measures]:
+    async def measure_services(self, wanted: SpanFilter, step_us: int | None) -> list[Measures]:
         """Measure the requests that each service has served, or all its spans if it has served none."""
         table = self.table
-        is_request = f"({table.kind} IN ('server', 'consumer') OR {table.parent_id} IS NULL)"
-        busiest = await self._find_busiest(SpanFilter(period=period), table.service, f"bool_or({is_request})")
+        is_request = f"({table.kind} IN ('server', 'consumer') OR {table.is_root})"
+        busiest = await self._find_busiest(wanted, table.service, f"bool_or({is_request})")
         without_requests = write_among(table.service, [name for name, has_requests in busiest if not has_requests])
         conditions = [write_among(table.service, [row[0] for row in busiest]), f"({is_request} OR {without_requests})"]
-        return await self.measure(SpanFilter(period=period, conditions=conditions), step_us, by=table.service)
+        return await self.measure(
+            replace(wanted, conditions=[*wanted.conditions, *conditions]), step_us, by=table.service
+        )
 
     async def measure_operations(self, wanted: SpanFilter, step_us: int | None) -> tuple[list[Measures], list[Row]]:
         """Measure the spans of each operation. Also return the name and a kind of each."""
@@ -215,7 +236,8 @@ class TraceQueries:
         step = "NULL::timestamptz(6)"
         groups = "name, step"
         if step_us:
-            step = f"date_bin('{step_us // 1000} milliseconds'::interval, {table.start}, 0)::timestamptz(6)"
+            time = table.write_chart_time(wanted)
+            step = f"date_bin('{step_us // 1000} milliseconds'::interval, {time}, 0)::timestamptz(6)"
             groups = "GROUPING SETS ((name), (name, step))"
         # An estimate must not lie outside the durations that exist.
         percentiles = "".join(
@@ -306,7 +328,7 @@ class TraceQueries:
             f"(SELECT {table.trace_id} AS trace_id, {table.text('parent_span_id')} AS parent_id, "
             f'{table.service} AS service, {table.kind} AS kind,\n  "time" AS started, {table.duration_ns} AS nanos, '
             f"{table.has_failed} AS has_failed\n"
-            f"{children} AND trace_id IS NOT NULL AND {table.text('parent_span_id')} <> '') AS child\n"
+            f"{children} AND trace_id IS NOT NULL AND {table.has_parent}) AS child\n"
             f"LEFT JOIN ({parents}) AS parent (trace_id, span_id, service, kind)\n"
             "ON parent.trace_id = child.trace_id AND parent.span_id = child.parent_id"
         )

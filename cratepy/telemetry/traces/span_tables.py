@@ -20,6 +20,10 @@ from cratepy.types.data_types import TIMESTAMPTZ_MICROS, DataType, TypeKind, inn
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 HEX_TRACE_ID: Final = re.compile("[0-9a-fA-F]{1,32}")
 _NEEDED_COLUMNS: Final = ("time", "trace_id", "span_id", "parent_span_id", "name")
+#: Some programs give a root this parent. OTLP's decoder removes it, but a user's own table may have it.
+_ZERO_SPAN_ID: Final = quote_literal("0" * 16)
+#: In the console, a span of at least so many seconds also belongs to the time range in which it ended.
+TRACES_LONG_SPAN_S: Final = 60
 #: The bounds of a period are cut to this distance from 1970, which is about 1,900 years, so that they can be printed.
 _FURTHEST_US: Final = 6 * 10**16
 
@@ -31,11 +35,11 @@ class Period:
     start_us: int
     end_us: int
 
-    def write_condition(self) -> str:
-        """Return the condition that a span begins in the period. Raises BadRequest if that ends before it starts."""
+    def write_condition(self, time: str = '"time"') -> str:
+        """Return the condition that a time lies in the period. Raises BadRequest if that ends before it starts."""
         if self.end_us < self.start_us:
             raise BadRequest("The end of the time range must not be before its start")
-        return f'"time" >= {_quote_time(self.start_us)} AND "time" < {_quote_time(self.end_us)}'
+        return f"{time} >= {_quote_time(self.start_us)} AND {time} < {_quote_time(self.end_us)}"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -43,6 +47,8 @@ class SpanFilter:
     """What a single span must be like. An empty text means any."""
 
     period: Period
+    #: If this is set, the long spans that began since then and ended in the period pass too.
+    long_spans_since_us: int | None = None
     service: str = ""
     operation: str = ""
     status: str = ""
@@ -67,7 +73,10 @@ class SpanTable:
             raise BadRequest(f"{self.name} does not hold spans. It lacks these columns: {', '.join(missing)}")
         self.trace_id = self.text("trace_id")
         self.span_id = self.text("span_id")
-        self.parent_id = f"nullif({self.text('parent_span_id')}, '')"
+        parent = self.text("parent_span_id")
+        self.parent_id = f"nullif(nullif({parent}, ''), {_ZERO_SPAN_ID})"
+        self.has_parent = f"{parent} <> '' AND {parent} <> {_ZERO_SPAN_ID}"
+        self.is_root = f"({parent} IS NULL OR {parent} IN ('', {_ZERO_SPAN_ID}))"
         self.service = self.text("service")
         self.operation = self.text("name")
         self.kind = self.text("kind")
@@ -107,9 +116,34 @@ class SpanTable:
             return f"({count_microseconds('end_time')} - {count_microseconds(quoted_name('time'))}) * 1000"
         return "duration_ns" if self.has("duration_ns", TypeKind.BIGINT) else "duration_ns::bigint"
 
+    @property
+    def end(self) -> str:
+        """The expression for the end of a span, to the millisecond at least."""
+        if self.columns.get("end_time") == TIMESTAMPTZ_MICROS:
+            return "end_time"
+        return f"({self.start} + {self.duration_ns} / 1000000 * '1 millisecond'::interval)"
+
+    def write_long_span_condition(self, period: Period) -> str:
+        """Return the condition that a span is long and has ended in a period."""
+        return f"{self.duration_ns} >= {TRACES_LONG_SPAN_S * 10**9} AND {period.write_condition(self.end)}"
+
+    def write_chart_time(self, wanted: SpanFilter) -> str:
+        """Return the expression for the time at which a span counts: its start, or its end if it began too early."""
+        if wanted.long_spans_since_us is None:
+            return self.start
+        return f"CASE WHEN {wanted.period.write_condition()} THEN {self.start} ELSE {self.end} END"
+
+    def write_time_condition(self, wanted: SpanFilter) -> str:
+        """Return the condition that a span belongs to the period of a filter."""
+        begins_within = wanted.period.write_condition()
+        if wanted.long_spans_since_us is None:
+            return begins_within
+        bounds = Period(wanted.long_spans_since_us, wanted.period.end_us).write_condition()
+        return f"{bounds}\n  AND (({begins_within}) OR ({self.write_long_span_condition(wanted.period)}))"
+
     def select_spans(self, wanted: SpanFilter) -> str:
         """Return the clauses FROM and WHERE for the spans that pass a filter."""
-        conditions = [wanted.period.write_condition()]
+        conditions = [self.write_time_condition(wanted)]
         for column, value in (("service", wanted.service), ("name", wanted.operation), ("status", wanted.status)):
             if value:
                 conditions.append(f"{self.text(column)} = {quote_literal(value)}")
@@ -149,9 +183,12 @@ def shorten_trace_id(trace_id: str) -> str:
 
 
 def list_spellings(trace_id: str) -> list[str]:
-    """Return the texts under which a trace may be stored. A user's own table need not pad its ids."""
+    """Return the texts under which a trace may be stored. A user's own table may have short or upper-case ids."""
+    if not HEX_TRACE_ID.fullmatch(trace_id):
+        return [trace_id]
     padded = normalize_trace_id(trace_id)
-    return [padded, shorten_trace_id(padded), trace_id]
+    in_lower_case = [padded, shorten_trace_id(padded), padded.lstrip("0") or "0"]
+    return [trace_id, *in_lower_case, *map(str.upper, in_lower_case)]
 
 
 def _quote_time(time_us: int) -> str:

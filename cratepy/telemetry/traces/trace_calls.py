@@ -58,7 +58,10 @@ async def _open_table(api: ApiCall, name: RelationName) -> SpanTable:
     catalog = api.catalog
     if not catalog.access.may("DQL", name.schema, name.name):
         shown = quoted_name(name.schema, name.name)
-        raise MissingPrivilege(f"Missing 'DQL' privilege on {shown} for user '{catalog.access.user}'")
+        raise MissingPrivilege(
+            f"Missing 'DQL' privilege on {shown} for user '{catalog.access.user}'. "
+            "To read another table or view, put /schemas/<schema>/tables/<table> before /api."
+        )
     if name.name == _DEFAULT_TABLE and catalog.find((name.schema, name.name)) is None:
         return SpanTable(name, {})
     return SpanTable(name, await describe_relation(api.session, name))

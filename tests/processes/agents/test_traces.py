@@ -7,6 +7,7 @@ from urllib.parse import urlencode
 import pytest
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceResponse
 
+from harness.traces import to_pairs
 from tests.processes.web import request
 from tests.telemetry.traces import replies
 from tests.telemetry.traces.seeded import (
@@ -134,6 +135,37 @@ def test_a_table_needs_only_a_few_columns_and_may_have_short_ids(node):
     ] == [1]
     assert get(node, "/_traces/dependencies", table="own", **ALL_TIMES)["calls"] == []
     assert get(node, "/schemas/no_spans_yet/api/services")["data"] == []
+
+
+def test_the_console_finds_a_long_job_in_the_range_in_which_it_ended(node):
+    node.sql(
+        "CREATE VIEW traced.without_ends AS "
+        "SELECT time, duration_ns, trace_id, span_id, parent_span_id, name, service, status FROM traced.spans"
+    )
+    ended_us = START_US + 51 * HOUR_US
+    for table in ("spans", "without_ends"):
+        around = {"table": table, "start": ended_us - 10**8, "end": ended_us + 10**8}
+        assert [job["name"] for job in get(node, "/_traces/search", status="error", **around)["traces"]] == ["billing"]
+        assert get(node, "/_traces/names", **around)["names"] == ["jobs"]
+        [jobs] = get(node, "/_traces/services", step=10**7, **around)["rows"]
+        assert jobs["points"] == [[ended_us, 1, 1, *[51 * HOUR_US] * 4]]
+        assert get(node, "/_traces/search", **around | {"start": ended_us + 1000})["traces"] == []
+
+
+def test_a_view_may_have_unpadded_ids_in_upper_case_and_zeros_for_no_parent(node):
+    node.sql(
+        "CREATE VIEW traced.imported AS SELECT time, end_time, upper(ltrim(trace_id, '0')) AS trace_id, span_id, "
+        "repeat('0', 16) AS parent_span_id, name FROM traced.spans WHERE name = 'page'"
+    )
+    [trace] = get(node, f"/api/traces/{0xAB:016x}", table="imported")["data"]
+    assert [span["references"] for span in trace["spans"]] == [[]]
+    assert get(node, "/_traces/search", table="imported", limit=1, **LAST_MINUTE)["traces"][0]["has_root"]
+
+
+def test_a_tag_finds_a_number_with_an_exponent(node):
+    send(node, "exponents", encode_spans("lab", [make_span(1, 1, attributes=to_pairs({"rate": 1e-7, "mass": 1e21}))]))
+    for tag, count in (("rate:1e-07", 1), ("mass:1e+21", 1), ("mass:1e+22", 0)):
+        assert len(get(node, "/schemas/exponents/api/traces", service="lab", tag=tag, **ALL_TIMES)["data"]) == count
 
 
 def test_a_token_reads_only_the_view_that_its_user_may_read(node):
