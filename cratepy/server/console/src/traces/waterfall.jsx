@@ -42,9 +42,9 @@ const Tag = ({ color, title, children }) => (
 function LogCount({ all, error, warning }) {
   if (!error && !warning) return <small>{plural(all, "log")}</small>;
   return (
-    <Tag color={error ? "RED" : "YELLOW"} title={`${plural(error, "error")}, ${plural(warning, "warning")}`}>
+    <b class={error ? "tag RED" : "tag YELLOW"} title={`${plural(error, "error")}, ${plural(warning, "warning")}`}>
       {plural(all, "log")}
-    </Tag>
+    </b>
   );
 }
 
