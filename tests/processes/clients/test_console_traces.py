@@ -287,3 +287,21 @@ def test_a_quiet_service_among_very_many_has_its_page(page, node):
     explore(page, node, mode="services", schema="many", table="spans", service="s400", **NEXT_DAY)
     expect(locate_group(page, "Traces")).to_contain_text("s400: work")
     node.sql("DROP VIEW many.spans")
+
+
+@pytest.mark.long
+def test_all_tabs_follow_a_login_and_forget_their_text_at_a_logout(page, node):
+    node.sql("CREATE USER cy WITH (password = 'open sesame')")
+    with page.context.browser.new_context() as context:
+        first, second = (context.new_page() for _ in range(2))
+        for tab in (first, second):
+            tab.goto(f"{node.url}/#sql")
+        press(first, "Log out crate")
+        log_in(first, "cy")
+        expect(second.get_by_role("button", name="Log out cy")).to_be_visible()
+        second.locator(".cm-content").fill("SELECT 'private'")
+        press(first, "Log out cy")
+        sees(first, "Log in to cratepy")
+        log_in(second, "cy")
+        expect(second.locator(".cm-content")).not_to_contain_text("private")
+    node.sql("DROP USER cy")
