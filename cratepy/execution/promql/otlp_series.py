@@ -47,7 +47,6 @@ from cratepy.resources.caches import Cache, CacheName
 from cratepy.resources.work_budget import spend_bytes, spend_work
 from cratepy.storage.series.runs import Runs, keep_runs_with_values
 from cratepy.storage.series.sample_rows import DerivedRows, SampleRows, encode_values, read_array, read_values
-from cratepy.storage.series.streamed_rows import StreamedRows
 from cratepy.types.data_types import BOOLEAN, DOUBLE, TypeKind
 
 #: The label sets that a process keeps, so that it need not read them again.
@@ -230,7 +229,7 @@ class OtlpSeries:
         keys = _read_keys(runs, self._keys)
         series = self._describe_keys(runs, keys)
         # A long range has so many blocks that it would displace the dashboards.
-        if not isinstance(runs.rows, StreamedRows):
+        if not runs.is_streamed:
             SELECTIONS.put(selection, (keys, series), size=sum([stored.size_bytes for stored in series]))
         return series
 

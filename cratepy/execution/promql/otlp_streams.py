@@ -25,8 +25,7 @@ from cratepy.model.plan.relations import SeriesInput
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.series.run_samples import to_milliseconds
 from cratepy.storage.series.runs import Runs
-from cratepy.storage.series.sample_rows import Positions, SampleRows
-from cratepy.storage.series.streamed_rows import StreamedRows
+from cratepy.storage.series.sample_rows import Positions, SampleRows, StoredRows
 
 #: The rough time in nanoseconds for sorting a row into its stream, and for labelling a run.
 _ROW_NS, _RUN_NS = 100, 3_000
@@ -117,8 +116,9 @@ class StreamFinder:
             return None if np.count_nonzero(starts != firsts.repeat(runs.lengths)) else firsts.tolist()
 
         # A short range of a dashboard moves on, and its blocks are cached anyway.
-        if runs.stretches is None or not isinstance(runs.rows, StreamedRows):
+        if runs.stretches is None or not runs.is_streamed:
             return read()
+        assert isinstance(runs.rows, StoredRows)
         key = ("starts", runs.rows.origin, runs.rows.sources[self._start.id], runs.stretches.table.tobytes())
         size = _ENTRY_BYTES + _RUN_BYTES * len(runs.starts)
         cached: tuple[list[int] | None] = SELECTIONS.get(key) or SELECTIONS.put(key, (read(),), size=size)

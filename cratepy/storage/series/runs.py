@@ -17,6 +17,7 @@ from cratepy.model.plan.expressions import Column
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.segment.series_directory import Stretches, expand_ranges
 from cratepy.storage.series.sample_rows import Positions, SampleRows, StoredRows
+from cratepy.storage.series.streamed_rows import StreamedRows
 from cratepy.types.data_types import DataType
 
 #: Rows whose series changes more often than once in this many are sorted by series.
@@ -55,6 +56,11 @@ class Runs(msgspec.Struct, frozen=True):
     @property
     def row_count(self) -> int:
         return int(self.starts.item(-1) + self.lengths.item(-1)) if len(self.starts) else 0
+
+    @property
+    def is_streamed(self) -> bool:
+        """True for the rows of a long range, whose blocks are not cached."""
+        return isinstance(self.rows, StreamedRows)
 
     @property
     def held_bytes(self) -> int:

@@ -24,9 +24,9 @@ from cratepy.protocols.log_reader.records import ReadRecords, read_records
 from cratepy.protocols.log_reader.usual_fields import find_service
 from cratepy.support.decoders import make_json_decoder
 from cratepy.telemetry.decoders.fixed_tables import JSON_FACTOR, RecordCollector, Row, build_texts, encode_json
+from cratepy.telemetry.decoders.object_examples import ObjectExamples
 from cratepy.telemetry.decoders.otlp.log_columns import LogColumns
 from cratepy.telemetry.decoders.otlp.tables import LOGS
-from cratepy.telemetry.decoders.shippers.object_examples import ObjectExamples
 from cratepy.types import lazy_compute as pc
 
 #: The records of OTLP whose bodies are read together.

@@ -28,8 +28,8 @@ from cratepy.protocols.log_reader.details import extend_resource, find_details
 from cratepy.protocols.log_reader.fields import Fields, has_long_number, spell_long_integers
 from cratepy.protocols.log_reader.records import ReadRecords
 from cratepy.telemetry.decoders.fixed_tables import JSON_FACTOR, ColumnRows, InvalidRecord, RecordCollector, encode_json
+from cratepy.telemetry.decoders.object_examples import ObjectExamples
 from cratepy.telemetry.decoders.otlp.tables import LOGS
-from cratepy.telemetry.decoders.shippers.object_examples import ObjectExamples
 from cratepy.telemetry.decoders.shippers.parameters import Target
 
 #: The attribute that says why a line is stored as text, and the one for the sender's id of a record.
