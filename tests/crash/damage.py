@@ -22,7 +22,7 @@ from unittest import mock
 
 from cratepy.errors import ShardFailed
 from cratepy.storage.io.filesystem import RealFileSystem
-from cratepy.storage.segment import segment_writing
+from cratepy.storage.segment import key_scatter, segment_writing
 from tests.crash.ledger import Ledger
 from tests.crash.session import Session, Setup, Step, Write, always_write_directories
 from tests.fake_clock import FakeClock
@@ -96,6 +96,7 @@ class Specimen:
 
 
 @mock.patch.object(limits, "SPLIT_OBJECTS_MIN", 3)
+@mock.patch.object(key_scatter, "is_tiny", lambda _rows: False)
 @mock.patch.object(segment_writing, "BALANCED", ALWAYS_PACK)
 @always_write_directories()
 def make_specimen(root: Path) -> Specimen:
