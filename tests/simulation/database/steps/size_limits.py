@@ -13,6 +13,7 @@ import trio
 
 from tests.simulation.database.choices import DAYS_APART, Choices
 from tests.simulation.database.cluster import Cluster
+from tests.simulation.database.growth import wait_until_grown
 from tests.simulation.database.layouts import PARTITION_COLUMN, RowKey, find_day
 from tests.simulation.database.model import Database
 from tests.simulation.database.steps import maintenance, retention, snapshots, writes
@@ -72,6 +73,7 @@ class ExpireBySize(retention.Expire):
         await cluster.sql(f"ALTER TABLE {self.table} RESET ({self.setting})")
 
     async def set_limit(self, cluster: Cluster, database: Database, further_settings: str = "") -> None:
+        await wait_until_grown(cluster)
         # Only segments count. A full disk refuses OPTIMIZE, but idle shards are flushed too.
         await (maintenance.Idle() if database.is_disk_full else maintenance.Optimize(self.table)).run(cluster, database)
         live_bytes = dict(map(tuple, await cluster.sql(_READ_LIVE_BYTES, args=[self.table])))
