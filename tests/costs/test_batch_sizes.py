@@ -104,6 +104,8 @@ def vectorized_calls() -> Iterator[Call]:
             if types[0] == TEXT and set(types) <= {TEXT, INTEGER} and has_variable_size(result):
                 rest = [lit("b", TEXT) if data_type == TEXT else lit(TEXT_BYTES) for data_type in types[1:3]]
                 rest[-1:] = [lit(1)] if declaration.name in ("substring", "split_part") else rest[-1:]
+                if declaration.name == "_map":  # Its arguments come in pairs.
+                    rest = rest[:1]
                 yield Call(declaration.name, (S, *rest), result)
                 break
 
