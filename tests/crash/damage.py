@@ -96,7 +96,7 @@ class Specimen:
 
 
 @mock.patch.object(limits, "SPLIT_OBJECTS_MIN", 3)
-@mock.patch.object(key_scatter, "is_tiny", lambda _rows: False)
+@mock.patch.object(key_scatter, "is_tiny", mock.Mock(return_value=False))
 @mock.patch.object(segment_writing, "BALANCED", ALWAYS_PACK)
 @always_write_directories()
 def make_specimen(root: Path) -> Specimen:
