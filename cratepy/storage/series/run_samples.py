@@ -66,7 +66,7 @@ class SelectedRuns:
     @property
     def can_be_thinned(self) -> bool:
         """True for a long range that has no native histograms."""
-        is_long = any(isinstance(runs.rows, StreamedRows) for runs, _ in self.parts)
+        is_long = any(runs.is_streamed for runs, _ in self.parts)
         return is_long and all(len(given.fields) == 1 for _, given in self.parts)
 
     def split(self, wanted: np.ndarray) -> Iterator[tuple[Runs, SeriesInput, slice]]:
@@ -83,7 +83,7 @@ class SelectedRuns:
 
 def read_floats(runs: Runs, given: SeriesInput) -> RunSamples:
     """Return all rows of some runs of floats. The selector's period has left no time that is NULL."""
-    if _is_streamed(runs):
+    if _has_streamed_stretches(runs):
         return _read_streamed([(runs, given)])
     rows = runs.rows
     positions = runs.positions
@@ -98,8 +98,8 @@ def read_floats(runs: Runs, given: SeriesInput) -> RunSamples:
     return RunSamples(times, values, is_valid)
 
 
-def _is_streamed(runs: Runs) -> bool:
-    return isinstance(runs.rows, StreamedRows) and runs.stretches is not None
+def _has_streamed_stretches(runs: Runs) -> bool:
+    return runs.is_streamed and runs.stretches is not None
 
 
 def _read_streamed(parts: Sequence[tuple[Runs, SeriesInput]]) -> RunSamples:
@@ -302,7 +302,7 @@ class ThinningReader:
             row_count += runs.row_count
             if row_count >= _BATCH_ROWS or len(batch) == _BATCH_BLOCKS or places.stop == len(wanted):
                 self._context.check()
-                if all(_is_streamed(part) for part, _ in batch):
+                if all(_has_streamed_stretches(part) for part, _ in batch):
                     rows = _read_streamed(batch)
                 else:
                     rows = join_samples([read_floats(*part) for part in batch])
