@@ -43,7 +43,7 @@ class Task(Enum):
     """The supervised tasks. The names appear in ``sys.background_tasks`` and ``/metrics``, and never change."""
 
     # The node
-    CERTIFICATE_RELOAD = "Reloads the certificate for clients when its files change"
+    CERTIFICATE_RELOAD = "Reloads the node's certificate when its files change"
     DISK_PROBE = "Tests that the disk takes small durable writes"
     DISK_WATERMARKS = "Reports to the master which disk watermarks the node exceeds"
     DUMP_HOLDS = "Tells the master which dumps on the node hold back retention"

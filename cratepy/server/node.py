@@ -53,6 +53,7 @@ from cratepy.runtime.clock import Clock
 from cratepy.runtime.loop_priority import LOOP_PRIORITY
 from cratepy.runtime.tasks import run_with_priority
 from cratepy.server.auth.authentication import Authenticator
+from cratepy.server.auth.certificate_files import CertificateFiles
 from cratepy.server.auth.client_tls import ClientCertificates, ClientTls
 from cratepy.server.auth.console_logins import ConsoleLogins
 from cratepy.server.auth.first_user import create_first_user, read_first_user
@@ -133,6 +134,9 @@ def run_node(
     with contextlib.ExitStack() as stack:
         try:
             ports = stack.enter_context(open_client_ports(config, will_share=assignment is not None))
+            transport_files = None
+            if config.ssl_transport_mode == "on":
+                transport_files = CertificateFiles(config, used_for="other nodes")
             options = _cluster_options(config, node_name, ports, assignment)
             cluster = ClusterService(
                 options, clock=clock, network=TcpNetwork(is_own_user_only=config.auth_trust_own_user_only)
@@ -152,6 +156,7 @@ def run_node(
             rules=rules,
             first_user=user,
             certificates=certificates,
+            transport_files=transport_files,
             options=options,
             assignment=assignment,
             service_manager=service_manager,
@@ -322,6 +327,7 @@ class _Node:
         rules: Sequence[Rule] | None,
         first_user: Role | None,
         certificates: ClientCertificates | None,
+        transport_files: CertificateFiles | None,
         options: ClusterOptions,
         assignment: Assignment | None,
         service_manager: ServiceManager,
@@ -331,6 +337,7 @@ class _Node:
         self._rules = rules
         self._first_user = first_user
         self._certificates = certificates
+        self._transport_files = transport_files
         self._node_name = node_name
         self._cluster = cluster
         self._options = options
@@ -471,6 +478,8 @@ class _Node:
         nursery.start_soon(rules.run)
         nursery.start_soon(RefreshSchedule(self._cluster, self._statements.views, services).run)
         nursery.start_soon(sweep_temporary_tables, self._cluster, services.sessions)
+        if self._transport_files is not None:  # A node whose certificate has expired needs a new one to join.
+            nursery.start_soon(self._transport_files.watch, tasks, self._reload_transport_security)
         await nursery.start(self._cluster.run)
         self._statements.warm_up()  # overlaps with peer discovery
         if supervised is not None:
@@ -551,6 +560,9 @@ class _Node:
             self._listeners.append(postgres)
             await nursery.start(postgres.serve, self._ports.psql.listeners)
             _log_address(psql_log, host, self._ports.psql)
+
+    def _reload_transport_security(self) -> None:
+        self._cluster.transport.security = _transport_security(self._config)
 
     def _make_tls_getter(self, protocol: str, *, is_wanted: bool) -> Callable[[], ClientTls | None]:
         """Return a function that gives the protocol's current TLS configuration. It gives None if TLS is off."""

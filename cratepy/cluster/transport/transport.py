@@ -123,7 +123,8 @@ class Transport:
         self.port = 0
         self._network = TcpNetwork() if network is None else network
         self._bind_host = bind_host
-        self._security = security
+        #: Secures new connections. It is replaced when the certificate is renewed.
+        self.security = security
         self._legacy_nodes = LegacyNodeTracker(clock)
         #: Nodes of another cluster are refused, so that their votes and states cannot affect this one.
         self._cluster_uuid = cluster_uuid
@@ -587,12 +588,12 @@ class Transport:
         try:
             async with self._handshakes.acquire():
                 with _fail_after(TRANSPORT_HANDSHAKE_TIMEOUT_S, address):
-                    if self._security is not None:
-                        await wire.start_tls(SecureChannel(self._security.client, is_server=False))
+                    if self.security is not None:
+                        await wire.start_tls(SecureChannel(self.security.client, is_server=False))
                     welcome = await self._initiate_handshake(wire, target_id)
         except (WireBroken, FrameError) as error:
             wire.close(str(error))
-            hint = "" if self._security else "; if there is a node with a [cluster.secret], this one needs the same"
+            hint = "" if self.security else "; if there is a node with a [cluster.secret], this one needs the same"
             raise HandshakeRefused(f"no cratepy transport answers there: {error}{hint}") from error
         except BaseException:
             wire.close("handshake failed")
@@ -651,8 +652,8 @@ class Transport:
         with trio.move_on_after(TRANSPORT_HANDSHAKE_TIMEOUT_S) as scope:
             forget = self._unauthenticated.add(scope, at_most=TRANSPORT_STRANGERS_MAX)
             try:
-                if self._security is not None:
-                    context = self._security.select_server_context(allow_legacy=self._legacy_nodes.are_expected)
+                if self.security is not None:
+                    context = self.security.select_server_context(allow_legacy=self._legacy_nodes.are_expected)
                     await wire.start_tls(SecureChannel(context, is_server=True))
                 hello = await self._accept_handshake(wire)
             except (WireBroken, FrameError) as error:

@@ -613,7 +613,7 @@ _DECLARATIONS: Final = (
     ),
     _declare(
         "ssl.resource_poll_interval", "ssl_resource_poll_interval_s", _parse_duration, "300s",
-        "How often the node checks whether its certificate files for clients have changed, and reloads them.",
+        "How often the node checks whether its certificate files have changed, and reloads them.",
     ),
     _declare(
         "transport.insecure", "transport_insecure", _parse_boolean, "false",

@@ -6,29 +6,18 @@ certificate that could be loaded. An invalid file is logged and the previous cer
 
 from __future__ import annotations
 
-import logging
 import ssl
 from pathlib import Path
 from typing import Final
 
-import trio
-
-from cratepy.errors import CrateError
 from cratepy.model.settings.node_settings import NodeConfig
-from cratepy.runtime.background import Task, TaskSupervisor
+from cratepy.runtime.background import TaskSupervisor
 from cratepy.runtime.portability import private_file
+from cratepy.server.auth.certificate_files import CertificateFiles, TlsError
 from cratepy.support.records import dataclass
-
-log = logging.getLogger("cratepy.node")
 
 #: The ALPN names of each protocol, the preferred one first. HTTP/2 serves only gRPC, whose clients offer nothing else.
 _PROTOCOLS: Final = {"psql": ("postgresql",), "http": ("http/1.1", "h2")}
-
-
-class TlsError(CrateError):
-    """The certificate files cannot be used. At startup, this prevents the node from starting."""
-
-    code, sqlstate, label = 4000, "22023", "SettingsException"
 
 
 @dataclass(frozen=True, slots=True)
@@ -126,13 +115,8 @@ class ClientCertificates:
     def __init__(self, config: NodeConfig) -> None:
         """Load the certificate. Raises TlsError."""
         self._config = config
-        self._files = [
-            file
-            for file in (config.ssl_keystore, config.ssl_certificate, config.ssl_key, config.ssl_authority)
-            if file is not None
-        ]
-        self._mtimes = self._read_mtimes()
-        self._tls_by_protocol = self._load_contexts()
+        self._files = CertificateFiles(config, used_for="clients")
+        self._load()
 
     def for_protocol(self, protocol: str) -> ClientTls:
         """Return the current TLS configuration for the protocol ``http`` or ``psql``."""
@@ -140,27 +124,11 @@ class ClientCertificates:
 
     async def watch(self, tasks: TaskSupervisor) -> None:
         """Poll the certificate files and reload them when they change, until cancelled."""
-        await tasks.run_every(Task.CERTIFICATE_RELOAD, self._config.ssl_resource_poll_interval_s, self._reload)
+        await self._files.watch(tasks, self._load)
 
-    async def _reload(self) -> None:
-        """Load the certificate files if they have changed. Raises TlsError for as long as they cannot be used."""
-        seen = await trio.to_thread.run_sync(self._read_mtimes)
-        if seen == self._mtimes:
-            return
-        try:
-            self._tls_by_protocol = await trio.to_thread.run_sync(self._load_contexts)
-        except TlsError as error:
-            raise TlsError(f"{error.message}; the previous certificate stays in use") from error
-        self._mtimes = seen
-        log.info("reloaded the certificate for clients")
-
-    def _load_contexts(self) -> dict[str, ClientTls]:
-        """Read the certificate files and return the TLS setup of each client protocol."""
+    def _load(self) -> None:
+        """Read the certificate files, and replace the TLS setup of both client protocols. Raises TlsError."""
         certificate = read_certificate(self._config)
-        return {
+        self._tls_by_protocol = {
             protocol: ClientTls(_make_context(certificate, protocol), certificate.binding) for protocol in _PROTOCOLS
         }
-
-    def _read_mtimes(self) -> list[int]:
-        """Return the modification time of each certificate file, or 0 for a missing file."""
-        return [file.stat().st_mtime_ns if file.exists() else 0 for file in self._files]

@@ -20,7 +20,8 @@ import pytest
 import trio
 
 from cratepy.server.auth.authentication import Authenticator
-from cratepy.server.auth.client_tls import ClientCertificates, TlsError
+from cratepy.server.auth.certificate_files import TlsError
+from cratepy.server.auth.client_tls import ClientCertificates
 from cratepy.server.auth.host_based import Rule
 from cratepy.server.http.listener import HttpServer
 from cratepy.server.postgres.listener import PostgresServer
