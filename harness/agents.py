@@ -30,8 +30,9 @@ class Agents(threading.Thread):
     def __init__(self, nodes: Sequence[Node], *, history_ms: int = HISTORY_MS) -> None:
         super().__init__(daemon=True)
         self._history_ms = history_ms
-        self._urls = itertools.cycle([node.url for node in nodes])
-        self._node_count = len(nodes)
+        #: The caller may add nodes to this list, and remove them.
+        self._nodes = nodes
+        self._turns = itertools.count()
         self._changed = threading.Condition()
         self._acknowledged: deque[Tick] = deque(maxlen=_KEPT_TICKS_MAX)
         self._is_stopped = threading.Event()
@@ -66,16 +67,20 @@ class Agents(threading.Thread):
         headers = {"Content-Type": request.content_type}
         if request.content_type.endswith("protobuf"):
             headers["Content-Encoding"] = "snappy"
-        for attempts_left in reversed(range(_ROUNDS_MAX * self._node_count)):
+        nodes = list(self._nodes)
+        for attempts_left in reversed(range(_ROUNDS_MAX * len(nodes))):
             try:
-                sent = urllib.request.Request(next(self._urls) + request.path, request.body, headers)
-                urllib.request.urlopen(sent, timeout=_TIMEOUT_S).close()
+                self.post(nodes[next(self._turns) % len(nodes)].url + request.path, request.body, headers)
             except (OSError, http.client.HTTPException):
-                if not attempts_left or self._is_stopped.wait(0 if attempts_left % self._node_count else _RETRY_S):
+                if not attempts_left or self._is_stopped.wait(0 if attempts_left % len(nodes) else _RETRY_S):
                     raise
                 self.retries += 1
             else:
                 return
+
+    def post(self, url: str, body: bytes, headers: dict[str, str]) -> None:
+        """Make one attempt. Raises OSError or HTTPException unless the node accepts the request."""
+        urllib.request.urlopen(urllib.request.Request(url, body, headers), timeout=_TIMEOUT_S).close()
 
     def wait_until(self, time_ms: float) -> list[Tick]:
         """Wait until the ticks have been acknowledged up to about this time, and return those of the last hour."""

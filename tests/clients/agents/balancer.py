@@ -13,7 +13,7 @@ class _Relay(socketserver.BaseRequestHandler):
     def handle(self):
         for node in self.server.nodes:
             with contextlib.suppress(OSError):
-                upstream = socket.create_connection((node.host, node.http_port))
+                upstream = socket.create_connection((node.host, getattr(node, self.server.port_name)))
                 break
         else:
             return
@@ -38,9 +38,10 @@ class Balancer(socketserver.ThreadingTCPServer):
 
     daemon_threads = True
 
-    def __init__(self, nodes):
+    def __init__(self, nodes, *, port_name="http_port"):
         super().__init__(("127.0.0.1", 0), _Relay)
         self.nodes, self.muted_node = nodes, None
+        self.port_name = port_name
         self.address = f"127.0.0.1:{self.server_address[1]}"
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
