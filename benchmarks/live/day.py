@@ -137,7 +137,7 @@ class _Day:
             OTLP: Services(plan.agents, is_native=self._is_ours),
             TELEGRAF: Telegrafs(plan.agents, is_native=not isinstance(server, Prometheus)),
         }
-        self._past_flushes = self._past_samples = 0
+        self._past_flushes = 0
         self._first_dashboard_ms = 0.0
         #: Set once the length of the past is settled, if the server gets logs.
         self.logs: LogTraffic | None = None
@@ -177,7 +177,6 @@ class _Day:
                     ingest.wait_until_quiet(self._server, self._pids, self._quiet_s)
                     self._count_heads()
         self._plan = replace(self._plan, past_scrapes=scrapes, heads=0)
-        self._past_samples = scraped
         return (ingest.cpu_seconds(self._pids) - cpu_began_s) / (scraped + flushed) * 1e6
 
     def _is_past_complete(self, *, scrapes: int, samples: int) -> bool:
@@ -233,7 +232,7 @@ class _Day:
             schedules = [*self._schedule_samples(), *self._schedule_promql(browser), *self._schedule_logs(browser)]
             heads_before, head_samples = self._count_heads(), None
             if self._heads is not None:
-                head_samples = self._past_samples - self._heads.written_rows
+                head_samples = self._heads.count_unwritten_rows()
                 write = functools.partial(self._heads.write_unless_written, since_count=self._heads.count())
                 # A dashboard is due just after this, and the rules two seconds later.
                 schedules.append([Action(self._plan.measured_scrapes // 2 * SCRAPE_S + 0.9, HEAD, write)])

@@ -12,6 +12,10 @@ _SEGMENT_ROWS: Final = (
     "SELECT shard_id, sum(num_docs) FROM sys.segments WHERE table_schema = 'prometheus' AND table_name = 'samples' "
     """AND "primary" AND segment_name <> '_buffer' GROUP BY 1"""
 )
+_HEAD_ROWS: Final = (
+    "SELECT sum(num_docs) FROM sys.segments WHERE table_schema = 'prometheus' AND table_name = 'samples' "
+    """AND "primary" AND segment_name = '_buffer'"""
+)
 #: The moment at which a head is full cannot be predicted to one scrape, because queries add to its memory. So the past
 #: ends when a head has this share of the rows of the smallest one before it.
 _NEARLY_FULL: Final = 0.9
@@ -32,10 +36,9 @@ class WrittenHeads:
                 self._rows[shard].append(added)
         return sum(map(len, self._rows.values()))
 
-    @property
-    def written_rows(self) -> int:
-        """Return the rows of all heads, as of the last :meth:`count`."""
-        return sum(map(sum, self._rows.values()))
+    def count_unwritten_rows(self) -> int:
+        """Return the rows that the latest refresh has found in heads."""
+        return self._node.sql(_HEAD_ROWS)["rows"][0][0] or 0
 
     def predict_rows(self, heads: int) -> int | None:
         """Return the rows of the table when each shard has nearly filled this many heads, or None if unknown.
