@@ -77,13 +77,14 @@ class LoopPriority:
         self.before_io_wait(1)
 
     @contextmanager
-    def being_patient(self) -> Iterator[None]:
+    def being_patient(self, is_patient: bool = True) -> Iterator[None]:
         """Let this thread save its share of waiting for a burst of requests, during work that takes seconds."""
-        self._credit.is_patient = True
+        was_patient = self._credit.is_patient
+        self._credit.is_patient = is_patient
         try:
             yield
         finally:
-            self._credit.is_patient = False
+            self._credit.is_patient = was_patient
 
     def begin_panel(self) -> None:
         """Keep patient threads waiting, even while the loop sleeps because another thread computes the panel."""

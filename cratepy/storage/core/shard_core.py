@@ -14,8 +14,8 @@ from __future__ import annotations
 
 import errno
 import threading
-from collections.abc import Iterable
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -23,6 +23,7 @@ from cratepy import limits
 from cratepy.errors import ShardFailed, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.runtime.clock import Clock
+from cratepy.runtime.loop_priority import LOOP_PRIORITY
 from cratepy.storage import recovery
 from cratepy.storage.buffer.publishing import BufferPublisher
 from cratepy.storage.buffer.write_buffer import WriteBuffer
@@ -355,13 +356,17 @@ class ShardCore:
         """Return a new random 16-byte file id."""
         return bytes.fromhex(self.clock.new_id().replace("-", ""))
 
-    def build_lock_for(self, rows: int) -> AbstractContextManager[object]:
-        """Return the lock to hold while building a segment of ``rows`` rows: the node-wide lock if it is small,
-        otherwise a no-op.
+    @contextmanager
+    def build_lock_for(self, rows: int) -> Iterator[None]:
+        """Hold the node-wide lock while building a segment of ``rows`` rows, if that is a small one.
 
         While holding it, wait for nothing but file I/O.
         """
-        return self.small_segment_lock if rows <= SMALL_SEGMENT_ROWS else nullcontext()
+        if rows > SMALL_SEGMENT_ROWS:
+            yield
+            return
+        with self.small_segment_lock, LOOP_PRIORITY.being_patient(False):
+            yield
 
     def evict_columns(self, keys: set[object]) -> None:
         """Evict the cached columns and column indexes of the segments with these keys."""

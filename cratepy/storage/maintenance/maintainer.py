@@ -350,7 +350,8 @@ class ShardMaintainer:
                 state.segments, frozen.segment_deletes, frozen, frozen.dead - frozen.refreshed_dead
             )
             is_slow = frozen.head is not None or self._are_lines_searched_in_buffer
-            with self._allow_refreshes() if is_slow else nullcontext():
+            # If refreshes go on, no search waits for this segment, so dashboards come first.
+            with self._allow_refreshes() if is_slow else nullcontext(), LOOP_PRIORITY.being_patient(is_slow):
                 segment, order = self._write_live_rows(frozen)
         self._sync_up_to(frozen.last_seq_no)
         with core.write_lock:
@@ -407,13 +408,11 @@ class ShardMaintainer:
             return self._write_segment(write, len(live)), SegmentOrder(live)
         contents = HeadContents(frozen, frozen.head, layout)
         write = partial(segment_files.write_head, core.files, core.directory, contents, layout=layout)
-        # A small segment is built under a lock of the whole node, with which a thread must not stand still for long.
-        with LOOP_PRIORITY.being_patient() if contents.row_count > limits.SEGMENT_BLOCK_ROWS else nullcontext():
-            segment = self._write_segment(write, contents.row_count)
-            if segment is not None:
-                with suppress(CircuitBreaking):  # The segment does not depend on this.
-                    preload_queried_blocks(frozen.head, segment, layout, core.cache, core.health.fail_with)
-            return segment, contents.find_order()
+        segment = self._write_segment(write, contents.row_count)
+        if segment is not None:
+            with suppress(CircuitBreaking):  # The segment does not depend on this.
+                preload_queried_blocks(frozen.head, segment, layout, core.cache, core.health.fail_with)
+        return segment, contents.find_order()
 
     def _write_segment(self, write: Callable[..., Segment], rows: int) -> Segment | None:
         """Write and index the next segment unless it would have no rows. Remove its files on failure."""

@@ -447,7 +447,8 @@ class ShardMerger:
                     check=check,
                 )
             sources = plan.sources if plan.keeps_rows else ()
-            core.text.add_index(segment, core.layout, core.state.segments, sources=sources, check=check)
+            with LOOP_PRIORITY.being_patient(pause is not no_pause):
+                core.text.add_index(segment, core.layout, core.state.segments, sources=sources, check=check)
             if indexes_vectors:
                 add_vector_indexes(core.files, core.directory, segment, core.layout, between_vectors)
             return segment

@@ -219,6 +219,7 @@ def _add_rows(writer: Any, sources: Sequence[str], columns: Sequence[Sequence[Va
             add(document)
         return
     for row in zip(*columns, strict=True):
+        give_way()
         document = make()
         for source, value in zip(sources, row, strict=True):
             if value.__class__ is str:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 import random
+import threading
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -15,6 +17,7 @@ from cratepy.errors import ShardFailed
 from cratepy.functions.analysis.match_options import FORMULA
 from cratepy.model.catalog.full_text import Formula, IndexDefinition, MatchQuery
 from cratepy.model.catalog.schema import NEWEST_SEGMENT_FORMAT
+from cratepy.runtime.loop_priority import LOOP_PRIORITY
 from cratepy.storage.buffer import buffered_segment
 from cratepy.storage.maintenance import segment_files
 from cratepy.storage.operations import SearchRequest
@@ -248,3 +251,33 @@ def test_new_lines_are_found_while_a_full_buffer_is_packed(tmp_path: Path, monke
     shard.build_segment()
     assert seen == list_matches(shard, match("x")) == ["a", "b", "c"]
     assert [segment.codec for segment in shard.segments()] == [COMPACT]
+
+
+@pytest.mark.parametrize(("definition", "waits"), [(LOGS, True), (fulltext(), False)], ids=["logs", "documents"])
+def test_indexing_waits_for_a_dashboard_unless_searches_need_the_index(tmp_path, monkeypatch, definition, waits):
+    monkeypatch.setattr(limits, "GIVE_WAY_PATIENT_S", 60)
+    shard = open_shard(tmp_path / "shard", definition=definition)
+    shard.write(insert({"a": (1, "timeout")}))
+    is_indexing = threading.Event()
+    add_rows = building._add_rows
+
+    def add_rows_during_a_panel(*arguments):
+        LOOP_PRIORITY.begin_panel()
+        is_indexing.set()
+        add_rows(*arguments)
+
+    monkeypatch.setattr(building, "_add_rows", add_rows_during_a_panel)
+    # An event loop of an earlier test may have had the same thread id as the builder.
+    monkeypatch.setattr(LOOP_PRIORITY, "_loop_thread", 0)
+    with ThreadPoolExecutor(1) as pool:
+        build = pool.submit(shard.build_segment)
+        assert is_indexing.wait(30)
+        try:
+            assert bool(wait([build], 0.5 if waits else 30).not_done) == waits
+            shard.write(insert({"b": (2, "timeout")}))
+            monkeypatch.setattr(building, "_add_rows", add_rows)
+            shard.refresh()
+            assert list_matches(shard, match("timeout")) == ["a", "b"]
+        finally:
+            LOOP_PRIORITY.end_panel()
+        assert build.result(30)
