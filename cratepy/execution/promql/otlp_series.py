@@ -288,7 +288,16 @@ class OtlpSeries:
         elif kind == "exponential_histogram":
             runs, series = self._keep_named(runs, series, "")
             if series:
+                self._warn_of_missing_buckets(series[0].name)
                 yield self._derive(runs, self._list_native_columns(runs.rows), self._number_all(series, ""))
+
+    def _warn_of_missing_buckets(self, metric: str) -> None:
+        """Warn if the table lacks a column that gives an exponential histogram its buckets, which is read as 0."""
+        needed = ["scale", "positive_offset", "positive_counts"]
+        if "negative_counts" in self._columns:
+            needed.append("negative_offset")
+        if missing := [name for name in needed if name not in self._columns]:
+            self._context.warn(f'the buckets of "{metric}" may be wrong, because its table lacks {", ".join(missing)}')
 
     def _keep_named(
         self, runs: Runs, series: Sequence[StoredSeries], ending: str

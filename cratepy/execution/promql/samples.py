@@ -19,7 +19,8 @@ from cratepy.functions.promql.arrays import expand_runs, to_offsets
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.replicas import group_replicas
 from cratepy.functions.promql.series import Context, Samples, merge_samples, samples_from_rows
-from cratepy.functions.promql.stream_identities import INTERVALS, STREAM, STREAM_LABELS, group_by_start
+from cratepy.functions.promql.split_counters import group_likely_parts
+from cratepy.functions.promql.stream_identities import INTERVALS, STREAM, STREAM_LABELS
 from cratepy.functions.promql.thinning import Thinning
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.promql import Selector
@@ -89,11 +90,11 @@ class SelectedSeries:
             for chunk in self._split(wanted, self._runs.lengths, step_count):
                 yield self._read_chunk(*chunk)
             return
-        groups = self._series
+        groupings = [self._series]
         if STREAM in self.labels.columns:
             # Only all of their samples show whether two streams are parts of one counter.
-            groups = np.where(self._series >= 0, group_by_start(self.labels)[self._series], -1)
-        reader = ThinningReader(self._runs, self._series, groups, thinning, self._context)
+            groupings = [np.where(self._series >= 0, ids[self._series], -1) for ids in group_likely_parts(self.labels)]
+        reader = ThinningReader(self._runs, self._series, groupings, thinning, self._context)
         for labels, numbers, first_series in self._split(wanted, reader.sizes, step_count):
             if (samples := reader.read(labels, numbers, first_series)) is not None:
                 yield samples

@@ -134,6 +134,10 @@ def _add_latest_rates(chunk: Samples, windows: Windows, intervals_ms: Floats, me
     starts = np.clip(rounds.take(windows.ends - 1, mode="clip"), windows.starts, windows.ends)
     # A round misses a process, or has it twice, if the processes change their order or the range is too short.
     is_irregular: np.ndarray = np.append(False, (np.diff(rounds) != 1) & (np.diff(chunk.times) > 0))
+    # Each process begins a delta where its last one has ended. Otherwise, this may be one whose starts are too early.
+    is_shared = (chunk.times[rounds] < chunk.times) & (rounds > chunk.offsets[:-1].repeat(np.diff(chunk.offsets)))
+    errors_ms = np.abs(chunk.times - intervals_ms - chunk.times[rounds - 1])
+    is_irregular |= is_shared & (errors_ms > intervals_ms * _OVERLAP_TOLERANCE)
     is_irregular[chunk.offsets[:-1]] = False
     if (is_irregular.take(windows.ends - 1, mode="clip") & (windows.counts > 0)).any():
         _warn_of_processes(windows.context, metric)
@@ -142,7 +146,8 @@ def _add_latest_rates(chunk: Samples, windows: Windows, intervals_ms: Floats, me
 
 def _warn_of_processes(context: Context, metric: str) -> None:
     context.warn(
-        f"several processes send deltas of {metric} with the same resource, so the result is only approximate. "
+        f"several processes send deltas of {metric} with the same resource, or their start times are wrong, "
+        "so the result is only approximate. "
         "Use rate with a multiple of their interval as its range, or give each a service.instance.id"
     )
 

@@ -21,11 +21,12 @@ import pyarrow as pa
 
 from cratepy.functions.promql import aggregations, histograms, series
 from cratepy.functions.promql import labels as label_sets
-from cratepy.functions.promql.arrays import Indexes, Mask, expand_runs, owners_of, to_offsets
+from cratepy.functions.promql.arrays import Floats, Indexes, Mask, expand_runs, owners_of, to_offsets
 from cratepy.functions.promql.deltas import compute_delta_rates
 from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import NAME, Labels
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
+from cratepy.functions.promql.split_counters import HANDOVER_RATE_FACTOR, join_split_counters
 from cratepy.functions.promql.stream_identities import (
     DELTA,
     INTERVALS,
@@ -33,7 +34,6 @@ from cratepy.functions.promql.stream_identities import (
     STREAM,
     STREAM_LABELS,
     has_label,
-    join_split_counters,
     parse_streams,
     read_counts,
 )
@@ -42,8 +42,6 @@ from cratepy.model.plan.promql import ANCHORED, AS_RATES, AS_SUMS, AS_TOTALS, Se
 from cratepy.resources.work_budget import spend_work
 
 _ROW: Final = "row"
-#: Unless its start proves it, a stream continues another only if that implies at most this multiple of their rates.
-_HANDOVER_RATE_FACTOR: Final = 4
 #: A restart that implies this multiple of their rates may bring a total that was counted before its start.
 _JUMP_RATE_FACTOR: Final = 100
 #: For ``irate``, a stream has ended once another of its series is ahead by this many of its intervals.
@@ -179,6 +177,7 @@ class _Streams:
             ordinary.append(evaluate(_merge(*joined)))
         if are_rates:
             self._warn_of_single_points(is_apart)
+            self._warn_of_scattered_points(is_apart)
         results = []
         if len(rows := (is_apart & ~needs_intervals).nonzero()[0]):
             results.append(evaluate(replace(_take(self._samples, rows), labels=self._label_rows(rows))))
@@ -198,7 +197,7 @@ class _Streams:
         starts = self._start_times
         # If the starts are equal or unknown, an attribute of the resource may have changed, or this is another host.
         is_undecided = (starts[later] == starts[earlier]) | (starts[later] == 0) | (starts[earlier] == 0)
-        is_plausible = self._growth <= _HANDOVER_RATE_FACTOR * self._usual_growth
+        is_plausible = self._growth <= HANDOVER_RATE_FACTOR * self._usual_growth
         is_same_stored = self._stored_ids[earlier] == self._stored_ids[later]
         is_resumed = (self._ages_ms[later] <= 0) & (is_same_stored | is_plausible)
         is_handover: Mask = (self._gaps_ms > 0) & (self._is_restart | is_resumed | (is_undecided & is_plausible))
@@ -221,8 +220,8 @@ class _Streams:
         is_restart = is_joined & self._is_restart & (self._gaps_ms > 1)
         has_no_fall = (self._changes >= 0) & (self._last_values[self._earlier] > 0)
         own_growth = self._rates_per_ms[later] * self._ages_ms[later]
-        is_from_zero = self._first_values[later] <= _HANDOVER_RATE_FACTOR * own_growth
-        is_continued = self._changes < _HANDOVER_RATE_FACTOR * self._usual_growth
+        is_from_zero = self._first_values[later] <= HANDOVER_RATE_FACTOR * own_growth
+        is_continued = self._changes < HANDOVER_RATE_FACTOR * self._usual_growth
         is_jump = (self._usual_growth > 0) & (self._growth > _JUMP_RATE_FACTOR * self._usual_growth)
         self._warn(
             later[is_restart & ~is_from_zero & (is_jump | (has_no_fall & ~is_continued))],
@@ -248,6 +247,21 @@ class _Streams:
         has_begun = self._start_times >= self._first_times.min()
         has_ended = self._last_times + _ENDED_INTERVALS * self._ages_ms < self._last_times.max()
         self._warn((is_single & has_begun & has_ended).nonzero()[0], _SINGLE_POINTS)
+
+    def _warn_of_scattered_points(self, is_apart: Mask) -> None:
+        """Warn of the streams that began long before they appear in the middle of their series, with a single point."""
+        first_times = np.full(len(self._first_of_copy), np.inf)
+        last_times = np.full(len(self._first_of_copy), -np.inf)
+        np.minimum.at(first_times, self._copies, self._first_times)
+        np.maximum.at(last_times, self._copies, self._last_times)
+        before_ms = self._first_times - first_times[self._copies]
+        after_ms = last_times[self._copies] - self._last_times
+        is_in_middle = (before_ms < 3 * after_ms) & (after_ms < 3 * before_ms)
+        is_single = is_apart & ~self._is_delta & (self._first_times == self._last_times)
+        self._warn(
+            (is_single & is_in_middle & (self._ages_ms > before_ms)).nonzero()[0],
+            f"has points whose start time or resource no other point has, so its rate may be wrong. {_ADVICE}",
+        )
 
     def _label_rows(self, rows: Indexes) -> Labels:
         """Return labels by which the results of some streams can be traced back to them."""
@@ -291,10 +305,12 @@ class _Streams:
         samples = self._samples
         assert self._selector.range_ms is not None
         ids, first_rows = label_sets.group(label_sets.drop(samples.labels, [DELTA, INTERVALS]))
-        self._context.reserve(4 * series.CELL_BYTES * len(ids) * steps.count)
+        self._context.reserve(12 * series.CELL_BYTES * len(ids) * steps.count)
         newest = np.full((len(self._first_of_copy), steps.count), -np.inf)
         due = np.full((len(first_rows), steps.count), np.nan)
         has_intervals = has_label(samples.labels, INTERVALS)[:, None]
+        delta_ends = np.full(due.shape, np.nan)
+        delta_starts = np.full(due.shape, np.nan)
         for rows, chunk in split_series(samples, steps.count, self._context):
             starts, ends = find_ranges(chunk, steps, self._selector.range_ms)
             last = np.where(ends > starts, chunk.times.take(ends - 1, mode="clip"), np.nan)
@@ -302,7 +318,11 @@ class _Streams:
             intervals = np.where(has_intervals[rows], chunk.values.take(ends - 1, mode="clip"), gaps)
             np.fmax.at(newest, self._copies[rows], last)
             np.fmax.at(due, ids[rows], last + _ENDED_INTERVALS * intervals)
-        return ~(due[ids] < newest[self._copies])
+            np.fmax.at(delta_ends, ids[rows], np.where(has_intervals[rows], last, np.nan))
+            np.fmax.at(delta_starts, ids[rows], np.where(has_intervals[rows], last - intervals, np.nan))
+        is_continued = _find_continued(self._copies[first_rows], delta_starts, delta_ends)
+        is_current: Mask = ~(due[ids] < newest[self._copies]) & ~is_continued[ids]
+        return is_current
 
     def _add_by_series(self, results: Vector) -> Vector:
         """Add up the results of the streams of each copy, and let the copies of a series fill each other's gaps."""
@@ -311,6 +331,20 @@ class _Streams:
         sums = aggregations.aggregate("sum", by_copy, aggregations.Grouping((_ROW,)), self._context)
         sums = series.relabel(sums, label_sets.take(self._labels, _read_rows(sums)))
         return series.drop_name(series.compact(series.merge_rows(sums, *label_sets.group(sums.labels))))
+
+
+def _find_continued(copies: Indexes, starts: Floats, ends: Floats) -> Mask:
+    """Return at which steps a stream's latest delta ends just where that of another stream of its copy starts.
+
+    They are then from one sender whose resource varies. The times have a row for each stream, and NaN without a delta.
+    """
+    is_continued: Mask = np.zeros(ends.shape, np.bool_)
+    rows, steps = ((ends - starts > 1) & (np.bincount(copies)[copies] > 1)[:, None]).nonzero()
+    cells = copies[rows] * ends.shape[1] + steps
+    # A complex number stands for the pair of a cell and a time. The ends have lost their fractions of a millisecond.
+    rounded_starts = [cells + 1j * to_whole(starts[rows, steps]) for to_whole in (np.floor, np.ceil)]
+    is_continued[rows, steps] = np.isin(cells + 1j * ends[rows, steps], rounded_starts)
+    return is_continued
 
 
 def _merge(*parts: Samples) -> Samples:

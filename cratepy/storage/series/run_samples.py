@@ -194,9 +194,14 @@ class ThinningReader:
     """Reads what one function needs of a long range. Its methods raise ShardFailed, and what the context raises."""
 
     def __init__(
-        self, selected: SelectedRuns, series: np.ndarray, groups: np.ndarray, thinning: Thinning, context: Context
+        self,
+        selected: SelectedRuns,
+        series: np.ndarray,
+        groupings: Sequence[np.ndarray],
+        thinning: Thinning,
+        context: Context,
     ) -> None:
-        """``series`` has the number of each run's series. Runs that overlap within one of the ``groups`` stay whole."""
+        """``series`` numbers each run's series. Runs that overlap within a group of any grouping stay whole."""
         self._selected = selected
         self._series = series
         self._thinning = thinning
@@ -207,7 +212,8 @@ class ThinningReader:
         # The first and the last sample of each piece are kept.
         kept_counts = 2 * (edge_counts + 1)
         self._is_thinned = kept_counts < selected.lengths
-        self._is_thinned &= ~_find_overlaps(groups, self._first_times, self._last_times)
+        for groups in groupings:
+            self._is_thinned &= ~_find_overlaps(groups, self._first_times, self._last_times)
         self._is_one_piece = self._is_thinned & (edge_counts == 0)
         #: About how many samples are left of each run.
         self.sizes = np.where(self._is_thinned, kept_counts, selected.lengths)

@@ -9,9 +9,11 @@ from benchmarks.live.client import Client  # noqa: TID251
 from benchmarks.live.senders import SCRAPE_S, Scraper, Services, Telegrafs, name_host  # noqa: TID251
 from harness.processes import Cluster, checked_out
 from tests.packages.upgrades import LATEST_RELEASE, upgrade, wait_for
+from tests.processes.agents import test_traces
 from tests.processes.clients.test_console_logins import Browser
 from tests.processes.promql.test_otlp_rates import CUMULATIVE, DELTA, SHOP, check_rates, send
 from tests.processes.promql_api import START, Api, refresh
+from tests.telemetry.traces.seeded import encode_spans, make_span
 
 pytestmark = [pytest.mark.processes, pytest.mark.long]
 
@@ -46,6 +48,8 @@ def test_old_and_new_nodes_give_the_answers_of_the_old_cluster(tmp_path):
             if scrape == _SCRAPES // 2:
                 first.sql("OPTIMIZE TABLE prometheus.samples, otel.metrics, telegraf.cpu")
         client.close()
+        spans = [make_span(1, 1, events=[{"name": "retry"}]), make_span(2, 1)]
+        test_traces.send(first, "otel", encode_spans("web", spans))
         refresh(first, "prometheus")
         assert first.sql("DELETE FROM prometheus.samples WHERE metric = 'node_load1' AND value > 1.1")["rowcount"]
         wait_for(first, "green")
@@ -58,6 +62,10 @@ def test_old_and_new_nodes_give_the_answers_of_the_old_cluster(tmp_path):
             upgrade(cluster, [upgraded])
             for node in (first, cluster.nodes[-1]):
                 assert _ask(node) == wanted
+            _, reply = Api(first).send("query", query="rate(shop_queue_0[1m])", time=START + 60)
+            assert ("Until all nodes" in str(reply.get("warnings"))) == (upgraded is not cluster.nodes[-1])
+            search = {"schema": "otel", "service": "web", "tag": "event:retry", **test_traces.ALL_TIMES}
+            assert len(test_traces.get(first, "/api/traces", **search)["data"]) == 1
             browser = Browser(first)
             with contextlib.closing(browser.connection):
                 # The console lets its user in all along, but remembers that only once no old node is left.

@@ -164,22 +164,42 @@ def send_totals(node, schema, name, rows, host="a"):
 def test_a_counter_whose_start_or_resource_varies_counts_once(node, schema, interval):
     chance = random.Random(interval)
     seconds = range(0, 61 * interval, interval)
-    for name, starts in {"rounded": [-1, -2], "computed": [-millis / 1000 for millis in range(1, 99)]}.items():
+    variants = {"rounded": [-1, -2], "computed": [-millis / 1000 for millis in range(1, 99)], "far": [-1, -9, -5000]}
+    for name, starts in variants.items():
         send_totals(node, schema, name, [(second, chance.choice(starts), second) for second in seconds])
         send_totals(node, schema, name, [(second, -500, second + 500) for second in seconds], "b")
-    names = ["rounded", "computed"]
-    if interval == 10:  # In a long range, two nodes would each thin their part.
-        names.append("routed")
-        shuffled = chance.sample(seconds, len(seconds))
-        for host in (0, 1):
-            send_totals(node, schema, "routed", [(second, -1, 2 * second) for second in shuffled[host::2]], host)
-            send_totals(node, schema, "turns", [(second, -1, second) for second in seconds[host::2]], host)
-        assert "the same counter" in ask(node, schema, "rate(turns_total[5m])", 600)[1]
+    shuffled = chance.sample(seconds, len(seconds))
+    for host in (0, 1):
+        send_totals(node, schema, "routed", [(second, -1, 2 * second) for second in shuffled[host::2]], host)
+        send_totals(node, schema, "turns", [(second, -1, second) for second in seconds[host::2]], host)
+    assert "the same counter" in ask(node, schema, f"rate(turns_total[{30 * interval}s])", seconds[-1])[1]
     node.sql(f"OPTIMIZE TABLE {schema}.metrics")
-    for name in names:
+    for name in (*variants, "routed"):
         for function in ("rate", "irate"):
             query = f"{function}({name}_total[{50 * interval}s])"
             assert ask(node, schema, query, seconds[-1]) == (pytest.approx([2]), ""), query
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("starts", [[-1], [-1, -8], [-START]])
+def test_a_counter_whose_resource_varies_counts_once_in_a_long_range(node, schema, starts):
+    chance = random.Random(1)
+    seconds = chance.sample(range(0, 900_000, 15), 60_000)
+    for host in range(4):
+        send_totals(node, schema, "n", [(second, chance.choice(starts), second) for second in seconds[host::4]], host)
+    node.sql(f"OPTIMIZE TABLE {schema}.metrics")
+    for query in ("rate(n_total[2d])", "irate(n_total[2d])"):
+        assert ask(node, schema, query, 200_000, 890_000, 230_000) == (pytest.approx([1] * 4), "")
+
+
+def test_the_deltas_of_one_sender_count_once_if_its_resource_varies(node, schema):
+    for host, seconds in (("a", range(0, 100, 10)), ("b", range(100, 120, 10)), ("a", range(120, 200, 10))):
+        send(node, schema, SHOP | {"host.name": host}, seconds, temporality=DELTA)
+    for function in ("rate", "irate"):
+        assert ask(node, schema, f"{function}(orders_total[1m])", 95, 195, 10) == (pytest.approx([1] * 11), "")
+    early = [point(end, start_time_unix_nano=(START + end - 13) * 10**9, as_int=10) for end in range(0, 99, 10)]
+    write_metrics(node, schema, SHOP, metric("early", "sum", *early, is_monotonic=True, aggregation_temporality=DELTA))
+    assert "start times are wrong" in ask(node, schema, "irate(early_total[1m])", 95)[1]
 
 
 def test_a_restart_counts_from_zero_even_if_the_counter_does_not_fall(node, schema):
@@ -216,6 +236,15 @@ def test_the_sum_and_the_count_of_a_gauge_have_the_same_samples(node, schema):
         gauge = metric("queue", "gauge", point(10, as_int=5), point(20, as_int=7))
         write_metrics(node, schema, SHOP | {"host.name": host}, gauge)
     assert ask(node, schema, "sum_over_time(queue[1m]) / count_over_time(queue[1m])", 30) == ([6], "")
+
+
+def test_a_rate_gets_a_warning_once_a_column_that_it_needs_is_gone(node, schema):
+    send(node, schema, SHOP, range(0, 300, 10), temporality=DELTA)
+    node.sql(f"ALTER TABLE {schema}.metrics RENAME COLUMN scale TO resolution")
+    assert "lacks scale" in ask(node, schema, "histogram_quantile(0.5, rate(native[1m]))", 200)[1]
+    assert ask(node, schema, "rate(orders_total[1m])", 200) == (pytest.approx([1]), "")
+    node.sql(f"ALTER TABLE {schema}.metrics DROP COLUMN temporality")
+    assert "too low" in ask(node, schema, "rate(orders_total[1m])", 200)[1]
 
 
 def test_a_view_tells_senders_apart_and_does_not_count_them_twice(node, schema):

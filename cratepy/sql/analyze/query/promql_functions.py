@@ -26,6 +26,7 @@ from cratepy.model.plan.expressions import Call, Cast, Column, Expression, InLis
 from cratepy.model.plan.relations import (
     ARRAYS,
     LABEL_SETS,
+    OTLP_POINTS,
     POINTS,
     Aggregation,
     Filter,
@@ -175,6 +176,8 @@ def analyze_promql(context: Context, call: tree.Function) -> SeriesEvaluation:
                 _WantedScan(source, precedence, selector, bounds, is_exclusive, source.table in found.yielding)
                 for source, precedence in found.sources
             ]
+        if not context.target.has_otlp_streams:
+            context.notices += _warn_of_otlp_rates(expression, wanted)
         if any(scan.precedence for scan in wanted) and not context.target.has_schema_precedence:
             # Older nodes know no precedence, so the tables are merged and any series may be in several.
             wanted = [
@@ -396,6 +399,22 @@ def _bound_times(
     if selector.modifier == promql.SMOOTHED:
         last = a.call("op_+", [last, arguments.lookback], call)
     return _shift_time(a, call, first, before), _shift_time(a, call, last, after - 1)
+
+
+def _warn_of_otlp_rates(expression: promql.Node, scans: list[_WantedScan]) -> list[WarningText]:
+    """Return a warning for each table of OTLP whose senders and deltas the query needs, which older nodes ignore."""
+    selectors = promql.list_selectors(promql.with_stream_uses(expression))
+    affected = {selector.number for selector, _ in selectors if selector.stream_use not in ("", promql.AS_VALUES)}
+    tables = {
+        scan.source.table for scan in scans if scan.source.layout == OTLP_POINTS and scan.selector.number in affected
+    }
+    return [
+        WarningText(
+            f"Until all nodes are upgraded, rates and sums of the metrics in {table} may be wrong for deltas, "
+            "and for several senders with the same labels"
+        )
+        for table in sorted(tables)
+    ]
 
 
 def _shift_time(a: ExpressionAnalyzer, call: tree.Function, time_ms: Expression, back_ms: int) -> Expression:
