@@ -15,6 +15,7 @@ class AuditEvent(StrEnum):
 
     LOGIN = "login"
     FAILED_LOGIN = "failed_login"
+    LOGOUT = "logout"
     REFUSAL = "refusal"
     SCHEMA = "schema"
     PRIVILEGES = "privileges"

@@ -100,7 +100,7 @@ class ConsoleLogins:
 
     async def admit(self, key: LoginKey, cookies: Sequence[str]) -> Login:
         """Return the login that a key makes with one of the cookies. Raises Unauthorized if it is not valid."""
-        stored = await self._find(key, cookies)
+        stored = await self.find(key, cookies)
         state = self._cluster.state
         now_ms = self._clock.wall_ms()
         # An older master could not revoke the login.
@@ -111,13 +111,12 @@ class ConsoleLogins:
         # Without a verifier, this login cannot be exchanged for one that expires later.
         return Login(key.user, token, min(valid_s, (stored.valid_until_ms - now_ms) / 1000))
 
-    async def revoke(self, key: LoginKey, cookies: Sequence[str]) -> None:
-        """End a login on all nodes. Raises Unauthorized if there is none, and the errors of a command."""
-        stored = await self._find(key, cookies)
-        command = DropToken(user=key.user, name=stored.name, if_exists=True)
+    async def revoke(self, user: str, stored: ConsoleLogin) -> None:
+        """End a login on all nodes. Raises the errors of a command for the master."""
+        command = DropToken(user=user, name=stored.name, if_exists=True)
         await self._cluster.submit(command, timeout_s=CONSOLE_LOGIN_WAIT_S)
 
-    async def _find(self, key: LoginKey, cookies: Sequence[str]) -> ConsoleLogin:
+    async def find(self, key: LoginKey, cookies: Sequence[str]) -> ConsoleLogin:
         """Return the stored login that has both halves. Raises Unauthorized if there is none."""
         if cookies:
             # Behind a balancer, the first request can reach a node before the state with its login does.

@@ -370,7 +370,7 @@ class HttpConnection:
         is_encrypted = self._client.is_encrypted
         reply = refuse_login_request(request)
         if reply is None and request.method == "DELETE":
-            reply = await log_out(request, logins, is_encrypted=is_encrypted)
+            reply = await log_out(request, logins, self._client, self._services.audit)
         elif reply is None:
             # An earlier login neither helps nor hinders a new one.
             headers = {name: value for name, value in request.headers.items() if name != LOGIN_KEY_HEADER}

@@ -13,6 +13,9 @@ from cratepy.model.token_secrets import digest_secret
 from cratepy.protocols.http.replies import JSON_CONTENT_TYPE
 from cratepy.protocols.http.requests import Request
 from cratepy.server.auth.console_logins import ConsoleLogins, LoginKey, parse_key
+from cratepy.server.net.sockets import ClientSocket
+from cratepy.statements.audit.entries import Actor
+from cratepy.statements.audit.recorder import AuditRecorder
 from cratepy.statements.logins import Login
 from cratepy.telemetry.ingest.endpoint import Reply
 
@@ -59,16 +62,24 @@ async def remember_login(request: Request, login: Login, logins: ConsoleLogins, 
     return _reply(answer | {"key": new.key.encode(), "expires": new.valid_until_ms}, cookie)
 
 
-async def log_out(request: Request, logins: ConsoleLogins, *, is_encrypted: bool) -> Reply:
+async def log_out(request: Request, logins: ConsoleLogins, client: ClientSocket, audit: AuditRecorder) -> Reply:
     """Revoke the request's login. Its cookie is removed even if there is no master to revoke it."""
-    answer: dict[str, object] = {"revoked": True}
+    no_cookie = _set_cookie(request, "", lifetime_s=0, is_encrypted=client.is_encrypted)
     try:
-        await logins.revoke(parse_key(request.headers.get(LOGIN_KEY_HEADER, "")), read_login_cookies(request.headers))
+        key = parse_key(request.headers.get(LOGIN_KEY_HEADER, ""))
+        stored = await logins.find(key, read_login_cookies(request.headers))
     except Unauthorized:
-        answer = {"revoked": False}
+        # Anyone can put a name into a key, so nothing is recorded.
+        return _reply({"revoked": False}, no_cookie)
+    address = client.peer_address or None
+    actor = Actor(username=key.user, login_user=key.user, address=address, protocol="http", token=stored.token_name)
+    try:
+        await logins.revoke(key.user, stored)
     except CrateError as error:
-        answer = {"revoked": False, "reason": error.message}
-    return _reply(answer, _set_cookie(request, "", lifetime_s=0, is_encrypted=is_encrypted))
+        audit.record_logout(actor, error=error.message)
+        return _reply({"revoked": False, "reason": error.message}, no_cookie)
+    audit.record_logout(actor, error=None)
+    return _reply({"revoked": True}, no_cookie)
 
 
 def _is_from_other_origin(headers: Mapping[str, str]) -> bool:

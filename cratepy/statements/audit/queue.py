@@ -26,7 +26,9 @@ AUDIT_QUEUE_RESERVE_FRACTION: Final = 10
 #: The characters of the entries that one INSERT writes.
 AUDIT_BATCH_CHARS_MAX: Final = limits.MIB
 #: These may fill only half of the queue, which leaves room for changes.
-FREQUENT_EVENTS: Final = frozenset({AuditEvent.LOGIN, AuditEvent.FAILED_LOGIN, AuditEvent.REFUSAL, AuditEvent.SLOW})
+FREQUENT_EVENTS: Final = frozenset(
+    {AuditEvent.LOGIN, AuditEvent.LOGOUT, AuditEvent.FAILED_LOGIN, AuditEvent.REFUSAL, AuditEvent.SLOW}
+)
 _DAY_MS: Final = 86_400_000
 #: A user, and whether these are the user's frequent events.
 _Source = tuple[str | None, bool]

@@ -60,7 +60,7 @@ class AuditRecorder:
         self.queue = AuditQueue(clock)
         self._repeats = {
             event: Repeats(period_s=AUDIT_PERIOD_S, kinds_max=AUDIT_KINDS_MAX)
-            for event in (AuditEvent.LOGIN, AuditEvent.REFUSAL, AuditEvent.SLOW)
+            for event in (AuditEvent.LOGIN, AuditEvent.LOGOUT, AuditEvent.REFUSAL, AuditEvent.SLOW)
         }
         self._repeats[AuditEvent.FAILED_LOGIN] = Repeats(
             period_s=AUDIT_PERIOD_S, kinds_max=AUDIT_FAILED_LOGIN_KINDS_MAX
@@ -96,6 +96,11 @@ class AuditRecorder:
         """Record that a client has logged in."""
         if self.is_enabled:
             self._add(AuditEvent.LOGIN, actor)
+
+    def record_logout(self, actor: Actor, *, error: str | None) -> None:
+        """Record that a user has logged out of the console. ``error`` says why the login may still be valid."""
+        if self.is_enabled:
+            self._add(AuditEvent.LOGOUT, actor, error=error)
 
     def record_failed_login(self, user: str, error: CrateError, *, address: str, protocol: str) -> None:
         """Record a refused login. ``user`` is the name that the client has claimed, which can be any text."""

@@ -116,10 +116,12 @@ def test_logging_out_ends_only_that_login_and_a_later_use_is_audited(node, brows
     run(node, "SET GLOBAL PERSISTENT audit.enabled = true")
     earlier = dict(browser.headers)
     browser.log_in("ann")
-    assert browser.send("DELETE", "/_login") == {"revoked": True}
+    assert [browser.send("DELETE", "/_login") for _ in range(2)] == [{"revoked": True}, {"revoked": False}]
     assert "=; Max-Age=0;" in browser.set_cookie
     assert (browser.ask(), browser.ask(**earlier)) == (401, "ann")
     wait_for(node, "SELECT DISTINCT username FROM sys.audit_log WHERE event = 'failed_login'", [["ann"]])
+    logouts = "SELECT username, client_address, error FROM sys.audit_log WHERE event = 'logout'"
+    wait_for(node, logouts, [["ann", "127.0.0.1", None]])
 
 
 def test_a_login_gives_no_more_than_the_secret_that_it_was_made_from(node, browser):
