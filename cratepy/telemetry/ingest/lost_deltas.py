@@ -21,6 +21,7 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.protocols.decoding.batches import Outcome, TableBatch
 from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.statements.session.session import Session
+from cratepy.telemetry.ingest.lost_records import count_as_lost, find_lost
 from cratepy.telemetry.ingest.tables import find_table
 from cratepy.types.data_types import BIGINT, TIMESTAMPTZ_MICROS, array_of
 
@@ -45,15 +46,6 @@ async def report_lost_deltas(session: Session, batch: TableBatch, outcome: Outco
         return
     lost = await trio.to_thread.run_sync(find_lost, points, stored, len(_KEY))
     count_as_lost(batch, outcome, lost, BadRequest(_REASON))
-
-
-def count_as_lost(batch: TableBatch, outcome: Outcome, lost: list[int], error: CrateError) -> None:
-    """Count the records at some positions as refused, which have so far counted as skipped."""
-    # A record that the table has refused for another reason is counted already.
-    del lost[outcome.skipped :]
-    outcome.written, outcome.skipped = outcome.written - len(lost), outcome.skipped - len(lost)
-    outcome.written_by_table[batch.table] -= len(lost)
-    outcome.refuse(lost, error, table=batch.table)
 
 
 def _list_deltas(batch: TableBatch) -> dict[int, tuple[Any, ...]]:
@@ -83,14 +75,3 @@ async def _read_points(
         tuple, (sorted({point[index] for point in points.values()}) for index in (0, 1))
     )
     return await collect_rows(await session.execute(compiled, keys))
-
-
-def find_lost(sent: dict[int, tuple[Any, ...]], stored: Sequence[Sequence[Any]], key_size: int) -> list[int]:
-    """Return the positions of the records whose key is stored, but not with their values."""
-    keys = {tuple(row[:key_size]) for row in stored}
-    rows = set(map(_make_comparable, stored))
-    return [position for position, row in sent.items() if row[:key_size] in keys and _make_comparable(row) not in rows]
-
-
-def _make_comparable(row: Sequence[Any]) -> tuple[Any, ...]:
-    return tuple(value if value == value else "NaN" for value in row)

@@ -20,7 +20,7 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.protocols.decoding.batches import Batch, Outcome, TableBatch, TupleBatch
 from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.statements.session.session import Session
-from cratepy.telemetry.ingest.lost_deltas import count_as_lost, find_lost
+from cratepy.telemetry.ingest.lost_records import count_as_lost, find_lost
 from cratepy.telemetry.ingest.tables import find_table, session_catalog
 from cratepy.types.data_types import TEXT, TIMESTAMPTZ_MICROS, array_of
 
