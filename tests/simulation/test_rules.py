@@ -462,3 +462,18 @@ def test_more_rules_than_the_cache_of_programs_holds_are_bound_only_once(monkeyp
         assert not bind.called
 
     play(script)
+
+
+def test_a_rule_shows_the_warnings_of_its_query_and_stays_healthy() -> None:
+    async def script(scene: Scene) -> None:
+        create = "CREATE OR REPLACE ALERT team.q WITH (interval = '1s') AS PROMQL 'quantile({}, vector(1))'"
+        await scene.sql("CREATE USER u", "GRANT DQL, DDL ON SCHEMA team TO u", "GRANT DQL ON SCHEMA sys TO u")
+        await scene.sql(create.format(2))
+        warning = "PromQL warning: quantile value should be between 0 and 1, got 2"
+        await scene.wait_for("SELECT health, last_error, warnings[1] FROM sys.rules", ("ok", None, warning))
+        assert warning in str(await scene.ask("rules", "crate"))
+        assert "owner can see" in str(await scene.sql_as("u", "SELECT warnings FROM sys.rules"))
+        await scene.sql(create.format(1))
+        await scene.wait_for("SELECT health, warnings = [] FROM sys.rules", ("ok", True))
+
+    play(script)

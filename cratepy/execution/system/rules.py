@@ -74,6 +74,7 @@ def _rules(view: SystemView) -> Iterator[Row]:
                 "state": state.state,
                 "health": state.health,
                 "last_error": state.error or None,
+                "warnings": list(state.warnings),
                 "last_evaluation": state.evaluated_ms,
                 "duration_ms": state.duration_ms,
                 "node_name": None if node is None else node.name,

@@ -24,6 +24,7 @@ from cratepy.model.settings.cluster_settings import EXTERNAL_LABELS, EXTERNAL_UR
 #: The failures in a row after which a rule shows in sys.checks.
 RULE_FAILURES_REPORTED: Final = 2
 
+_HIDDEN_WARNING: Final = "The query has a warning. The rule's owner can see it."
 _HIDDEN_ERROR: Final = "The rule has failed. Its owner can see why."
 
 
@@ -71,6 +72,8 @@ class RuleState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     error: str = ""
     #: The evaluations in a row that have failed. An error without any is a warning about a result that counts.
     failures: int = 0
+    #: What the query has said about its last result. This does not affect the rule's health, and is not saved.
+    warnings: tuple[str, ...] = ()
     #: When the query last had a result, and the time before which a missing row does not end an alert.
     answered_ms: int | None = None
     held_until_ms: int = 0
@@ -208,10 +211,18 @@ def show_groups(cluster: ClusterState, states: Mapping[str, GroupState], user: s
         state = states.get(group.id, NO_GROUP_STATE)
         if not may_see_alerts(cluster, access, group, state):
             state = NO_GROUP_STATE
-        elif any(rule.error for rule in state.rules.values()) and not reads_all_of_owner(cluster, access, group):
-            rules = {key: replace(rule, error=rule.error and _HIDDEN_ERROR) for key, rule in state.rules.items()}
-            state = replace(state, rules=rules)
+        elif _has_messages(state) and not reads_all_of_owner(cluster, access, group):
+            state = replace(state, rules={key: _hide_messages(rule) for key, rule in state.rules.items()})
         yield ShownGroup(group, state)
+
+
+def _has_messages(state: GroupState) -> bool:
+    return any(rule.error or rule.warnings for rule in state.rules.values())
+
+
+def _hide_messages(rule: RuleState) -> RuleState:
+    """Replace the texts that may name any table of the rule's owner."""
+    return replace(rule, error=rule.error and _HIDDEN_ERROR, warnings=(_HIDDEN_WARNING,) if rule.warnings else ())
 
 
 def index_receivers(cluster: ClusterState) -> dict[str, dict[str, Receiver]]:

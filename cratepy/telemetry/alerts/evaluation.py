@@ -209,7 +209,8 @@ class Evaluation:
             ahead_ms=old.ahead_ms if self._now_ms < old.ahead_ms <= self._wall_ms else 0,
             seen_ahead=old.seen_ahead if self._now_ms < old.ahead_ms else (),
             is_heartbeat=profile.is_constant,
-            error=_CROWDED if outcome.dropped or answer.is_cut else answer.warning,
+            error=_CROWDED if outcome.dropped or answer.is_cut else answer.untrusted,
+            warnings=answer.warnings,
         )
         if doubt and (outcome.has_held or is_missed):
             self._fail(key, f"{doubt}, so its result may be incomplete")

@@ -20,11 +20,13 @@ from cratepy.execution.batches import batch_bytes
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import Row, rows_of_batch
 from cratepy.model.catalog.catalog_objects import RuleGroup
+from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.roles import has_owner
 from cratepy.model.catalog.rules import VALUE_COLUMN, Rule
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.stored_compatibility import is_postgres_sql, unmark_query
+from cratepy.model.masking import mask_prose
 from cratepy.model.plan.plans import CompiledStatement, QueryPlan
 from cratepy.model.plan.promql import NAME_LABEL, list_selectors
 from cratepy.model.plan.relations import MaterializedScan, OutputColumn, Relation, SystemScan
@@ -39,11 +41,14 @@ from cratepy.statements.session.session import Session, SessionServices
 from cratepy.telemetry.alerts.independence import measure_reach, write_selector
 from cratepy.telemetry.alerts.transitions import Sample
 from cratepy.telemetry.api.api_calls import run_step, write_schema_option
+from cratepy.telemetry.api.formats.replies import INFO_PREFIX
 from cratepy.types.casts import cast_to_text
 from cratepy.types.data_types import REAL, TEXT, TIMESTAMPTZ, DataType
 
 #: The time that the query of a rule may take.
 RULE_QUERY_TIMEOUT_S: Final = 120
+#: The warnings of its query that a rule shows. They are sent to every node after each evaluation.
+RULE_WARNINGS_MAX: Final = 5
 
 
 class Answer(NamedTuple):
@@ -56,7 +61,8 @@ class Answer(NamedTuple):
     #: True if an alerting rule has more rows than were read.
     is_cut: bool
     #: Says which table the query has left out, because the rule does not trust it.
-    warning: str
+    untrusted: str
+    warnings: tuple[str, ...]
 
 
 class _ScheduledClock:
@@ -112,12 +118,20 @@ async def run_query(
     with _use_dialect(session, rule):
         async with aclosing(await session.execute(compiled, arguments, is_refreshed=is_refreshed)) as result:
             samples, is_cut = await _read_samples(group, rule, result)
+            warnings = _list_warnings(result)
     # A table that was dropped meanwhile is missing from a query that had to be compiled again.
     current = session.services.cluster.state
     if any(current.current(uuid) is None for uuid in plan.tables):
         raise RelationUnknown("A table was dropped or replaced while the rule was reading it")
-    warning = next((str(notice) for notice in compiled.notices if notice.startswith(UNTRUSTED_WARNING)), "")
-    return Answer(samples, tuple(sorted(names)), reads_more_than_tables(compiled), is_cut, warning)
+    untrusted = next((str(notice) for notice in compiled.notices if notice.startswith(UNTRUSTED_WARNING)), "")
+    return Answer(samples, tuple(sorted(names)), reads_more_than_tables(compiled), is_cut, untrusted, warnings)
+
+
+def _list_warnings(result: Result) -> tuple[str, ...]:
+    """Return the first warnings of a query that has been read, without the mere hints of PromQL."""
+    texts = [*result.warnings, *(notice for notice in result.notices if isinstance(notice, WarningText))]
+    warnings = [str(text) for text in dict.fromkeys(texts) if not text.startswith((INFO_PREFIX, UNTRUSTED_WARNING))]
+    return tuple(mask_prose(text)[: limits.RECORDED_ERROR_CHARS_MAX] for text in warnings[:RULE_WARNINGS_MAX])
 
 
 async def has_metrics(session: Session, schema: str, query: str, time_ms: int) -> bool:

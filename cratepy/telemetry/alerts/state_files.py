@@ -57,7 +57,7 @@ class StateFiles:
             files.make_directory(self._directory)
         for group_id, state in states.items():
             if state is not None:
-                self._write(self._directory / group_id, msgspec.msgpack.encode(state), self._directory / _TEMPORARY)
+                self._write(self._directory / group_id, _encode_state(state), self._directory / _TEMPORARY)
             elif files.exists(self._directory / group_id):
                 files.unlink(self._directory / group_id)
         files.sync_directory(self._directory)
@@ -83,6 +83,12 @@ class StateFiles:
         finally:
             file.close()
         files.rename(temporary, path)
+
+
+def _encode_state(state: GroupState) -> bytes:
+    """Encode a state without its warnings, which the next evaluation gives again."""
+    rules = {key: msgspec.structs.replace(rule, warnings=()) for key, rule in state.rules.items()}
+    return msgspec.msgpack.encode(msgspec.structs.replace(state, rules=rules))
 
 
 def _compute_checksum(data: bytes) -> bytes:

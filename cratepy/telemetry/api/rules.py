@@ -112,6 +112,8 @@ def _describe_rule(rule: Rule, state: RuleState, *, has_alerts: bool) -> dict[st
     }
     if state.error:
         described["lastError"] = state.error
+    if state.warnings:
+        described["warnings"] = state.warnings
     if rule.kind == "alerting":
         described |= {
             "state": state.state,

@@ -21,7 +21,7 @@ PROMQL_API_GZIP_BYTES_MIN: Final = KIB
 
 TRUNCATED: Final = "results truncated due to limit"
 #: An annotation with this beginning is not a warning.
-_INFO: Final = "PromQL info"
+INFO_PREFIX: Final = "PromQL info"
 _GZIP: Final = re.compile(r"(?:^|,) *gzip *(?:,|$|; *q=(?:1|0\.0*[1-9]))", re.IGNORECASE)
 #: A body is held as pieces, as a whole, and in the buffer of its connection.
 _COPIES: Final = 3
@@ -106,6 +106,6 @@ def compress(body: bytes, accept_encoding: str) -> tuple[bytes, str]:
 def _wrap(data: Sequence[bytes], annotations: Sequence[str]) -> bytes:
     notes = b""
     for key, is_info in ((b"warnings", False), (b"infos", True)):
-        if texts := [text for text in dict.fromkeys(annotations) if text.startswith(_INFO) == is_info]:
+        if texts := [text for text in dict.fromkeys(annotations) if text.startswith(INFO_PREFIX) == is_info]:
             notes += b',"%b":%b' % (key, orjson.dumps(texts))
     return b"".join((b'{"status":"success","data":', *data, notes, b"}"))

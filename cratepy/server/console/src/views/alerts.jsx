@@ -88,9 +88,9 @@ export function Alerts({ query }) {
   const alerts = useRows(`SELECT schema_name, group_name, position, name, state, labels, annotations, value, active_at,
     fired_at FROM sys.alerts ORDER BY state, active_at DESC, name, labels::text LIMIT ${ROWS_MAX}`);
   const rules = useRows(
-    `SELECT schema_name, group_name, position, name, language, query, sources, last_error, last_evaluation,
+    `SELECT schema_name, group_name, position, name, language, query, sources, last_error, warnings, last_evaluation,
     CASE WHEN NOT enabled THEN 'paused' WHEN health = 'err' THEN 'failing' WHEN kind = 'recording' THEN kind
-    END AS state FROM sys.rules ORDER BY health != 'err', 1, 2, 3`,
+    END AS state FROM sys.rules ORDER BY health != 'err', warnings = [], 1, 2, 3`,
     [],
     SLOW_POLL_MS,
   );
@@ -138,6 +138,7 @@ export function Alerts({ query }) {
           Group: (row) => showText(`${row.schema_name}.${row.group_name}`),
           Evaluated: (row) => row.last_evaluation && formatTime(row.last_evaluation),
           Error: (row) => showText(row.last_error ?? ""),
+          Warnings: (row) => row.warnings.map((text) => <div class="YELLOW">{showText(text)}</div>),
         }}
       />
       <Section
