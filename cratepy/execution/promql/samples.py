@@ -90,7 +90,7 @@ class SelectedSeries:
             for chunk in self._split(wanted, self._runs.lengths, step_count):
                 yield self._read_chunk(*chunk)
             return
-        groupings = [self._series]
+        groupings = []
         if STREAM in self.labels.columns:
             # Only all of their samples show whether two streams are parts of one counter.
             groupings = [np.where(self._series >= 0, ids[self._series], -1) for ids in group_likely_parts(self.labels)]

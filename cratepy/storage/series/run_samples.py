@@ -5,7 +5,7 @@ Each run of a long range is read in one of three ways (:mod:`cratepy.functions.p
     increase(a[3d])        (---------------- the window ----------------]
     runs of a series    | Monday      | Tuesday     | Wednesday   | Thursday    |
                                                         | late |
-    are read            thinned       as a summary  whole         thinned
+    are read            thinned       as a summary  partly whole  thinned
 
 The runs of a block are read together and thinned at once, so the query unpacks the block once and keeps little of it.
 """
@@ -30,6 +30,7 @@ from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.segment.series_directory import Stretches
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.storage.segment.stretch_summaries import drop_final_markers, find_summaries
+from cratepy.storage.series.overlaps import find_own_periods
 from cratepy.storage.series.runs import Runs
 from cratepy.storage.series.streamed_rows import StreamedRows
 
@@ -207,13 +208,15 @@ class ThinningReader:
         self._thinning = thinning
         self._context = context
         context.reserve(_RUN_BYTES * len(series))
-        self._first_times, self._last_times = np.hstack([self._find_times(*part) for part in selected.parts])
-        edge_counts = thinning.count_edges(self._first_times, self._last_times)
+        first_times, last_times = np.hstack([self._find_times(*part) for part in selected.parts])
+        edge_counts = thinning.count_edges(first_times, last_times)
         # The first and the last sample of each piece are kept.
         kept_counts = 2 * (edge_counts + 1)
-        self._is_thinned = kept_counts < selected.lengths
+        may_thin = kept_counts < selected.lengths
         for groups in groupings:
-            self._is_thinned &= ~_find_overlaps(groups, self._first_times, self._last_times)
+            may_thin &= find_own_periods(groups, first_times, last_times).equal(first_times, last_times)
+        self._own_periods = find_own_periods(series, first_times, last_times).keep(may_thin)
+        self._is_thinned = self._own_periods.equal(first_times, last_times)
         self._is_one_piece = self._is_thinned & (edge_counts == 0)
         #: About how many samples are left of each run.
         self.sizes = np.where(self._is_thinned, kept_counts, selected.lengths)
@@ -228,19 +231,30 @@ class ThinningReader:
         for stand_ins in found:
             is_unread[wanted.searchsorted(stand_ins.runs[::STAND_INS])] = False
         count = sum([len(stand_ins.runs) for stand_ins in found])
-        is_thinned = self._is_thinned[wanted]
-        for is_chosen, thinning in ((is_unread & is_thinned, self._thinning), (~is_thinned, None)):
-            for numbers, unpacked in self._read_batches(wanted[is_chosen]):
-                kept = unpacked if thinning is None else thin(unpacked, thinning)
-                count += len(kept.times)
-                if labels.count > 1 and count > _EXCESS_MAX * limits.PROMQL_CHUNK_VALUES:
-                    return None
-                self._context.reserve(SAMPLE_BYTES * len(kept.times))
-                runs = numbers.repeat(np.diff(kept.offsets))
-                found.append(_KeptSamples(runs, kept.times, kept.values, kept.all_weights))
+        for numbers, kept in self._read_and_thin(wanted[is_unread]):
+            count += len(kept.times)
+            if labels.count > 1 and count > _EXCESS_MAX * limits.PROMQL_CHUNK_VALUES:
+                return None
+            self._context.reserve(SAMPLE_BYTES * len(kept.times))
+            runs = numbers.repeat(np.diff(kept.offsets))
+            found.append(_KeptSamples(runs, kept.times, kept.values, kept.all_weights))
         self._context.reserve(SAMPLE_BYTES * count)
         runs, times, values, weights = map(np.concatenate, zip(*found, strict=True))
         return samples_from_rows(labels, self._series[runs] - first_series, times, values, weights=weights)
+
+    def _read_and_thin(self, wanted: np.ndarray) -> Iterator[tuple[np.ndarray, Samples]]:
+        """Yield the numbers of some runs at a time, with samples that are left of them."""
+        is_thinned = self._is_thinned[wanted]
+        for numbers, unpacked in self._read_batches(wanted[is_thinned]):
+            yield numbers, thin(unpacked, self._thinning)
+        # These runs keep their order, because that decides which of two samples in one millisecond counts.
+        for numbers, unpacked in self._read_batches(wanted[~is_thinned]):
+            if self._own_periods.are_empty(numbers):
+                yield numbers, unpacked
+            else:
+                own, shared = self._own_periods.split(unpacked, numbers)
+                yield numbers, thin(own, self._thinning)
+                yield numbers, shared
 
     def _find_times(self, runs: Runs, given: SeriesInput) -> np.ndarray:
         """Return a row with the first time of each run, and one with the last."""
@@ -343,15 +357,3 @@ def order_samples(labels: Labels, offsets: np.ndarray, rows: RunSamples) -> Samp
     if np.count_nonzero(is_late):
         return samples_from_rows(labels, owners_of(np.diff(offsets)), times, values)
     return Samples(labels, offsets, times, values)
-
-
-def _find_overlaps(series: np.ndarray, first_times: np.ndarray, last_times: np.ndarray) -> np.ndarray:
-    """Return which runs share some of their time with another run of their series, as those of late samples do."""
-    by_first = np.lexsort((first_times, series))
-    by_last = np.lexsort((last_times, series))
-    # The first k runs of a series have all ended before the next begins if the k-th end lies before that beginning.
-    is_apart: np.ndarray = np.ones(len(series) + 1, np.bool_)
-    is_apart[1:-1] = (last_times[by_last[:-1]] < first_times[by_first[1:]]) | (np.diff(series[by_first]) != 0)
-    overlaps: np.ndarray = np.empty(len(series), np.bool_)
-    overlaps[by_first] = ~(is_apart[:-1] & is_apart[1:])
-    return overlaps

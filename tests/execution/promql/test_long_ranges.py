@@ -13,6 +13,7 @@ from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Any, Final
 
+import numpy as np
 import pytest
 
 from cratepy.functions.promql import thinning
@@ -20,6 +21,7 @@ from cratepy.functions.promql.series import STALE
 from cratepy.storage.chunks import packing
 from cratepy.storage.chunks.unpacked_chunks import UnpackedChunks
 from cratepy.storage.series import run_samples, streamed_rows
+from cratepy.storage.series.overlaps import find_own_periods
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, TEXT, array_of
 from tests import effort
 from tests.named_limits import limits
@@ -65,6 +67,7 @@ def counts(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     watch(run_samples, "place_stand_ins", "summaries", lambda placed: len(placed[0]) // thinning.STAND_INS)
     watch(run_samples, "_read_streamed", "rows", lambda rows: len(rows.times))
     watch(run_samples, "drop_final_markers", "final markers", lambda _: 1)
+    watch(run_samples.ThinningReader, "read", "kept", lambda samples: 0 if samples is None else len(samples.times))
     watch(packing, "unpack_numbers", "unpacked", len)
     watch(streamed_rows, "unpack_small_steps", "steps", lambda steps: steps is not None)
     watch(thinning, "_can_merge", "merges", bool)
@@ -125,7 +128,12 @@ async def _compare_random_queries(world: World, *, seed: int) -> None:
     chance = random.Random(seed)
     rows = [row for number in range(9) for row in _draw_series(chance, number)]
     late = [rows.pop(chance.randrange(len(rows))) for _ in range(5)]
-    node = await _load(world, rows)
+    # In some series, the later run begins a few hours before the earlier one ends.
+    for number in (1, 3, 8):
+        cut = _END - _DAY - chance.randrange(_DAY)
+        late += [row for row in rows if row[1] == number and row[0] + chance.randrange(5 * _HOUR) > cut]
+    late_keys = {row[:2] for row in late}
+    node = await _load(world, [row for row in rows if row[:2] not in late_keys])
     await _insert(node, late)
     await node.sql(f"DELETE FROM prometheus.samples WHERE series_id = 4 AND time::bigint % {7 * _HOUR} < {_HOUR}")
     await node.sql("REFRESH TABLE prometheus.samples")
@@ -169,6 +177,31 @@ def test_a_window_unpacks_only_the_stretches_at_its_edges_and_caches_none(counts
         assert counts["cached chunks"] > 0
 
     run_scenario(scenario, nodes=1)
+
+
+def test_runs_that_overlap_a_little_are_thinned_elsewhere(counts: Counter[str]) -> None:
+    async def scenario(world: World) -> None:
+        rows = [row for row in _list_counters() if row[1] == 0]
+        node = await _load(world, rows[:380] + rows[380:390:2])
+        await _insert(node, rows[381:390:2] + rows[390:])
+        assert await node.sql(f"SELECT value FROM promql('count_over_time(a[5d])', {_END})") == [(len(rows),)]
+        assert 8 < counts["kept"] < 40
+
+    run_scenario(scenario, nodes=1)
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_an_own_period_has_no_time_of_another_run_of_its_series(seed: int) -> None:
+    chance = np.random.default_rng(seed)
+    series = chance.integers(-1, 4, 20)
+    firsts = chance.integers(-30, 30, 20)
+    lasts = firsts + chance.integers(0, 15, 20)
+    own = find_own_periods(series, firsts, lasts)
+    times = [set(range(first, last + 1)) for first, last in zip(firsts, lasts, strict=True)]
+    for run in range(20):
+        others = set().union(*(times[other] for other in range(20) if other != run and series[other] == series[run]))
+        assert set(range(own.first_times[run], own.last_times[run] + 1)) <= times[run] - others
+        assert own.equal(firsts, lasts)[run] == others.isdisjoint(times[run])
 
 
 def test_a_small_panel_is_unpacked_once_and_a_large_one_each_time(
