@@ -18,7 +18,7 @@ import msgspec
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.key_rules import list_generated
-from cratepy.model.catalog.names import check_column_name, quoted_name
+from cratepy.model.catalog.names import check_key_name, quoted_name
 from cratepy.model.catalog.schema import (
     SYSTEM_COLUMNS,
     ColumnDefinition,
@@ -190,7 +190,7 @@ def _check_rename(table: TableDefinition, old: tuple[str, ...], new: tuple[str, 
     if _path_exists(table, new):
         raise SQLParseError("Cannot rename column to a name that is in use")
     if len(old) > 1:
-        check_column_name(new[-1])
+        check_key_name(new[-1])
         return
     check_new_column_name(new[0])
     if any(index.name == new[0] for index in table.indexes):
