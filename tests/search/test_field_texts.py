@@ -42,7 +42,8 @@ def test_the_kernel_reads_arrays_of_objects_as_a_decoder_does() -> None:
     chance = random.Random(effort.seed(4))
     objects = make_objects(chance, _KEYS) + [None] * 40
     arrays = [chance.choice([None, chance.sample(objects, chance.randrange(5))]) for _ in range(300)]
-    column = pa.array([array and [element and json.dumps(element) for element in array] for array in arrays])
+    texts = [array and [element and json.dumps(element) for element in array] for array in arrays]
+    column = pa.array(texts, pa.list_(pa.string_view()))
     for name in _NAMES:
         for rows in (slice(7, None), slice(0)):
             found = extract_element_texts(column[rows], name).to_pylist()

@@ -21,6 +21,7 @@ import pyarrow as pa
 from cratepy.functions.kernel_utils import as_large_string, constant_value_of, to_mask, to_numbers
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import with_elements
 
 FIELD_TEXT: Final = "field_text"
 SEPARATOR: Final = "\f"
@@ -102,7 +103,8 @@ def _find_plain_values(objects: pa.Array, name: str) -> pa.Array:
 
 def extract_element_texts(arrays: pa.Array, name: str) -> pa.Array:
     """Return :func:`read_field_text` for each array of JSON texts, such as the events of a span."""
-    texts = extract_field_texts(as_large_string(arrays.flatten()), name)
+    objects = as_large_string(arrays.flatten())
+    texts = extract_field_texts(objects, name)
     lengths = to_numbers(pc.list_value_length(arrays).fill_null(0))
     owners = np.arange(len(arrays)).repeat(lengths)[to_mask(texts.is_valid())]
     offsets = owners.searchsorted(np.arange(len(arrays) + 1))
@@ -113,7 +115,9 @@ def extract_element_texts(arrays: pa.Array, name: str) -> pa.Array:
     is_doubtful[owners[to_mask(pc.equal(texts.drop_null(), ""))]] = True
     if not is_doubtful.any():
         return joined
-    decoded = (list(map(msgspec.json.decode, filter(None, row))) for row in arrays.filter(is_doubtful).to_pylist())
+    # Arrow cannot filter lists of string views.
+    doubtful = with_elements(arrays, objects).filter(is_doubtful)
+    decoded = (list(map(msgspec.json.decode, filter(None, row))) for row in doubtful.to_pylist())
     exact = pa.array([read_field_text(elements, name) for elements in decoded], joined.type)
     return pc.replace_with_mask(joined, is_doubtful, exact)
 

@@ -11,18 +11,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-import msgspec
-import pyarrow as pa
-
-from cratepy.functions.kernel_utils import as_large_string, constant_value_of
 from cratepy.functions.scalar.array_kernels import elements_at
 from cratepy.functions.scalar.arrays.elements import element_at
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.model.plan.expressions import Call, Literal
-from cratepy.types import lazy_compute as pc
-from cratepy.types.arrow import with_elements
 from cratepy.types.casts import cast_json_value, to_json_value
 from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind, innermost
 
@@ -36,24 +30,6 @@ def _map_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[...
         return {name: to_json_value(value, kind) for name, value, kind in zip(names, values, types, strict=True)}
 
     return build
-
-
-def _map_arrow(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
-    """Return the Arrow kernel for ``{name = objects}``, by which ``field_text`` searches an array of objects."""
-    element = arguments[1].element if len(arguments) == 2 else None
-    return _wrap_objects if element is not None and element.kind == TypeKind.OBJECT else None
-
-
-def _wrap_objects(names: pa.Array, lists: pa.Array) -> pa.Array | None:
-    """Join the JSON texts of the objects without decoding them."""
-    name = constant_value_of(names)
-    if name is None:
-        return None
-    key = msgspec.json.encode(name).decode()
-    opening, comma, closing, nothing = (pa.scalar(text, pa.large_string()) for text in (f"{{{key}:[", ",", "]}", ""))
-    elements = as_large_string(lists.flatten()).fill_null("null")
-    joined = pc.binary_join(with_elements(lists, elements), comma)
-    return pc.binary_join_element_wise(opening, joined, closing, nothing).fill_null(f"{{{key}:null}}")
 
 
 def _get_field(value: Any, name: str) -> Any:
@@ -113,7 +89,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         aliases=("json_build_object", "jsonb_build_object"),
         signatures=signatures("text...,V... -> object", "-> object"),
         row_of=_map_row,
-        arrow=_map_arrow,
         takes_null=True,
     ),
     Declaration(

@@ -25,7 +25,7 @@ def write_tag_condition(table: SpanTable, key: str, value: str) -> str:
             alternatives.append(write_among(f"field_text({column}, {quote_literal(key)})", texts))
     if table.has_objects("events"):
         paths = [f"attributes.{key}", "name"] if key == "event" else [f"attributes.{key}"]
-        alternatives += [_search_events(path, _list_texts(value, may_be_double=True)) for path in paths]
+        alternatives += [_search_events(table, path, _list_texts(value, may_be_double=True)) for path in paths]
     return f"({' OR '.join(alternatives) or 'false'})"
 
 
@@ -55,8 +55,8 @@ def _list_texts(value: str, *, may_be_double: bool) -> list[str]:
     return texts
 
 
-def _search_events(path: str, texts: list[str]) -> str:
+def _search_events(table: SpanTable, path: str, texts: list[str]) -> str:
     """Return the condition that some event has one of the texts at a path. ``field_text`` joins those of all events."""
-    joined = f"chr(12) || field_text({{events = events}}, {quote_literal(f'events.{path}')}) || chr(12)"
+    joined = f"chr(12) || {table.event_text(path)} || chr(12)"
     found = " OR ".join(f"strpos({joined}, chr(12) || {quote_literal(text)} || chr(12)) > 0" for text in texts)
     return f"(events IS NOT NULL AND ({found}))"

@@ -63,7 +63,8 @@ class SpanFilter:
 class SpanTable:
     """A table or view of spans. It has no columns if it does not exist yet. Raises BadRequest if it lacks some."""
 
-    def __init__(self, name: RelationName, columns: Mapping[str, DataType]) -> None:
+    def __init__(self, name: RelationName, columns: Mapping[str, DataType], *, has_old_nodes: bool = False) -> None:
+        self._has_old_nodes = has_old_nodes
         self.name = quoted_name(name.schema, name.name)
         self.columns = columns
         missing = [column for column in _NEEDED_COLUMNS if column not in columns]
@@ -78,6 +79,8 @@ class SpanTable:
         self.has_parent = f"{parent} <> '' AND {parent} <> {_ZERO_SPAN_ID}"
         self.is_root = f"({parent} IS NULL OR {parent} IN ('', {_ZERO_SPAN_ID}))"
         self.service = self.text("service")
+        if "service" not in columns and self.has("resource", TypeKind.OBJECT):
+            self.service = "field_text(resource, 'service.name')"
         self.operation = self.text("name")
         self.kind = self.text("kind")
         self.has_failed = f"{self.text('status')} = 'error'"
@@ -99,6 +102,13 @@ class SpanTable:
     def has_objects(self, column: str) -> bool:
         """Return True for an array of objects, such as ``events``."""
         return self.has(column, TypeKind.ARRAY) and innermost(self.columns[column]).kind == TypeKind.OBJECT
+
+    def event_text(self, path: str) -> str:
+        """Return the expression for the joined texts that the events of a span have at a path."""
+        if self._has_old_nodes:
+            # Their field_text takes only an object.
+            return f"field_text({{events = events}}, {quote_literal(f'events.{path}')})"
+        return f"field_text(events, {quote_literal(path)})"
 
     @property
     def start(self) -> str:
@@ -144,9 +154,14 @@ class SpanTable:
     def select_spans(self, wanted: SpanFilter) -> str:
         """Return the clauses FROM and WHERE for the spans that pass a filter."""
         conditions = [self.write_time_condition(wanted)]
-        for column, value in (("service", wanted.service), ("name", wanted.operation), ("status", wanted.status)):
+        texts = (
+            (self.service, wanted.service),
+            (self.operation, wanted.operation),
+            (self.text("status"), wanted.status),
+        )
+        for expression, value in texts:
             if value:
-                conditions.append(f"{self.text(column)} = {quote_literal(value)}")
+                conditions.append(f"{expression} = {quote_literal(value)}")
         for operator, bound in ((">=", wanted.min_duration_ns), ("<=", wanted.max_duration_ns)):
             if bound is not None:
                 conditions.append(f"{self.duration_ns} {operator} {bound}")

@@ -64,10 +64,10 @@ class Span(NamedTuple):
 
 def write_span_columns(table: SpanTable) -> str:
     """Return the select list for the fields of `Span`."""
-    texts = ("name", "service", "kind", "status", "status_message", "trace_state", "resource_schema_url")
+    texts = ("kind", "status", "status_message", "trace_state", "resource_schema_url")
     integers = ("flags", "dropped_attributes", "dropped_events", "dropped_links", "resource_dropped_attributes")
     columns = [table.trace_id, table.span_id, table.parent_id, table.start, table.duration_ns]
-    columns += map(table.text, texts)
+    columns += [table.operation, table.service, *map(table.text, texts)]
     columns += map(table.integer, integers)
     columns += [name if table.has(name, TypeKind.OBJECT) else "NULL" for name in ("attributes", "resource", "scope")]
     columns += [name if table.has_objects(name) else "NULL" for name in ("events", "links")]

@@ -9,6 +9,7 @@ from cratepy import limits
 from cratepy.errors import BodyTooLarge, CircuitBreaking, MissingPrivilege
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.protocols.decoding.batches import table_name
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.telemetry.api.api_calls import ApiCall, open_call, run_step
 from cratepy.telemetry.ingest.calls import Call
 from cratepy.telemetry.ingest.endpoint import Reply
@@ -64,4 +65,5 @@ async def _open_table(api: ApiCall, name: RelationName) -> SpanTable:
         )
     if name.name == _DEFAULT_TABLE and catalog.find((name.schema, name.name)) is None:
         return SpanTable(name, {})
-    return SpanTable(name, await describe_relation(api.session, name))
+    has_old_nodes = api.session.services.compiler.protocol_level() < Capability.ELEMENT_TEXTS
+    return SpanTable(name, await describe_relation(api.session, name), has_old_nodes=has_old_nodes)
