@@ -33,7 +33,7 @@ _COPIES: Final = int(os.environ.get("BENCH_SPANS", "5000000")) // _SENT_SPANS
 _PERIOD_S: Final = 1728
 _REQUEST_TRACES: Final = 200
 _LARGE_TRACE_SPANS: Final = 50_000
-_PLAIN_COLUMNS: Final = "duration_ns, span_id, parent_span_id, name, kind, status, status_message, flags, service"
+_PLAIN_COLUMNS: Final = "duration_ns, name, kind, status, status_message, flags, service"
 _ALL_COLUMNS: Final = f"{_PLAIN_COLUMNS}, attributes, events, resource, scope"
 
 
@@ -109,9 +109,10 @@ def _copy_spans(node: Node, workload: Workload, copies: range, columns: str) -> 
     """Add copies of the sent spans, and wait until the node has finished the merges that it starts by itself."""
     for copy in copies:
         shift = f"INTERVAL '{copy * _PERIOD_S} seconds'"
+        span_ids = f"left(md5(span_id || '{copy}'), 16), left(md5(parent_span_id || '{copy}'), 16)"
         node.sql(
-            f'INSERT INTO otel.spans ("time", end_time, trace_id, {columns}) '
-            f"""SELECT "time" - {shift}, end_time - {shift}, md5(trace_id || '{copy}'), {columns} """
+            f'INSERT INTO otel.spans ("time", end_time, trace_id, span_id, parent_span_id, {columns}) '
+            f"""SELECT "time" - {shift}, end_time - {shift}, md5(trace_id || '{copy}'), {span_ids}, {columns} """
             f'FROM otel.spans WHERE "time" >= {(workload.end_s - _PERIOD_S) * 1000}',
             timeout_s=600,
         )

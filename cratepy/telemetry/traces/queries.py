@@ -274,10 +274,9 @@ class TraceQueries:
         A join within the period finds nearly all parents. The others are then looked up by the ids of their traces.
         """
         spans = self.table.select_spans(SpanFilter(period=period))
-        rows = await self._count_calls(spans, self._select_parents(spans))
-        if any(may_share_ids for _, may_share_ids, *_ in rows):
-            rows = await self._count_calls(spans, self._select_distinct_parents(spans))
-        calls = [row[2:] for row in rows if row[0] is None]
+        select_parents = self._select_distinct_parents if await self._may_repeat_ids(spans) else self._select_parents
+        rows = await self._count_calls(spans, select_parents(spans))
+        calls = [row[1:] for row in rows if row[0] is None]
         crossing = list(dict.fromkeys(row[0] for row in rows if row[0] is not None))
         if len(crossing) > TRACES_CROSSING_MAX or len(rows) == TRACES_DEPENDENCIES_MAX + TRACES_CROSSING_MAX:
             self.warnings.append(
@@ -289,28 +288,31 @@ class TraceQueries:
             is_within = period.write_condition()
             outside = f"{self._select_distinct_parents(traces)} HAVING NOT bool_or({is_within})"
             rows = await self._count_calls(f"{traces} AND {is_within}", outside)
-            calls += [row[2:] for row in rows if row[0] is None]
+            calls += [row[1:] for row in rows if row[0] is None]
         return await trio.to_thread.run_sync(_add_up_calls, calls)
+
+    async def _may_repeat_ids(self, spans: str) -> bool:
+        """Return True if two spans have one id. Ids are random, and comparing their traces too would cost much more."""
+        rows = await self._select(f"SELECT count(span_id) > count(DISTINCT span_id)\n{spans}")
+        return any(has_repeats for (has_repeats,) in rows)
 
     async def _count_calls(self, children: str, parents: str) -> list[Row]:
         """Return a row for each pair of services, and then rows for the earliest traces in which a parent is missing.
 
-        A row has the id of such a trace or None, whether spans seem to share ids, and the fields of a `Dependency`.
+        A row has the id of such a trace or None, and the fields of a `Dependency`.
         """
-        # Another service normally answers a client with the span of a server, so any other child hints at a shared id.
-        is_unusual = "parent.kind = 'client' AND child.kind IS DISTINCT FROM 'server'"
         return await self._select(
-            f"SELECT CASE WHEN parent.span_id IS NULL THEN child.trace_id END, bool_or({is_unusual}),\n"
+            "SELECT CASE WHEN parent.span_id IS NULL THEN child.trace_id END,\n"
             "  parent.service, child.service, count(*), count(*) FILTER (WHERE has_failed),\n"
             f"  coalesce(sum(nanos::double precision), 0)\nFROM {self._join_parents(children, parents)}\n"
             "WHERE parent.span_id IS NULL OR parent.service IS DISTINCT FROM child.service\n"
-            "GROUP BY 1, 3, 4 ORDER BY count(parent.span_id) DESC, min(started) "
+            "GROUP BY 1, 2, 3 ORDER BY count(parent.span_id) DESC, min(started) "
             f"LIMIT {TRACES_DEPENDENCIES_MAX + TRACES_CROSSING_MAX}"
         )
 
     def _select_parents(self, spans: str) -> str:
         table = self.table
-        return f"SELECT {table.trace_id}, {table.span_id}, {table.service}, {table.kind}\n{spans}"
+        return f"SELECT {table.trace_id}, {table.span_id}, {table.service}\n{spans}"
 
     def _select_distinct_parents(self, spans: str) -> str:
         """Return a query with one row for each id, which makes the join three times as slow.
@@ -319,17 +321,17 @@ class TraceQueries:
         """
         table = self.table
         service = f"coalesce(min({table.service}) FILTER (WHERE {table.kind} = 'server'), min({table.service}))"
-        return f"SELECT {table.trace_id}, {table.span_id}, {service}, NULL::text\n{spans}\nGROUP BY 1, 2"
+        return f"SELECT {table.trace_id}, {table.span_id}, {service}\n{spans}\nGROUP BY 1, 2"
 
     def _join_parents(self, children: str, parents: str) -> str:
         """Return the outer join of the spans that some clauses select, except for roots, with a query of parents."""
         table = self.table
         return (
             f"(SELECT {table.trace_id} AS trace_id, {table.text('parent_span_id')} AS parent_id, "
-            f'{table.service} AS service, {table.kind} AS kind,\n  "time" AS started, {table.duration_ns} AS nanos, '
+            f'{table.service} AS service,\n  "time" AS started, {table.duration_ns} AS nanos, '
             f"{table.has_failed} AS has_failed\n"
             f"{children} AND trace_id IS NOT NULL AND {table.has_parent}) AS child\n"
-            f"LEFT JOIN ({parents}) AS parent (trace_id, span_id, service, kind)\n"
+            f"LEFT JOIN ({parents}) AS parent (trace_id, span_id, service)\n"
             "ON parent.trace_id = child.trace_id AND parent.span_id = child.parent_id"
         )
 

@@ -117,6 +117,39 @@ def test_services_are_measured_by_their_requests_and_callers_are_found_before_th
     assert links == {"dependencies": [{"parent": "jobs", "child": "db", "callCount": "2500"}]}
 
 
+def test_a_call_counts_once_even_if_several_spans_have_the_id_of_its_parent(node):
+    parents = [make_span(1, 1, START_US + attempt) for attempt in range(3)]
+    children = [make_span(1, number, parent=1, kind=2) for number in (2, 3)]
+    send(node, "repeated_ids", encode_spans("web", parents) + encode_spans("pay", children))
+    for _ in range(2):
+        links = get(node, "/schemas/repeated_ids/api/dependencies", lookback=2**50)["data"]
+        assert links == [{"parent": "web", "child": "pay", "callCount": 2}]
+        send(node, "repeated_ids", encode_spans("worker", [make_span(1, 1, START_US + 9)]))
+
+
+def test_traces_stay_the_same_without_the_columns_that_others_imply(node):
+    send(node, "altered", encode_spans("web", [make_span(1, 1)]) + encode_spans("pay", [make_span(1, 2, parent=1)]))
+
+    def ask():
+        parameters = {"schema": "altered", "service": "pay", "lookback": 2**50, **ALL_TIMES}
+        return [get(node, f"/api/{route}", **parameters)["data"] for route in ("services", "traces", "dependencies")]
+
+    before = ask()
+    assert all(before)
+    for change in ("RENAME COLUMN service TO app", "DROP COLUMN duration_ns", "ADD COLUMN started INT"):
+        node.sql(f"ALTER TABLE altered.spans {change}")
+    assert ask() == before
+
+
+def test_an_attribute_can_be_renamed_to_a_name_with_dots(node):
+    send(node, "renamed", encode_spans("web", [make_span(1, 1, attributes=to_pairs({"http.method": "GET"}))]))
+    node.sql("OPTIMIZE TABLE renamed.spans")
+    node.sql("ALTER TABLE renamed.spans RENAME COLUMN attributes['http.method'] TO attributes['http.request.method']")
+    send(node, "renamed", encode_spans("web", [make_span(2, 1, attributes=to_pairs({"http.request.method": "GET"}))]))
+    for tag, count in (("http.request.method:GET", 2), ("http.method:GET", 0)):
+        assert len(get(node, "/schemas/renamed/api/traces", service="web", tag=tag, **ALL_TIMES)["data"]) == count
+
+
 def test_a_table_needs_only_a_few_columns_and_may_have_short_ids(node):
     node.sql(
         'CREATE TABLE traced.own ("time" TIMESTAMP, end_time TIMESTAMP, trace_id TEXT, '
