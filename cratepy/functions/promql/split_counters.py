@@ -96,12 +96,15 @@ def join_split_counters(samples: Samples, context: Context) -> Samples:
     origins = _Origins(samples.labels)
     streams = np.arange(samples.labels.count)
     first_times = samples.times[samples.offsets[:-1]]
-    joined = streams.copy()
     is_delta = has_label(samples.labels, DELTA)
+    if (is_delta | (origins.group(origins.series, math.inf, first_times) == streams)).all():
+        return samples  # The senders have only been restarted, or send deltas.
+    joined = streams.copy()
     doubtful_groupings = []
     # Different trials often have the same groups. One in which each stream is alone has nothing to judge.
     verdicts: dict[bytes, _Verdict | None] = {streams.tobytes(): None}
     for distance_ms, keys in itertools.product(_START_DISTANCES_MS, (origins.series, origins.stored)):
+        # A key of its own keeps a stream of deltas out of all groups.
         groups = origins.group(np.where(is_delta, -1 - streams, keys), distance_ms, first_times)
         groups = np.where(_find_unjoined(groups, joined), groups, streams)
         if groups.tobytes() not in verdicts:
@@ -124,8 +127,7 @@ def join_split_counters(samples: Samples, context: Context) -> Samples:
     if (joined != streams).any():
         samples = series.merge_samples([replace(samples, labels=label_sets.take(samples.labels, joined))])
         origins = _Origins(samples.labels)
-    if len(verdicts) > 1:
-        _warn(samples, _find_filled_pauses(samples, origins), context)
+    _warn(samples, _find_filled_pauses(samples, origins), context)
     return samples
 
 
@@ -176,6 +178,8 @@ def _pair_points(samples: Samples, groups: Indexes, positions: Indexes) -> _Pair
 
 
 def _judge(samples: Samples, groups: Indexes, pairs: _Pairs) -> _Verdict:
+    """Compare the mixed points of each group with those that one sender would have."""
+
     def count(is_counted: Mask) -> Indexes:
         return np.bincount(pairs.groups[is_counted], minlength=len(groups))
 

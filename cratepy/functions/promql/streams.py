@@ -250,6 +250,9 @@ class _Streams:
 
     def _warn_of_scattered_points(self, is_apart: Mask) -> None:
         """Warn of the streams that began long before they appear in the middle of their series, with a single point."""
+        is_single = is_apart & ~self._is_delta & (self._first_times == self._last_times)
+        if not is_single.any():
+            return
         first_times = np.full(len(self._first_of_copy), np.inf)
         last_times = np.full(len(self._first_of_copy), -np.inf)
         np.minimum.at(first_times, self._copies, self._first_times)
@@ -257,7 +260,6 @@ class _Streams:
         before_ms = self._first_times - first_times[self._copies]
         after_ms = last_times[self._copies] - self._last_times
         is_in_middle = (before_ms < 3 * after_ms) & (after_ms < 3 * before_ms)
-        is_single = is_apart & ~self._is_delta & (self._first_times == self._last_times)
         self._warn(
             (is_single & is_in_middle & (self._ages_ms > before_ms)).nonzero()[0],
             f"has points whose start time or resource no other point has, so its rate may be wrong. {_ADVICE}",
@@ -318,8 +320,9 @@ class _Streams:
             intervals = np.where(has_intervals[rows], chunk.values.take(ends - 1, mode="clip"), gaps)
             np.fmax.at(newest, self._copies[rows], last)
             np.fmax.at(due, ids[rows], last + _ENDED_INTERVALS * intervals)
-            np.fmax.at(delta_ends, ids[rows], np.where(has_intervals[rows], last, np.nan))
-            np.fmax.at(delta_starts, ids[rows], np.where(has_intervals[rows], last - intervals, np.nan))
+            if has_intervals[rows].any():
+                np.fmax.at(delta_ends, ids[rows], np.where(has_intervals[rows], last, np.nan))
+                np.fmax.at(delta_starts, ids[rows], np.where(has_intervals[rows], last - intervals, np.nan))
         is_continued = _find_continued(self._copies[first_rows], delta_starts, delta_ends)
         is_current: Mask = ~(due[ids] < newest[self._copies]) & ~is_continued[ids]
         return is_current

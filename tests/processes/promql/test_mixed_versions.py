@@ -66,6 +66,7 @@ def test_old_and_new_nodes_give_the_answers_of_the_old_cluster(tmp_path):
             assert ("Until all nodes" in str(reply.get("warnings"))) == (upgraded is not cluster.nodes[-1])
             search = {"schema": "otel", "service": "web", "tag": "event:retry", **test_traces.ALL_TIMES}
             assert len(test_traces.get(first, "/api/traces", **search)["data"]) == 1
+            assert first.sql("SELECT warnings FROM sys.rules")["rows"] == []
             browser = Browser(first)
             with contextlib.closing(browser.connection):
                 # The console lets its user in all along, but remembers that only once no old node is left.
