@@ -109,7 +109,6 @@ def test_numbers_that_a_user_has_chosen_keep_their_meaning() -> None:
     run(script)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("seed", effort.seeds(short=1, long=10))
 def test_a_table_keeps_its_rows_if_a_node_dies_while_it_grows(seed: int) -> None:
     async def script(cluster: Cluster) -> None:

@@ -115,7 +115,6 @@ def test_logins_refusals_and_changes_of_every_protocol_are_kept_across_a_restart
             assert node.sql(f"SELECT count(*) FROM sys.{table}")["rows"] == [[0]]
 
 
-@pytest.mark.long
 def test_three_nodes_keep_each_entry_once_through_a_crash_a_block_and_a_restart_of_all(tmp_path):
     with Cluster(tmp_path) as cluster:
         cluster.nodes[0].sql(ENABLE)
@@ -143,7 +142,6 @@ def test_three_nodes_keep_each_entry_once_through_a_crash_a_block_and_a_restart_
         assert any(not list(tmp_path.glob("*/nodes/0/audit-pending")) for _ in polls(30))
 
 
-@pytest.mark.long
 def test_a_full_disk_stops_no_statement_and_the_entries_follow(small):  # noqa: F811
     (node,) = small.nodes
     node.sql(ENABLE)

@@ -354,7 +354,6 @@ def test_an_outage_fails_only_cold_reads_and_a_node_starts_during_it(running: Cl
         assert sorted(name.partition("/")[0] for name in server.objects) == ["identity", "index"]
 
 
-@pytest.mark.long
 def test_moves_lose_no_acknowledged_row_and_other_nodes_take_over(tmp_path: Path) -> None:
     with Cluster(tmp_path, size=3, settings=(f"path.repo={tmp_path / 'repos'}",)) as cluster:
         node = cluster.master()

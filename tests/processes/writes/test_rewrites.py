@@ -112,7 +112,6 @@ def nodes(cluster):
     cluster.nodes[0].sql("DROP TABLE IF EXISTS rewritten")
 
 
-@pytest.mark.long
 def test_no_write_fails_or_is_lost_during_rewrites(nodes):
     with Writers(nodes) as writers:
         for node, change in zip(
