@@ -4,6 +4,9 @@ the node's disk.
 Ids, severities and wording are CrateDB's where it has the check (docs: sql/system "Cluster checks", "Node checks");
 ours have ids from 101. CrateDB's checks that cannot fail here are omitted: tables of older versions (3) and the gateway
 settings (node checks 1 to 3). Neither table needs a master: each node answers from the last state it knows.
+
+Programs select checks by their ids, so an id never changes. That is why 101 to 106 are in both tables. A new cluster
+check gets a free id below 200, and a new node check one from 201.
 """
 
 from __future__ import annotations
@@ -163,7 +166,7 @@ def _zone_problem(state: ClusterState, named: list[NodeInfo]) -> str:
         return f"Nodes without a zone: {', '.join(without)}."
     voters = _voters(state)
     members = Counter(node.attributes[ZONE] for node in named if node.id in voters)
-    # With a single voter, losing its zone always loses the majority. Check 103 reports that.
+    # With a single voter, losing its zone always loses the majority. Cluster check 103 reports that.
     fatal = sorted(zone for zone, count in members.items() if 2 * (len(voters) - count) <= len(voters))
     is_alone = count_machines(state.nodes.values()) < 2
     return f"Losing zone {', '.join(fatal)} leaves no majority." if fatal and not is_alone else ""
