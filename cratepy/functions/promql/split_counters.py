@@ -249,12 +249,13 @@ def _find_filled_pauses(samples: Samples, origins: _Origins) -> Indexes:
     order = np.lexsort((times[firsts], origins.series))
     is_overlap = (np.diff(origins.series[order]) == 0) & (times[firsts[order[1:]]] <= times[lasts[order[:-1]]])
     ends = lasts[np.isin(origins.series, origins.series[order[1:][is_overlap]])]
-    stops = np.append(resumed - 1, ends)
+    stops: Indexes = np.append(resumed - 1, ends)
     stopped = owners[stops]
     with np.errstate(all="ignore"):
-        ceilings = np.append(values[resumed], values[ends] + HANDOVER_RATE_FACTOR * (values[ends] - values[ends - 1]))
+        final_ceilings = values[ends] + HANDOVER_RATE_FACTOR * (values[ends] - values[ends - 1])
+    ceilings: Floats = np.append(values[resumed], final_ceilings)
 
-    fillers = np.append(firsts, resumed)
+    fillers: Indexes = np.append(firsts, resumed)
     fillers = fillers[series.order_by_series_and_time(origins.series[owners[fillers]], times[fillers])]
     due_times = times[stops] + intervals[stopped]
     # Complex numbers are ordered like the pairs of a series and a time.

@@ -43,8 +43,8 @@ class OwnPeriods(NamedTuple):
         is_own &= runs.times <= self.last_times[numbers].repeat(lengths)
         shared = (~is_own).nonzero()[0]
         offsets = shared.searchsorted(runs.offsets)
-        own = Samples(runs.labels, runs.offsets - offsets, runs.times[is_own], runs.values[is_own])
-        return own, Samples(runs.labels, offsets, runs.times[shared], runs.values[shared])
+        alone = Samples(runs.labels, runs.offsets - offsets, runs.times[is_own], runs.values[is_own])
+        return alone, Samples(runs.labels, offsets, runs.times[shared], runs.values[shared])
 
 
 def find_own_periods(series: np.ndarray, first_times: np.ndarray, last_times: np.ndarray) -> OwnPeriods:
@@ -57,7 +57,7 @@ def find_own_periods(series: np.ndarray, first_times: np.ndarray, last_times: np
     has_next = (np.diff(series[by_first]) == 0).nonzero()[0]
     earlier = by_first[has_next]
     later = by_first[has_next + 1]
-    own = OwnPeriods(first_times.copy(), last_times.copy())
-    own.first_times[later] = np.maximum(first_times[later], latest_ends[has_next] + 1)
-    own.last_times[earlier] = np.minimum(last_times[earlier], first_times[later] - 1)
-    return own
+    periods = OwnPeriods(first_times.copy(), last_times.copy())
+    periods.first_times[later] = np.maximum(first_times[later], latest_ends[has_next] + 1)
+    periods.last_times[earlier] = np.minimum(last_times[earlier], first_times[later] - 1)
+    return periods

@@ -252,8 +252,8 @@ class ThinningReader:
             if self._own_periods.are_empty(numbers):
                 yield numbers, unpacked
             else:
-                own, shared = self._own_periods.split(unpacked, numbers)
-                yield numbers, thin(own, self._thinning)
+                alone, shared = self._own_periods.split(unpacked, numbers)
+                yield numbers, thin(alone, self._thinning)
                 yield numbers, shared
 
     def _find_times(self, runs: Runs, given: SeriesInput) -> np.ndarray:
