@@ -1,1 +1,1 @@
-"""An hour of ordinary life on three nodes, one of which is killed every ten minutes."""
+"""The life of one cluster by the steps of the manual, while real programs work and nodes are killed."""

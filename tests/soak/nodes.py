@@ -1,13 +1,18 @@
-"""Starts nodes whose caches and logs are so small that they fill within minutes, and reads their metrics."""
+"""Starts the nodes of the soak, with TLS and with caches that fill within minutes, and reads their metrics."""
 
+import contextlib
+import os
+import socket
 import subprocess
 import sys
 import urllib.request
 from dataclasses import dataclass
 from typing import ClassVar
 
+import requests
 from prometheus_client.parser import text_string_to_metric_families
 
+from cratepy.library import launcher
 from cratepy.limits import KIB
 from harness.processes import Cluster
 from tests.stress.nodes import ROOT, WatchedNode
@@ -31,6 +36,8 @@ SMALL_LIMITS = {
     "WRITE_OPERATIONS_REMEMBERED": 300,
 }
 SMALL_SETTINGS = "cluster.cold.cache_size = '1mb', stats.jobs_log_size = 500"
+#: All users that have a password have this one, which the examples of the manual use.
+PASSWORD = "choose-a-password"
 _COMMAND = """
 import sys
 from tests.named_limits import lower_at_start
@@ -61,8 +68,45 @@ class SmallCluster(Cluster):
 
 
 @dataclass
-class WatchedCluster(Cluster):
-    node_class = WatchedNode
+class SecuredNode(SmallNode):
+    """A node that serves HTTPS. While it has a ``prefix``, it runs an earlier release with that release's limits."""
+
+    has_small_caches: bool = True
+
+    @property
+    def url(self):
+        return f"https://{self.host}:{self.http_port}"
+
+    @property
+    def configuration(self):
+        """The directory of the node's ``crate.yml``, certificate and key."""
+        return self.data.with_name(f"{self.name}-etc")
+
+    def spawn(self, arguments, log):
+        arguments = [*arguments, "--config", str(self.configuration / "crate.yml")]
+        if self.has_small_caches and not self.prefix:
+            return super().spawn(arguments, log)
+        return launcher.Node.spawn(self, arguments, log)
+
+
+@contextlib.contextmanager
+def reserving_ports(node):
+    """Keep the kernel from giving a stopped node's ports to another process. Connections to them are still refused."""
+    with contextlib.ExitStack() as stack:
+        for port in (node.http_port, node.psql_port, node.transport_port):
+            holder = stack.enter_context(socket.socket())
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            holder.bind((node.host, port))
+        yield
+
+
+def open_session(user, password):
+    """Return an HTTPS client that keeps its connections, and trusts the authority in ``SSL_CERT_FILE``."""
+    session = requests.Session()
+    session.trust_env = False
+    session.verify = os.environ["SSL_CERT_FILE"]
+    session.auth = (user, password)
+    return session
 
 
 def read_metrics(node):

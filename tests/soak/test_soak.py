@@ -1,19 +1,10 @@
-"""The short form of ``make soak``, and proof that it notices growth."""
+"""``make soak`` notices growth, and a node forgets the tables that are dropped."""
 
 import pytest
 
 from harness.processes import polls
 from tests.soak.nodes import SMALL_LIMITS, SmallCluster, SmallNode, read_metrics
-from tests.soak.run import run_soak
 from tests.soak.trends import GROWTH_MAX, Fill, Sample, compare_quarters, describe_caches
-
-
-@pytest.mark.processes
-@pytest.mark.long
-def test_a_short_soak_finds_nothing(tmp_path):
-    findings, samples = run_soak(tmp_path, seconds=90, kills=2)
-    assert not findings, "\n\n".join(findings)
-    assert samples
 
 
 @pytest.mark.processes

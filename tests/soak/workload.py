@@ -1,4 +1,7 @@
-"""The data of the soak: the shop, Telegraf hosts, log shippers and an application, and what the tables must hold."""
+"""The short-lived data of the soak, and what its tables must hold: a shop, Telegraf hosts, log shippers and orders.
+
+Its partitions last about a minute, so that many of them begin, go cold and expire during a run.
+"""
 
 import json
 import time
@@ -9,6 +12,7 @@ from zlib import crc32
 from harness.agents import Agents
 from harness.shippers import encode_bulk, encode_lines, encode_loki_protobuf
 from harness.shop import TICK_MS, Request, observe
+from tests.soak.nodes import open_session
 
 _HOSTS = 200
 #: Each host flushes every ten seconds.
@@ -17,7 +21,7 @@ _FLUSH_TICKS = 10_000 // TICK_MS
 _SHIPPED_LINES = 40
 #: The tables that agents create. Their partitions go cold, and are dropped later.
 PARTITIONED = (
-    "telegraf.cpu", "prometheus.samples", "otel.spans", "otel.logs", "fleet.cpu", "fleet.net", "shipped.logs"
+    "telegraf.cpu", "shop.samples", "shop.spans", "shop.logs", "fleet.cpu", "fleet.net", "shipped.logs"
 )  # fmt: skip
 TABLES = ", ".join((*PARTITIONED, "orders"))
 #: The rollups, by the table that each one counts.
@@ -32,9 +36,9 @@ def _flushing_hosts(tick):
 #: sent again after a lost reply may be stored twice. A shipper's retry is recognized by the microseconds of its times.
 _COUNTS = {
     "telegraf.cpu": ("count(*)", lambda tick: len(tick.usage)),
-    "prometheus.samples": ("count(*)", lambda tick: len(tick.counters)),
-    "otel.spans": ("count(*)", lambda tick: len(tick.spans)),
-    "otel.logs": ("count(DISTINCT span_id)", lambda tick: len(tick.logs)),
+    "shop.samples": ("count(*)", lambda tick: len(tick.counters)),
+    "shop.spans": ("count(*)", lambda tick: len(tick.spans)),
+    "shop.logs": ("count(DISTINCT span_id)", lambda tick: len(tick.logs)),
     "fleet.cpu": ("count(*)", lambda tick: len(_flushing_hosts(tick))),
     "fleet.net": ("count(*)", lambda tick: len(_flushing_hosts(tick))),
     "shipped.logs": ("count(*)", lambda tick: 3 * _SHIPPED_LINES),
@@ -46,14 +50,29 @@ class Senders(Agents):
     """Sends a request for each host's flush, each log shipper and each order, beside those of the shop.
 
     When it has fallen behind, it sends all hosts in one request and all orders in another, in order to catch up.
+    Under a light load, the hosts always share a request.
     """
+
+    def __init__(self, nodes, *, token, history_ms=0, is_light=True):
+        super().__init__(nodes, history_ms=history_ms)
+        self._is_light = is_light
+        self.session = open_session("agents", token)
+
+    def post(self, url, body, headers):
+        reply = self.session.post(url, body, headers=headers, timeout=60)
+        if not reply.ok:
+            raise OSError(f"{url} answered {reply.status_code}: {reply.text}")
+
+    def stop(self):
+        super().stop()
+        self.session.close()
 
     def encode(self, ticks):
         lines = defaultdict(list)
         for tick in ticks:
             for host in _flushing_hosts(tick):
                 tags, seconds = f"host=h{host},rack=r{host % 10}", tick.time_ms // 1000
-                own = lines[host if len(ticks) == 1 else None]
+                own = lines[host if len(ticks) == 1 and not self._is_light else None]
                 own.append(f"cpu,{tags} user={(seconds + host) % 97},idle={host % 50}.5 {tick.time_ms}")
                 # Each flush names a new container, so that there are new series all the time.
                 own.append(f"net,{tags},container=c{seconds} bytes={seconds * host}i {tick.time_ms}")
@@ -61,7 +80,7 @@ class Senders(Agents):
         values = ", ".join(["(?, ?)"] * len(rows))
         order = {"stmt": f"INSERT INTO orders VALUES {values} ON CONFLICT DO NOTHING", "args": [*chain(*rows)]}
         return [
-            *super().encode(ticks),
+            *map(_redirect_to_shop, super().encode(ticks)),
             *(
                 Request("/write?db=fleet&precision=ms", "text/plain", "\n".join(some).encode())
                 for some in lines.values()
@@ -69,6 +88,13 @@ class Senders(Agents):
             *_encode_shipped_logs(ticks),
             Request("/_sql", "application/json", json.dumps(order).encode()),
         ]
+
+
+def _redirect_to_shop(request):
+    """Leave the schemas ``prometheus`` and ``otel`` to the real programs."""
+    if request.path.startswith("/write"):
+        return request
+    return request._replace(path=f"{request.path}?schema=shop")
 
 
 def _encode_shipped_logs(ticks):
@@ -93,26 +119,28 @@ def _encode_shipped_logs(ticks):
     ]
 
 
-def create_tables(node, *, retention_s):
+def create_tables(node, *, token, retention_s):
     """Let retention delete the application's rows, and move and then drop the partitions of the agents' tables.
 
     Agents create no partitions shorter than an hour. Their tables are therefore created again, with partitions that
     cover a quarter of the retention period, and go cold a third of that period after their end.
     """
     period, quarter = f"'{retention_s} seconds'", f"'{retention_s // 4} seconds'"
-    node.sql("CREATE REPOSITORY backups TYPE fs WITH (location = 'backups')")
     node.sql(
         f"SET GLOBAL ingest.partition_interval = 'hour', ingest.retention_period = {period}, "
-        f"ingest.cold_after = '{retention_s // 3} seconds', ingest.cold_repository = 'backups'"
+        f"ingest.cold_after = '{retention_s // 3} seconds', ingest.cold_repository = 'backups', "
+        "ingest.number_of_shards = 1"
     )
     node.sql(
         "CREATE TABLE orders (time TIMESTAMPTZ PRIMARY KEY, spans INTEGER) CLUSTERED INTO 2 SHARDS "
         f"""WITH ("retention.column" = 'time', "retention.period" = {period})"""
     )
-    senders = Senders([node])
+    senders = Senders([node], token=token)
     for request in senders.encode([next(observe(round(time.time()) * 1000))]):
         if request.path != "/_sql":
             senders.send(request)
+    senders.session.close()
+    node.sql("RESET GLOBAL ingest")
     for table in PARTITIONED:
         ((definition,),) = node.sql(f"SHOW CREATE TABLE {table}")["rows"]
         before, after = definition.split("""date_trunc('hour', "time")""")

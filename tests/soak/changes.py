@@ -1,0 +1,120 @@
+"""The steps that change a cluster while its clients keep working."""
+
+import contextlib
+import socket
+import ssl
+import struct
+import time
+
+from harness.processes import polls
+from tests.soak import first_day, workload
+from tests.soak.manual import follows
+from tests.soak.nodes import reserving_ports
+from tests.soak.site import WAIT_S
+
+#: In samples. In a run of an hour, the longer outages last until the node's replicas have been allocated elsewhere.
+_OUTAGES = (1.5, 0.5, 1.5)
+#: The message with which a client of PostgreSQL asks for TLS.
+_SSL_REQUEST = struct.pack("!II", 8, 80877103)
+
+
+@follows("operations/upgrading.md", "releases/0.5.0.md#upgrading-from-040")
+def upgrade(site):
+    """Upgrade the survivor first, so that it is watched for as long as possible."""
+    take_snapshot(site)
+    for node in sorted(site.nodes, key=lambda node: node is not site.survivor):
+        site.journal.say(f"  upgrading {_describe(site, node)}")
+        lock = site.survivor_lock if node is site.survivor else contextlib.nullcontext()
+        with lock, site.excusing(node):
+            status = node.stop()
+            if status != 0:
+                site.journal.add(f"{node.name} ended with status {status} after SIGTERM.")
+            node.prefix = ()
+            node.start()
+            site.wait_for_copies(node)
+    site.sql("ALTER SNAPSHOT POLICY often RUN")
+    first_day.load_rule_file(site)
+    for table in (*workload.PARTITIONED, "prometheus.samples", "otel.logs", "otel.spans"):
+        site.sql(f"ALTER TABLE {table} SET (number_of_shards = 1, auto_shards = true)")
+
+
+@follows("operations/clusters.md#adding-a-node")
+def add_a_node(site):
+    node = site.start_further_node()
+    site.wait_for_copies(node)
+    site.point_clients_at(site.cluster.nodes)
+    for _ in polls(WAIT_S, interval_s=2):
+        copies = dict(site.sql("SELECT node['name'], count(*) FROM sys.shards WHERE state = 'STARTED' GROUP BY 1"))
+        if copies.get(node.name, 0) >= 0.7 * max(copies.values()):
+            return
+    site.journal.add(f"{node.name} has not got its share of the shard copies: {copies}")
+
+
+@follows("operations/clusters.md#replacing-a-node")
+def lose_a_node(site):
+    """Lose the master, unless that is the survivor."""
+    master = site.cluster.master()
+    victim = min(_list_mortal(site), key=lambda node: node is not master)
+    site.journal.say(f"  losing {_describe(site, victim)}")
+    site.destroy([victim])
+    site.cluster.wait_ready(level="master")
+    site.wait_for_copies(site.survivor)
+    site.point_clients_at(site.cluster.nodes)
+
+
+@follows("operations/security.md#renewing-certificates")
+def renew_certificates(site):
+    for node in site.nodes:
+        site.issue_certificate(node)
+
+
+@follows("operations/security.md#renewing-certificates")
+def check_certificates(site):
+    """Expect the new certificate on both ports of each node. The survivor has not been restarted since the renewal."""
+    for node in site.nodes:
+        issued = ssl.PEM_cert_to_DER_cert((node.configuration / "node.pem").read_text())
+        for port in (node.http_port, node.psql_port):
+            if not any(_fetch_certificate(node, port) == issued for _ in polls(WAIT_S, interval_s=2)):
+                site.journal.add(f"{node.name} still serves its old certificate on port {port}.")
+
+
+@follows("reference/resiliency.md#writes")
+def crash_a_node(site, number):
+    """Kill a node, and bring it back once the others have accepted data for a while."""
+    victim = _list_mortal(site)[number % 2]
+    site.survivor.wait_for_copies(WAIT_S)
+    site.journal.say(f"  killing {_describe(site, victim)}")
+    with site.excusing(victim):
+        victim.kill()
+        with reserving_ports(victim):
+            site.senders.wait_until((time.time() + _OUTAGES[number % len(_OUTAGES)] * site.scale.sample_s) * 1000)
+        victim.start()
+        site.wait_for_copies(victim)
+
+
+def take_snapshot(site):
+    """Have the policy take a snapshot that begins after this call, and return its name."""
+    now_ms = round(time.time() * 1000)
+    site.sql("ALTER SNAPSHOT POLICY often RUN")
+    for _ in polls(WAIT_S, interval_s=1):
+        rows = site.sql("SELECT last_success_snapshot FROM sys.snapshot_policies WHERE last_success > ?", [now_ms])
+        if rows:
+            return rows[0][0]
+    raise TimeoutError(f"The policy takes no snapshot: {site.sql('SELECT last_error FROM sys.snapshot_policies')}")
+
+
+def _list_mortal(site):
+    return [node for node in site.nodes if node is not site.survivor]
+
+
+def _describe(site, node):
+    return f"{node.name}, the master" if node is site.cluster.master() else node.name
+
+
+def _fetch_certificate(node, port):
+    with socket.create_connection((node.host, port), timeout=60) as connection:
+        if port == node.psql_port:
+            connection.sendall(_SSL_REQUEST)
+            assert connection.recv(1) == b"S"
+        with ssl.create_default_context().wrap_socket(connection, server_hostname=node.host) as secured:
+            return secured.getpeercert(binary_form=True)
