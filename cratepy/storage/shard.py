@@ -942,7 +942,7 @@ class Shard:
         core = self._core
         # Read this first: a replica increases it only after it has buffered the operations.
         must_show = min(core.visibility.required_seq_no, core.history.max_seq_no)
-        if not core.buffered_bytes:
+        if not core.has_buffered_changes:
             core.visibility.seq_no = max(core.visibility.seq_no, must_show)  # Those operations changed nothing.
             return
         try:

@@ -583,7 +583,9 @@ class WriteBuffer:
                 joined = Block(pa.concat_batches([block.batch for block in last]))
             except CONVERSION_ERRORS:
                 return  # The rows are logged and must be applied. Building a segment reports the error.
-            self.buffered_bytes -= (_JOINED_CHUNKS - 1) * (_BATCH_BYTES + len(schema) * _COLUMN_BYTES)
+            # Blocks of tuples were never counted with the overhead of a batch.
+            batch_count = sum(not isinstance(block, TupleBlock) for block in last)
+            self.buffered_bytes -= (batch_count - 1) * (_BATCH_BYTES + len(schema) * _COLUMN_BYTES)
             ids = _concat_ids(chunks.ids[-_JOINED_CHUNKS:])
             # Build new lists, so that concurrent readers can keep using the old ones.
             chunks = self._chunks = _Chunks(

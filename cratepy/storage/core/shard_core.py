@@ -328,9 +328,15 @@ class ShardCore:
         return self.health.is_maintenance_deferred or self.builds.is_backing_off
 
     @property
+    def has_buffered_changes(self) -> bool:
+        """Return True if any row or delete is not in a segment yet. Unlike :attr:`buffered_bytes`, this is exact."""
+        state = self.held
+        return not isinstance(state, IdleState) and (state.frozen is not None or not state.active.is_empty)
+
+    @property
     def has_unrefreshed_changes(self) -> bool:
         """Return True if a refresh would change what scans see."""
-        return self.visibility.seq_no < self.history.max_seq_no and self.buffered_bytes > 0
+        return self.visibility.seq_no < self.history.max_seq_no and self.has_buffered_changes
 
     def update_definition(self, definition: TableDefinition) -> None:
         """Apply a new table definition, unless it is older than the current one."""

@@ -122,3 +122,20 @@ def _check_damaged_copies(node: Node) -> None:
     assert node.sql("SELECT sum(n) FROM damaged")["rows"] == [[total]]
     wait_until_green(node)
     assert node.sql("SELECT sum(n) FROM damaged")["rows"] == [[total]]
+
+
+def test_every_copy_shows_inserts_and_updates_that_alternate(cluster: Cluster) -> None:
+    """The buffer keeps the two in different kinds of chunks, which it joins after a few dozen statements."""
+    with psycopg.connect(cluster.nodes[0].dsn, autocommit=True) as connection:
+        connection.execute(
+            "CREATE TABLE alternating (id BIGINT PRIMARY KEY, time TIMESTAMPTZ, cents INT, state TEXT) "
+            "CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 2)"
+        )
+        wait_until_green(cluster.nodes[0])
+        for count in range(1, 49):
+            connection.execute("INSERT INTO alternating VALUES (%s, now(), 7, 'open') ON CONFLICT DO NOTHING", [count])
+            connection.execute("UPDATE alternating SET state = 'paid' WHERE id = %s", [count])
+            if count % 16 == 0:
+                connection.execute("REFRESH TABLE alternating")
+                for node in cluster.nodes:
+                    assert node.sql("SELECT count(*) FROM alternating WHERE state = 'paid'")["rows"] == [[count]]

@@ -11,6 +11,7 @@ import pytest
 from cratepy.storage.buffer.write_buffer import UNKNOWN, WriteBuffer
 from cratepy.storage.io.hashing import hash_id
 from cratepy.storage.rows.ids import IdArray
+from cratepy.storage.rows.tuple_rows import TupleRow
 from tests import effort
 
 
@@ -54,3 +55,16 @@ def test_an_id_maps_to_its_newest_row_across_batches_of_any_size(seed: int) -> N
     live = buffer.live_rows()
     assert sorted(live.tolist()) == sorted(row for row in model.values() if row >= 0)
     assert np.array_equal(np.sort(live), live)
+
+
+@pytest.mark.parametrize("seed", effort.seeds(short=4, long=40))
+def test_joining_batches_and_tuples_never_makes_the_size_less_than_the_payload(seed: int) -> None:
+    chance = random.Random(seed)
+    batch = pa.record_batch({f"c{number}": [1] for number in range(chance.randint(4, 30))})
+    forms = (batch, TupleRow(batch.schema, [1] * batch.num_columns))
+    buffer = WriteBuffer()
+    for seq_no in range(300):
+        buffer.add(
+            [str(seq_no)], chance.choice(forms), first_seq_no=seq_no, primary_term=1, versions=1, payload_bytes=9
+        )
+        assert buffer.buffered_bytes >= 9 * buffer.row_count
