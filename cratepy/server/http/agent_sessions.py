@@ -50,6 +50,8 @@ class AgentSessions:
             session.id = services.sessions.add(session)
         else:
             session = open_session(services, self._client, request, user)
+            if idle is not None:
+                session.connection_key = idle[1].connection_key
             session.settings.reset_user_sql_settings()
             session.change_setting(ROLE, NO_ROLE)
             if session.settings.is_postgres:

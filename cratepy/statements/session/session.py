@@ -377,6 +377,8 @@ class Session:
         else:
             self.settings.keep_as_defaults()
         self.id = services.sessions.add(self)
+        #: Identifies the client's connection on this node. The successive sessions of an agent's connection share it.
+        self.connection_key = (self.started_ms, self.id)
 
     @property
     def login_user(self) -> str:

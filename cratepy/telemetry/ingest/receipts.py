@@ -63,7 +63,7 @@ class Receipts:
 
     def __init__(self) -> None:
         self._waiting: OrderedDict[tuple[int, str, RelationName], Receipt] = OrderedDict()
-        #: The requests of one connection share a session.
+        #: The names of the sessions' connections. A session serves many requests.
         self._connections: WeakKeyDictionary[Session, str] = WeakKeyDictionary()
         #: When this node last began to write current samples to each table.
         self.written_ms: dict[RelationName, int] = {}
@@ -153,7 +153,8 @@ def _name_connection(session: Session, request: Request) -> str:
     """
     if request.headers.get("user-agent", "").startswith(_SDK_AGENTS):
         return ""
-    return f"{session.services.cluster.node_id} {session.started_ms} {session.id} "
+    started_ms, number = session.connection_key
+    return f"{session.services.cluster.node_id} {started_ms} {number} "
 
 
 def _read_batch(batch: Batch, now_ms: int, missed_ids: Sequence[int], *, reads_series: bool) -> Receipt | None:
