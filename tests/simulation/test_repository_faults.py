@@ -13,6 +13,7 @@ import pytest
 import trio
 
 from cratepy.errors import CrateError, RepositoryFailed, RestoreFailed, SnapshotFailed, StoreUnavailable
+from cratepy.runtime.background import Task
 from cratepy.storage.repository.directories import DirectoryStore
 from tests.crash.disk import DIRECTORY
 from tests.effort import choose
@@ -264,5 +265,23 @@ def test_a_listed_file_that_cannot_be_found_for_a_while_does_not_condemn_its_sna
             await node.sql("VERIFY SNAPSHOT r.s")
         assert next(wrong_replies, None) is None
         assert not _stored(world, "damaged")
+
+    _run(script)
+
+
+def test_an_upload_is_not_listed_as_failing_once_its_snapshot_has_ended() -> None:
+    """Otherwise the alert on background tasks would fire for a shard that has moved or expired during a snapshot."""
+
+    async def script(world: World, faults: _Faults) -> None:
+        node = world.living[0]
+        faults.begin(after=1, error=RepositoryFailed("403 Forbidden"))
+        await node.sql("CREATE SNAPSHOT r.s ALL")
+        await _until(lambda: node.cluster.tasks.list_statuses()[Task.SNAPSHOT_UPLOAD].failing)
+        await node.sql("DROP TABLE t")
+        faults.end()
+        await _until(lambda: not any(snapshot.is_running for snapshot in node.cluster.state.snapshots.values()))
+        status = node.cluster.tasks.list_statuses()[Task.SNAPSHOT_UPLOAD]
+        assert status.last_failure is not None
+        assert not status.failing
 
     _run(script)

@@ -115,9 +115,13 @@ class ShardSender:
 
     def _on_state(self, old: ClusterState, new: ClusterState) -> None:
         """Cancel the uploads of the snapshots that are no longer in progress in the new cluster state."""
-        if new.snapshots is not old.snapshots and self._uploads:
-            for request in [request for request in self._uploads if not _is_in_progress(new, request.snapshot_id)]:
-                self._uploads.pop(request).scope.cancel()
+        if new.snapshots is old.snapshots:
+            return
+        for request in [request for request in self._uploads if not _is_in_progress(new, request.snapshot_id)]:
+            self._uploads.pop(request).scope.cancel()
+        if not any(_is_in_progress(new, snapshot_id) for snapshot_id in new.snapshots):
+            # No success may follow here, as for a shard that has moved. A failed snapshot is reported by itself.
+            self._cluster.tasks.forget_other_subjects(Task.SNAPSHOT_UPLOAD, ())
 
     async def _on_list_manifests(self, _source: str, request: ListManifests) -> Manifests:
         primaries = [self._store.shard(table_uuid, shard) for table_uuid, shard in request.shards]
