@@ -2,9 +2,12 @@
 # docs/reference/monitoring.md explains the metrics. Adjust the thresholds to your needs.
 groups:
   - name: cratepy-cluster
+    # A shard is missing for a moment when a partition is created or goes cold. Rules that looked only once a minute
+    # would take two such moments for one long outage.
+    interval: 15s
     rules:
       - alert: CratepyMissingPrimaries
-        expr: max by (job) (cratepy_missing_primaries) > 0
+        expr: max by (job) (cratepy_missing_primaries unless min_over_time(cratepy_missing_primaries[30s]) == 0) > 0
         for: 1m
         labels:
           severity: critical
