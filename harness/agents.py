@@ -35,7 +35,7 @@ class Agents(threading.Thread):
         self._turns = itertools.count()
         self._changed = threading.Condition()
         self._acknowledged: deque[Tick] = deque(maxlen=_KEPT_TICKS_MAX)
-        self._is_stopped = threading.Event()
+        self._is_ending = threading.Event()
         self._failure: Exception | None = None
         #: The number of requests that were sent again, to the next node.
         self.retries = 0
@@ -44,7 +44,7 @@ class Agents(threading.Thread):
         ticks = observe((time.time_ns() // 10**6 - self._history_ms) // TICK_MS * TICK_MS)
         try:
             for first in ticks:
-                if self._is_stopped.wait(max(0, first.time_ms / 1000 - time.time())):
+                if self._is_ending.wait(max(0, first.time_ms / 1000 - time.time())):
                     return
                 overdue = int(time.time() * 1000 - first.time_ms) // TICK_MS
                 due = [first, *itertools.islice(ticks, max(0, min(overdue, _SENT_TICKS_MAX - 1)))]
@@ -72,7 +72,7 @@ class Agents(threading.Thread):
             try:
                 self.post(nodes[next(self._turns) % len(nodes)].url + request.path, request.body, headers)
             except (OSError, http.client.HTTPException):
-                if not attempts_left or self._is_stopped.wait(0 if attempts_left % len(nodes) else _RETRY_S):
+                if not attempts_left or self._is_ending.wait(0 if attempts_left % len(nodes) else _RETRY_S):
                     raise
                 self.retries += 1
             else:
@@ -95,5 +95,5 @@ class Agents(threading.Thread):
             return list(self._acknowledged)
 
     def stop(self) -> None:
-        self._is_stopped.set()
+        self._is_ending.set()
         self.join()

@@ -394,8 +394,15 @@ def _single_suites(run: Run) -> Iterator[Part]:
         needs=(_needs_kubernetes, _needs_history),
     )
     yield Part(name="demo-check", arguments=("-m", "demo", "--check"), minutes=3, cores=1)
-    # A shorter soak would end before its caches are full, so it has the same length in every run.
-    yield Part(name="soak", arguments=("-m", "tests.soak", "--minutes", "18"), minutes=20, last_lines=40)
+    # A shorter soak would end before its memory is level, so it has the same length in every run. The first day and
+    # the restore take another six minutes.
+    yield Part(
+        name="soak",
+        arguments=("-m", "tests.soak", "--minutes", "14", "--kills", "4", "--light"),
+        minutes=20,
+        needs=(_needs_history, _needs_pgbouncer, _needs_prometheus),
+        last_lines=40,
+    )
     # It measures how fast a master is replaced, and uses the same addresses as the chaos rounds.
     scenarios = tuple(scenario.__name__ for scenario in SCENARIOS)
     netns = _slice_names(run, "netns", "tests.netns", scenarios, Minutes(share=4, ending=0, deep=8))
@@ -417,6 +424,11 @@ def _needs_postgres() -> str | None:
 
 def _needs_pgbouncer() -> str | None:
     return None if find_pgbouncer() else "needs PgBouncer: apt-get install -y pgbouncer"
+
+
+def _needs_prometheus() -> str | None:
+    programs = ("prometheus", "prometheus-alertmanager")
+    return None if all(map(shutil.which, programs)) else f"needs Prometheus: apt-get install -y {' '.join(programs)}"
 
 
 def _needs_sqlsmith() -> str | None:

@@ -19,6 +19,8 @@ class Application:
     def __init__(self, pool_port, incidents):
         self.ledger = Ledger("app.payments", key="id || ':' || cents", where="state = 'paid'")
         self.retries = 0
+        #: Queries of version 0.4.0 miss rows if inserts and updates alternate, so this is set after the upgrade.
+        self.pays_in_two_steps = False
         self._dsn = f"postgresql://app@127.0.0.1:{pool_port}/app"
         self._incidents = incidents
         self._payment_id = 1
@@ -44,13 +46,15 @@ class Application:
     def _take_payment(self, connection):
         payment_id = self._payment_id
         cents = 100 + payment_id * 7
+        state = "open" if self.pays_in_two_steps else "paid"
         sent_at = time.time()
         with connection.transaction():
             connection.execute(
-                "INSERT INTO payments (id, time, cents, state) VALUES (%s, now(), %s, 'open') ON CONFLICT DO NOTHING",
-                [payment_id, cents],
+                "INSERT INTO payments (id, time, cents, state) VALUES (%s, now(), %s, %s) ON CONFLICT DO NOTHING",
+                [payment_id, cents, state],
             )
-            connection.execute("UPDATE payments SET state = 'paid' WHERE id = %s", [payment_id])
+            if state == "open":
+                connection.execute("UPDATE payments SET state = 'paid' WHERE id = %s", [payment_id])
             found = connection.execute("SELECT id, state FROM payments WHERE cents = %s", [cents]).fetchall()
         self.ledger.record(f"{payment_id}:{cents}", sent_at=sent_at, is_acknowledged=True)
         self._payment_id += 1

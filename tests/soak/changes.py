@@ -14,6 +14,8 @@ from tests.soak.site import WAIT_S
 
 #: In samples. In a run of an hour, the longer outages last until the node's replicas have been allocated elsewhere.
 _OUTAGES = (1.5, 0.5, 1.5)
+#: The senders have written to all tables so long after a boundary of partitions.
+_BOUNDARY_MARGIN_S = 4
 #: The message with which a client of PostgreSQL asks for TLS.
 _SSL_REQUEST = struct.pack("!II", 8, 80877103)
 
@@ -26,13 +28,13 @@ def upgrade(site):
         site.journal.say(f"  upgrading {_describe(site, node)}")
         lock = site.survivor_lock if node is site.survivor else contextlib.nullcontext()
         with lock, site.excusing(node):
-            status = node.stop()
-            if status != 0:
-                site.journal.add(f"{node.name} ended with status {status} after SIGTERM.")
+            _wait_until_replicated(site)
+            _stop(site, node)
             node.prefix = ()
             node.start()
             site.wait_for_copies(node)
     site.sql("ALTER SNAPSHOT POLICY often RUN")
+    site.programs.application.pays_in_two_steps = True
     first_day.load_rule_file(site)
     for table in (*workload.PARTITIONED, "prometheus.samples", "otel.logs", "otel.spans"):
         site.sql(f"ALTER TABLE {table} SET (number_of_shards = 1, auto_shards = true)")
@@ -52,14 +54,30 @@ def add_a_node(site):
 
 @follows("operations/clusters.md#replacing-a-node")
 def lose_a_node(site):
-    """Lose the master, unless that is the survivor."""
+    """Lose the master, unless that is the survivor, and start a new node in its place."""
     master = site.cluster.master()
     victim = min(_list_mortal(site), key=lambda node: node is not master)
     site.journal.say(f"  losing {_describe(site, victim)}")
+    _wait_until_replicated(site)
     site.destroy([victim])
     site.cluster.wait_ready(level="master")
-    site.wait_for_copies(site.survivor)
+    site.wait_for_copies(site.start_further_node())
     site.point_clients_at(site.cluster.nodes)
+
+
+@follows("operations/clusters.md#removing-a-node")
+def remove_a_node(site):
+    """Return to three nodes."""
+    node = _list_mortal(site)[-1]
+    _wait_until_replicated(site)
+    site.journal.extend(filter(None, [node.find_failure()]))
+    site.absent.add(node.name)
+    site.point_clients_at([other for other in site.nodes if other is not node])
+    site.sql(f"ALTER CLUSTER DECOMMISSION '{node.name}'")
+    node.process.wait(WAIT_S)
+    _stop(site, node)
+    site.destroy([node])
+    site.wait_for_copies(site.survivor)
 
 
 @follows("operations/security.md#renewing-certificates")
@@ -82,8 +100,8 @@ def check_certificates(site):
 def crash_a_node(site, number):
     """Kill a node, and bring it back once the others have accepted data for a while."""
     victim = _list_mortal(site)[number % 2]
-    site.survivor.wait_for_copies(WAIT_S)
     site.journal.say(f"  killing {_describe(site, victim)}")
+    _wait_until_replicated(site)
     with site.excusing(victim):
         victim.kill()
         with reserving_ports(victim):
@@ -101,6 +119,27 @@ def take_snapshot(site):
         if rows:
             return rows[0][0]
     raise TimeoutError(f"The policy takes no snapshot: {site.sql('SELECT last_error FROM sys.snapshot_policies')}")
+
+
+def _wait_until_replicated(site):
+    """Wait until all replicas exist, and no partition is about to be created.
+
+    A new partition has a single copy for a moment (docs/reference/resiliency.md#known-weaknesses).
+    """
+    partition_s = site.scale.partition_s
+    for _ in polls(WAIT_S, interval_s=1):
+        began = time.time() // partition_s * partition_s
+        site.senders.wait_until((began + _BOUNDARY_MARGIN_S) * 1000)
+        site.survivor.wait_for_copies(WAIT_S)
+        if time.time() < began + partition_s - _BOUNDARY_MARGIN_S:
+            return
+    raise TimeoutError("The replicas of a partition are never complete before the next one begins.")
+
+
+def _stop(site, node):
+    status = node.stop()
+    if status != 0:
+        site.journal.add(f"{node.name} has stopped with the status {status}.")
 
 
 def _list_mortal(site):

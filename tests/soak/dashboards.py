@@ -50,7 +50,7 @@ class Dashboards(threading.Thread):
         self._pause_s = _LIGHT_PAUSE_S if is_light else _PAUSE_S
         self._session = open_session("dashboard", PASSWORD)
         self._latencies_ms = []
-        self._is_stopped = threading.Event()
+        self._is_ending = threading.Event()
         self.answered = 0
 
     def run(self):
@@ -58,7 +58,7 @@ class Dashboards(threading.Thread):
             nodes = list(self._nodes)
             node = nodes[number % len(nodes)]
             for panel in PANELS:
-                if self._is_stopped.wait(self._pause_s):
+                if self._is_ending.wait(self._pause_s):
                     return
                 if node.name not in self._absent:
                     self._ask(node, fill_in(panel, refresh=number))
@@ -82,6 +82,6 @@ class Dashboards(threading.Thread):
         return taken
 
     def stop(self):
-        self._is_stopped.set()
+        self._is_ending.set()
         self.join()
         self._session.close()

@@ -52,7 +52,7 @@ def create_users(site):
 def create_tables(site):
     create_repository(site)
     pause_retention(site)
-    workload.create_tables(site.survivor, token=site.tokens["agents"], retention_s=site.scale.retention_s)
+    workload.create_tables(site.survivor, token=site.tokens["agents"], scale=site.scale)
     # With hours in place of days, the real programs also pass a boundary of their partitions in a full run.
     (settings,) = find_example(_CHECKLIST, "ingest.retention_period")
     for statement in (settings.replace("'day'", "'hour'"), *application.TABLES):
@@ -92,11 +92,12 @@ def look_for_problems(site):
     """Expect the manual's queries to find nothing, once the replicas of the newest partitions exist."""
     queries = {
         *find_example(_CHECKLIST, "sys.checks")[:3],
-        *find_example("operations/monitoring.md", "sys.checks"),
         "SELECT name, last_error FROM sys.snapshot_policies WHERE last_success IS NULL",
         "SELECT name, last_error FROM sys.rules WHERE last_error IS NOT NULL",
         "SELECT table_schema, table_name, reason, last_error FROM sys.ingest_counts WHERE outcome = 'refused'",
     }
+    if not site.survivor.prefix:  # Version 0.4.0 lists an upload as failing for an hour after its shard has moved.
+        queries.update(find_example("operations/monitoring.md", "sys.checks"))
     for query in sorted(queries):
         for _ in polls(90, interval_s=2):
             rows = site.sql(query)
@@ -144,7 +145,9 @@ def resume_retention(site):
 def create_receivers(site):
     url = f"http://{site.programs.monitoring.alertmanager}"
     for schema in ("doc", "prometheus"):
-        site.sql(f"CREATE RECEIVER {schema}.manager TYPE alertmanager WITH (url = '{url}')")
+        # Version 0.4.0 has no labels, without which later ones warn that two schemas share an Alertmanager.
+        labels = "" if site.survivor.prefix else f", labels = {{team = '{schema}'}}"
+        site.sql(f"CREATE RECEIVER {schema}.manager TYPE alertmanager WITH (url = '{url}'{labels})")
 
 
 def load_rule_file(site):

@@ -7,6 +7,8 @@ import traceback
 
 #: A fault can repeat with every request, so only this many findings are kept.
 FINDINGS_MAX = 100
+#: A run that is ending waits this long for a thread, which may be waiting for a broken cluster.
+_STOP_S = 60
 
 
 class Journal:
@@ -17,7 +19,7 @@ class Journal:
 
     def say(self, line):
         minutes = (time.monotonic() - self._started) / 60
-        print(f"{time.strftime('%T')} {minutes:5.1f} min  {line}", flush=True)
+        print(f"{time.strftime('%T')} {minutes:5.1f} min  {line}\n", end="", flush=True)
 
     def add(self, finding):
         """Note something that fails the run, unless it is known already. The run goes on."""
@@ -56,4 +58,4 @@ class Journal:
             yield
         finally:
             is_stopped.set()
-            thread.join()
+            thread.join(_STOP_S)

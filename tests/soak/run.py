@@ -14,8 +14,9 @@ from tests.soak.site import WAIT_S, Site
 #: cluster has the same shape in the two quarters whose measures are compared.
 _CHANGES = (
     (0.04, changes.upgrade),
-    (0.12, changes.add_a_node),
-    (0.18, changes.lose_a_node),
+    (0.1, changes.add_a_node),
+    (0.15, changes.lose_a_node),
+    (0.2, changes.remove_a_node),
     (0.24, changes.renew_certificates),
 )
 #: The crashes are spread evenly over the rest of the run.

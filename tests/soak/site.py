@@ -47,6 +47,10 @@ class Scale:
         return max(_RETENTION_S_MIN, round(self.seconds / 10))
 
     @property
+    def partition_s(self):
+        return self.retention_s // 4
+
+    @property
     def checked_ms(self):
         """The age up to which short-lived rows are compared. It includes cold partitions."""
         return self.retention_s * 750

@@ -119,16 +119,17 @@ def _encode_shipped_logs(ticks):
     ]
 
 
-def create_tables(node, *, token, retention_s):
+def create_tables(node, *, token, scale):
     """Let retention delete the application's rows, and move and then drop the partitions of the agents' tables.
 
     Agents create no partitions shorter than an hour. Their tables are therefore created again, with partitions that
     cover a quarter of the retention period, and go cold a third of that period after their end.
     """
-    period, quarter = f"'{retention_s} seconds'", f"'{retention_s // 4} seconds'"
+    period = f"'{scale.retention_s} seconds'"
+    quarter = f"'{scale.partition_s} seconds'"
     node.sql(
         f"SET GLOBAL ingest.partition_interval = 'hour', ingest.retention_period = {period}, "
-        f"ingest.cold_after = '{retention_s // 3} seconds', ingest.cold_repository = 'backups', "
+        f"ingest.cold_after = '{scale.retention_s // 3} seconds', ingest.cold_repository = 'backups', "
         "ingest.number_of_shards = 1"
     )
     node.sql(
