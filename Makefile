@@ -108,7 +108,7 @@ chaos: $(COMPILED)  ## five nodes killed, frozen, cut off, filled, wiped, moved;
 stress: $(COMPILED)  ## every way of writing at once, with frequent thread switches; then idle and slow clients on a small node; then overload (ARGS="--nodes 3 --seconds 1800")
 	@$(BIN)/python -m tests.stress $(ARGS)
 
-soak: $(COMPILED)  ## an hour of agents, dashboards, rollups, cold partitions and snapshots on three nodes that are killed in turn
+soak: $(COMPILED)  ## an hour in the life of a cluster with real programs: upgraded, changed, killed and restored (needs nightly-debs and the git history; ARGS=--light)
 	@$(BIN)/python -m tests.soak $(ARGS)
 
 sim: $(STAMP)  ## simulated clusters: coordination, replication, whole nodes, mutants, replays (ARGS=nodes; SCALE=100 times test-long)
