@@ -43,7 +43,7 @@ def select_head_runs(
 ) -> list[Runs] | None:
     """Return the runs in some ranges of a head, as one part or none. Return None if its codes cannot find them."""
     columns = selector.columns
-    if selector.filters or layout.widenings or head.key.time != columns.time_source:
+    if selector.filters or selector.may_read_widened(layout) or head.key.time != columns.time_source:
         return None
     if layout.types.get(head.key.time) != columns.time.type:
         return None

@@ -124,6 +124,16 @@ class SeriesSelector(msgspec.Struct, frozen=True, kw_only=True):
         is_in_period: np.ndarray = (times >= self.first_time) & (times <= self.last_time)
         return is_in_period
 
+    def may_read_widened(self, layout: Layout) -> bool:
+        """Return True if a column that is read or tested, or a key in it, may have a narrower type in older rows."""
+        if not layout.widenings:
+            return False
+        used = set(self.columns.types)
+        used.update(test.source for test in self.tests)
+        used.update(test.source for options in self.filters for tests in options for test in tests)
+        objects = [layout.subcolumns[source].base for source in layout.widenings if source in layout.subcolumns]
+        return not used.isdisjoint([*layout.widenings, *objects])
+
     def list_conditions(self, list_keys: ListKeys) -> list[SeriesCondition]:
         """Return the tests, the filters and then the other matchers for series with some keys, each with its bit."""
         conditions: list[Options] = [((test,),) for test in self.tests]

@@ -70,7 +70,9 @@ def list_stretches(
     """Return the stretches that may have selected times by their blocks, or None if the rows have to be tested."""
     directory = live.segment.directory
     time = None if directory is None else directory.find_time(layout)
-    if directory is None or time is None or time.source != selector.columns.time_source or layout.widenings:
+    if directory is None or time is None or time.source != selector.columns.time_source:
+        return None
+    if selector.may_read_widened(layout):
         return None
     if not selector.overlaps(time.minimum, time.maximum):
         return {}

@@ -344,3 +344,18 @@ def test_points_of_otlp_that_were_stored_without_flags_use_summaries(counts: Cou
         assert await node.sql(query) == [], "each point now is a staleness marker"
 
     run_scenario(scenario, nodes=1)
+
+
+def test_an_inferred_column_that_is_not_read_leaves_the_summaries_in_use(counts: Counter[str]) -> None:
+    async def scenario(world: World) -> None:
+        node = await _load(world, _list_counters())
+        await node.sql("ALTER TABLE prometheus.samples SET (column_policy = 'dynamic')")
+        await node.sql(
+            "INSERT INTO prometheus.samples (time, metric, labels, series_id, value, quality) "
+            f"VALUES ({_START}, 'a', {{pod = 'p9'}}, 9, 1, 0.5::double)"
+        )
+        await node.sql("REFRESH TABLE prometheus.samples")
+        await _compare(node, "sum_over_time(a[5d])")
+        assert counts["summaries"]
+
+    run_scenario(scenario, nodes=1)
