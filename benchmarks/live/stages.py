@@ -14,12 +14,11 @@ from benchmarks.live import queries
 from benchmarks.live.senders import Request
 
 #: For each stage: what becomes of a panel, and the scrapes that it shows. No value is below -Inf, so none is printed.
-#: The last variant compares too, or the cost of the comparison would be subtracted from that of printing.
+#: The last variant compares too, so that this cost cancels out. Printing alone is too small to tell from the noise.
 _VARIANTS: Final = {
     "connection and statement": ("vector(0) < -Inf", 0),
     "finding series, and one step": ("(PANEL) < -Inf", 0),
-    "reading and evaluating all steps": ("(PANEL) < -Inf", queries.SHOWN_SCRAPES),
-    "printing": ("(PANEL) > -Inf", queries.SHOWN_SCRAPES),
+    "reading, evaluating and printing": ("(PANEL) > -Inf", queries.SHOWN_SCRAPES),
 }
 _ROUNDS_MIN: Final = 3
 _ROUNDS_MAX: Final = 12

@@ -350,7 +350,7 @@ class ShardMaintainer:
                 state.segments, frozen.segment_deletes, frozen, frozen.dead - frozen.refreshed_dead
             )
             is_slow = frozen.head is not None or self._are_lines_searched_in_buffer
-            # If refreshes go on, no search waits for this segment, so dashboards come first.
+            # If refreshes go on, searches rarely wait for this segment, so dashboards come first.
             with self._allow_refreshes() if is_slow else nullcontext(), LOOP_PRIORITY.being_patient(is_slow):
                 segment, order = self._write_live_rows(frozen)
         self._sync_up_to(frozen.last_seq_no)
