@@ -20,6 +20,7 @@ from typing import TypeVar
 import msgspec
 
 from cratepy.cluster.allocation import allocation
+from cratepy.cluster.allocation.shard_copies import list_initial_replicas
 from cratepy.cluster.metadata import commands
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import (
@@ -294,6 +295,7 @@ class World:
             owner.copy.is_primary = True
         owner.copy.term = routing.primary_term
         started = StartedCopy(table_uuid=UUID, shard=0, allocation_id=name, primary_term=routing.primary_term)
+        started = replace(started, is_empty=name not in routing.in_sync and not owner.copy.log)
         self._ask(ShardsStarted((started,)))
 
     def _fail(self, owner: Node, name: str, routing: ShardRouting) -> None:
@@ -316,6 +318,8 @@ class World:
             if c.node_id is not None and c.allocation_id != copy.name and c.state != "leaving"
         ]
         in_sync = [name for name in routing.in_sync if name != copy.name]
+        if self.broken != "initial":
+            in_sync += [replica.allocation_id for replica in list_initial_replicas(routing)]
         group = copy.group
         if group is not None and group.primary_term != routing.primary_term:
             group.end(CrateError("another term"))

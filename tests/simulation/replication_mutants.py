@@ -30,6 +30,7 @@ NODE_MUTANTS: Final = {
     "tail": "a replica keeps operations that the new primary lacks",
     "early": "a replica acknowledges an operation before it has arrived",
     "join": "a copy is reported in sync before the primary tracks it",
+    "initial": "the first writes of a shard do not wait for its initial replicas",
     "attempt": "a started report from before the copy was marked stale is accepted",
 }
 

@@ -58,7 +58,7 @@ def lose_a_node(site):
     master = site.cluster.master()
     victim = min(_list_mortal(site), key=lambda node: node is not master)
     site.journal.say(f"  losing {_describe(site, victim)}")
-    _wait_until_replicated(site)
+    _wait_for_new_partition(site)
     site.destroy([victim])
     site.cluster.wait_ready(level="master")
     site.wait_for_copies(site.start_further_node())
@@ -69,7 +69,7 @@ def lose_a_node(site):
 def remove_a_node(site):
     """Return to three nodes."""
     node = _list_mortal(site)[-1]
-    _wait_until_replicated(site)
+    site.survivor.wait_for_copies(WAIT_S)
     site.journal.extend(filter(None, [node.find_failure()]))
     site.absent.add(node.name)
     site.point_clients_at([other for other in site.nodes if other is not node])
@@ -101,7 +101,7 @@ def crash_a_node(site, number):
     """Kill a node, and bring it back once the others have accepted data for a while."""
     victim = _list_mortal(site)[number % 2]
     site.journal.say(f"  killing {_describe(site, victim)}")
-    _wait_until_replicated(site)
+    _wait_for_new_partition(site)
     with site.excusing(victim):
         victim.kill()
         with reserving_ports(victim):
@@ -121,10 +121,20 @@ def take_snapshot(site):
     raise TimeoutError(f"The policy takes no snapshot: {site.sql('SELECT last_error FROM sys.snapshot_policies')}")
 
 
+def _wait_for_new_partition(site):
+    """Wait for the worst moment to lose a node: a new partition has a primary, and its replica has not started."""
+    site.survivor.wait_for_copies(WAIT_S)
+    time.sleep(-time.time() % site.scale.partition_s)
+    for _ in polls(_BOUNDARY_MARGIN_S, interval_s=0.02):
+        if site.sql("SELECT 1 FROM sys.allocations WHERE explanation LIKE 'created together%'"):
+            site.journal.say("  a new partition's replica has not started yet")
+            return
+
+
 def _wait_until_replicated(site):
     """Wait until all replicas exist, and no partition is about to be created.
 
-    A new partition has a single copy for a moment (docs/reference/resiliency.md#known-weaknesses).
+    On the previous release, a new partition has a single copy for a moment.
     """
     partition_s = site.scale.partition_s
     for _ in polls(WAIT_S, interval_s=1):

@@ -32,6 +32,7 @@ from cratepy.cluster.allocation.shard_copies import (
     fail_copy,
     is_waiting_for_node,
     mark_copy_stale,
+    mark_initial_replicas,
     start_copy,
     stop_waiting_for_nodes,
     unassigned_copy,
@@ -346,6 +347,7 @@ def start_shards(state: ClusterState, copies: Iterable[StartedCopy]) -> ClusterS
     tables are rebuilt once, however many copies there are.
     """
     routings: dict[str, list[ShardRouting]] = {}
+    created: dict[str, set[int]] = {}
     for started in copies:
         table = state.tables.get(started.table_uuid)
         if table is None or not 0 <= started.shard < len(table.routing):
@@ -354,11 +356,20 @@ def start_shards(state: ClusterState, copies: Iterable[StartedCopy]) -> ClusterS
         changed = start_copy(routing, started)
         if changed is not routing:
             routings.setdefault(started.table_uuid, list(table.routing))[started.shard] = changed
+            if started.is_empty and not any(copy.allocation_id for copy in routing.copies[1:]):
+                created.setdefault(started.table_uuid, set()).add(started.shard)
     if not routings:
         return state
     tables = {uuid: replace(state.tables[uuid], routing=tuple(routing)) for uuid, routing in routings.items()}
     # Replicas can be assigned only once their primary has started.
-    return reroute(replace(state, tables={**state.tables, **tables}), table_uuids=routings)
+    state = reroute(replace(state, tables={**state.tables, **tables}), table_uuids=routings)
+    marked = {uuid: _with_initial_replicas(state.tables[uuid], shards) for uuid, shards in created.items()}
+    return replace(state, tables={**state.tables, **marked}) if marked else state
+
+
+def _with_initial_replicas(table: TableState, shards: Collection[int]) -> TableState:
+    routings = (mark_initial_replicas(routing) if routing.shard in shards else routing for routing in table.routing)
+    return replace(table, routing=tuple(routings))
 
 
 def fail_shard(

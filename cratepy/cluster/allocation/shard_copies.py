@@ -10,6 +10,8 @@ returns the new routing. The first of ``copies`` is the primary. These rules pre
 - Every new primary gets a new ``primary_term``, which fences the previous primary.
 - A copy enters ``in_sync`` when the primary reports that it has caught up. It leaves when the primary continues without
   it, which only the primary of the current term may request. The loss of its node is not enough.
+- The *initial replicas* of a shard are assigned in the state that starts its empty primary. Every write waits for them,
+  so they too can become primary, even before they have started.
 
 To relocate a copy, a new one is created on the target node and replaces the source once it is in sync. If the source
 was the primary, the new copy is promoted immediately, and the old one stays in sync until its node reports that it no
@@ -42,6 +44,8 @@ MOVED: Final = "moved"
 #: The reason for an unassigned copy that was missing from the cluster state until its node reported it after the
 #: primary was lost.
 FOUND: Final = "found on disk"
+#: The reason of an initial replica. It names the term, because only that term's primary has promised to wait for it.
+_INITIAL: Final = "created together with the primary of term {}"
 _DISPLACED: Final = "its node is needed for the primary"
 #: After this many failures on one node, a replica is recreated from scratch, on another node if possible.
 _SAME_NODE_ATTEMPTS: Final = 2
@@ -117,6 +121,22 @@ def is_waiting_for_node(copy: ShardCopy, nodes: Collection[str]) -> bool:
     return copy.reason == NODE_LEFT and last is not None and last not in nodes and not copy.is_primary
 
 
+def mark_initial_replicas(routing: ShardRouting) -> ShardRouting:
+    """Make the replicas that have just been assigned the initial ones of a primary that has not taken a write yet."""
+    reason = _INITIAL.format(routing.primary_term)
+    copies = (replace(copy, reason=reason) if copy.state == "initializing" else copy for copy in routing.copies)
+    return replace(routing, copies=tuple(copies))
+
+
+def list_initial_replicas(routing: ShardRouting) -> list[ShardCopy]:
+    """Return the replicas that have not started yet, but that every write to the shard has waited for."""
+    return [
+        copy
+        for copy in routing.copies
+        if copy.state == "initializing" and copy.reason == _INITIAL.format(routing.primary_term)
+    ]
+
+
 def allocate_copies(routing: ShardRouting, replicas: int, place: Placement) -> ShardRouting:
     """Return the shard's routing with a primary if one is available, ``replicas`` replicas, and nodes for the replicas
     that can start.
@@ -176,6 +196,8 @@ def _adjust_replica_count(routing: ShardRouting, replicas: int, place: Placement
     kept = sorted(others, key=lambda copy: (worth[copy.state], copy.allocation_id not in routing.in_sync))[:replicas]
     if primary.node_id is None and any(copy.allocation_id for copy in others):
         return routing  # One of the replicas may have to be promoted first.
+    if primary.state == "initializing" and routing.in_sync and primary.allocation_id not in routing.in_sync:
+        return routing  # It was an initial replica. An empty in-sync set would claim that the shard has never had data.
     copies = (primary, *(copy for copy in others if any(copy is kept_copy for kept_copy in kept)), *extra)
     if not place.has_replica_range:
         return replace(routing, copies=copies, in_sync=_filter_existing_ids(routing.in_sync, copies))
@@ -212,7 +234,7 @@ def _assign_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
     for copy in sorted(complete, key=lambda copy: place.rank(copy.node_id or "")):
         if copy.state == "started" and place.has_data_node(copy.node_id):
             return _promote(routing, copy, copy)
-    for copy in complete:
+    for copy in (*list_initial_replicas(routing), *complete):
         # The copy may have just begun to recover from the lost primary.
         node_id = copy.last_node_id if copy.node_id is None else copy.node_id
         if place.has_data_node(node_id) and copy.failed_attempts < place.retries_max:

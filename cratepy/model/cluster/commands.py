@@ -318,6 +318,8 @@ class StartedCopy(msgspec.Struct, frozen=True, kw_only=True):
     primary_term: int
     #: For a replica, the :attr:`ShardCopy.attempt` in which it became in-sync.
     attempt: int | None = None
+    #: True for a new primary without rows. Its node promises that writes will wait for the shard's initial replicas.
+    is_empty: bool = False
 
 
 class ShardsStarted(msgspec.Struct, frozen=True, tag_field="$", tag="shards_started"):

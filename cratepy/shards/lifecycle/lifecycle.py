@@ -400,6 +400,7 @@ class ShardLifecycle:
                             shard=assignment.shard,
                             allocation_id=assignment.allocation_id,
                             primary_term=assignment.primary_term,
+                            is_empty=self._is_new_and_empty(assignment),
                         )
                         for assignment in wanted
                     )
@@ -411,6 +412,13 @@ class ShardLifecycle:
                 await trio.sleep(limits.SHARD_RETRY_S)
         for assignment in opened:
             self._finish_assignment(assignment)
+
+    def _is_new_and_empty(self, assignment: Assignment) -> bool:
+        """Return True if all rows of the copy will come from its translog, and none from a snapshot or a resize."""
+        copy = self._store.shard(assignment.table_uuid, assignment.shard)
+        if copy is None or assignment.must_exist:
+            return False
+        return copy.was_created and copy.definition.restored_from is None and not copy.definition.is_hidden
 
     def _finish_assignment(self, assignment: Assignment) -> None:
         """Stop tracking an assignment, and have its table inspected again against the newest cluster state."""

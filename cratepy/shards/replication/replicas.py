@@ -18,6 +18,7 @@ import msgspec
 import trio
 
 from cratepy import limits
+from cratepy.cluster.allocation.shard_copies import list_initial_replicas
 from cratepy.errors import CrateError, RequestTimeout, StaleRouting, UnknownSeries
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import full_definition
@@ -357,7 +358,8 @@ class ReplicaHost:
         routing = await self._wait_for_routing(replica)
         if routing is None:
             return Reply("stale", reason="the cluster state does not have this copy here")
-        if replica.allocation_id in routing.in_sync:
+        initial = [copy.allocation_id for copy in list_initial_replicas(routing)]
+        if replica.allocation_id in (*routing.in_sync, *initial):
             # It may be the only other copy of acknowledged rows.
             return Reply("failed", reason="the copy is in the in-sync set and must not be overwritten")
         key = (replica.table_uuid, replica.shard)

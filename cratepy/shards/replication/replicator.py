@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from cratepy import limits
-from cratepy.cluster.allocation.shard_copies import MOVED
+from cratepy.cluster.allocation.shard_copies import MOVED, list_initial_replicas
 from cratepy.cluster.growth.future_records import FutureRecords
 from cratepy.errors import CopiesBehind, CrateError, StaleRouting
 from cratepy.model.cluster.commands import CopyStale, StartedCopy
@@ -270,6 +270,7 @@ class Replicator:
             if c is not here and c.node_id is not None and c.allocation_id not in leaving
         }
         in_sync = [name for name in routing.in_sync if name != here.allocation_id]
+        in_sync += [replica.allocation_id for replica in list_initial_replicas(routing)]
         primary_state = self._primaries.get(key)
         if primary_state is not None and (
             primary_state.group.shard is not copy or primary_state.group.primary_term != routing.primary_term
