@@ -14,7 +14,7 @@ from typing import NamedTuple
 import numpy as np
 
 from cratepy.functions.promql.arrays import Mask
-from cratepy.functions.promql.series import Samples
+from cratepy.functions.promql.series import Samples, filter_samples
 
 
 class OwnPeriods(NamedTuple):
@@ -41,10 +41,7 @@ class OwnPeriods(NamedTuple):
         lengths = np.diff(runs.offsets)
         is_own = runs.times >= self.first_times[numbers].repeat(lengths)
         is_own &= runs.times <= self.last_times[numbers].repeat(lengths)
-        shared = (~is_own).nonzero()[0]
-        offsets = shared.searchsorted(runs.offsets)
-        alone = Samples(runs.labels, runs.offsets - offsets, runs.times[is_own], runs.values[is_own])
-        return alone, Samples(runs.labels, offsets, runs.times[shared], runs.values[shared])
+        return filter_samples(runs, is_own), filter_samples(runs, ~is_own)
 
 
 def find_own_periods(series: np.ndarray, first_times: np.ndarray, last_times: np.ndarray) -> OwnPeriods:
