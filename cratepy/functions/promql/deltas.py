@@ -18,6 +18,8 @@ from cratepy.functions.promql.windows import Windows, find_ranges, search_times,
 
 #: Intervals that overlap by less than this share of their length are taken to follow each other.
 _OVERLAP_TOLERANCE: Final = 0.05
+#: A start may be off by this share of its interval, and a result by this share of its value, without a warning.
+_JITTER_TOLERANCE: Final = 0.01
 
 
 def compute_delta_rates(
@@ -109,8 +111,9 @@ def _fit_to_range(chunk: Samples, windows: Windows, intervals_ms: Floats, metric
     covered_from = (chunk.times - intervals_ms).take(windows.starts, mode="clip")
     covered_until = chunk.times.take(last, mode="clip")
     # A sender omits the deltas that are zero, so nothing is extrapolated over a longer silence.
-    is_filled = covered_from <= windows.end_times - windows.range_ms + 1
+    is_filled = covered_from <= windows.end_times - windows.range_ms + _allow_jitter(last_intervals)
     is_filled &= windows.end_times - covered_until < last_intervals * counters.GAP_INTERVALS_MAX
+    has_jitter = _find_jitter(chunk, windows, intervals_ms)
     # The deltas of several processes cover no common period, so their plain sum is the best estimate.
     is_overlapping = _find_rounds(chunk, intervals_ms) < np.arange(len(chunk.times))
     if is_overlapping.any():
@@ -118,10 +121,63 @@ def _fit_to_range(chunk: Samples, windows: Windows, intervals_ms: Floats, metric
         is_shared |= is_overlapping.take(last, mode="clip") & (windows.range_ms < last_intervals)
         rounds = windows.range_ms / last_intervals
         is_uneven = np.abs(rounds - rounds.round()) > rounds * _OVERLAP_TOLERANCE
-        if (is_filled & is_shared & is_uneven & (windows.counts > 0)).any():
+        # With jitter, the intervals do not tell whether a short range has whole rounds.
+        is_doubtful = (is_filled & is_uneven) | (has_jitter & (rounds * _OVERLAP_TOLERANCE < 1))
+        if (is_shared & is_doubtful & (windows.counts > 0)).any():
             _warn_of_processes(windows.context, metric)
         is_filled &= ~is_shared
-    return np.where(is_filled, windows.range_ms / (covered_until - covered_from), 1.0)
+    factors: Floats = np.where(is_filled, windows.range_ms / (covered_until - covered_from), 1.0)
+    if has_jitter.any() and (has_jitter & _depends_on_starts(windows, intervals_ms, factors)).any():
+        _warn_of_jitter(windows.context, metric)
+    return factors
+
+
+def _allow_jitter(intervals_ms: Floats) -> Floats:
+    """Return by how many milliseconds each start may be off. The times have lost their fractions of a millisecond."""
+    return np.fmax(intervals_ms * _JITTER_TOLERANCE, 1)
+
+
+def _find_jitter(chunk: Samples, windows: Windows, intervals_ms: Floats) -> Mask:
+    """Return which windows have a delta that neither starts where another ends, nor lasts as long as its neighbor."""
+    starts = chunk.times - intervals_ms
+    allowed_ms = _allow_jitter(intervals_ms)
+    has_new_length: Mask = np.abs(np.diff(intervals_ms, prepend=np.nan)) > allowed_ms
+    has_new_length[chunk.offsets[:-1]] = False
+    suspects = (has_new_length & (np.abs(starts - np.roll(chunk.times, 1)) > allowed_ms)).nonzero()[0]
+    if not len(suspects):
+        return np.zeros(windows.starts.shape, np.bool_)
+    rows = owners_of(np.diff(chunk.offsets))
+
+    def are_among(wanted: np.ndarray, times: np.ndarray) -> Mask:
+        # Complex numbers are ordered like the pairs of a series and a time.
+        keys = np.sort(rows + 1j * times, kind="stable")
+        earliest = rows[suspects] + 1j * (wanted - allowed_ms[suspects])
+        latest = rows[suspects] + 1j * (wanted + allowed_ms[suspects])
+        is_found: Mask = keys.searchsorted(earliest) < keys.searchsorted(latest, side="right")
+        return is_found
+
+    has_predecessor = are_among(starts[suspects], chunk.times)
+    has_successor = are_among(chunk.times[suspects], starts)
+    # A process that has just started keeps its new interval, and the predecessor of an early delta was not read.
+    may_be_first = ~has_new_length.take(suspects + 1, mode="clip")
+    may_be_first |= starts[suspects] < chunk.times[chunk.offsets[rows[suspects]]]
+    jittering = suspects[~has_predecessor & ~(has_successor & may_be_first)]
+    has_jitter: Mask = jittering.searchsorted(windows.starts) < jittering.searchsorted(windows.ends)
+    return has_jitter
+
+
+def _depends_on_starts(windows: Windows, intervals_ms: Floats, factors: Floats) -> Mask:
+    """Return which windows would get another factor if the spacing of their deltas took the place of the starts."""
+    first_times = windows.times.take(windows.starts, mode="clip")
+    last_times = windows.times.take(windows.ends - 1, mode="clip")
+    spacing_ms = (last_times - first_times) / (windows.counts - 1)
+    silence_ms = np.maximum(first_times - (windows.end_times - windows.range_ms), windows.end_times - last_times)
+    is_filled = silence_ms < spacing_ms * counters.GAP_INTERVALS_MAX
+    # Short jobs cover little of the time between their deltas, and their plain sum is right.
+    is_filled &= 2 * statistics.total(replace(windows, values=intervals_ms)) > last_times - first_times
+    spaced_factors = np.where(is_filled, windows.range_ms / (spacing_ms * windows.counts), 1.0)
+    differs: Mask = np.abs(factors / spaced_factors - 1) > _JITTER_TOLERANCE
+    return differs
 
 
 def _add_latest_rates(chunk: Samples, windows: Windows, intervals_ms: Floats, metric: str) -> Vector:
@@ -138,9 +194,17 @@ def _add_latest_rates(chunk: Samples, windows: Windows, intervals_ms: Floats, me
     is_shared = (chunk.times[rounds] < chunk.times) & (rounds > chunk.offsets[:-1].repeat(np.diff(chunk.offsets)))
     errors_ms = np.abs(chunk.times - intervals_ms - chunk.times[rounds - 1])
     is_irregular |= is_shared & (errors_ms > intervals_ms * _OVERLAP_TOLERANCE)
+    # A start that is slightly off can also be taken for the end of another process's delta.
+    spacing_ms = np.minimum(
+        chunk.times[rounds] - chunk.times[rounds - 1],
+        np.abs(chunk.times[rounds - 1] - chunk.times.take(rounds - 2, mode="wrap")),
+    )
+    is_irregular |= is_shared & (errors_ms > 1) & (spacing_ms < errors_ms + _allow_jitter(intervals_ms))
     is_irregular[chunk.offsets[:-1]] = False
     if (is_irregular.take(windows.ends - 1, mode="clip") & (windows.counts > 0)).any():
         _warn_of_processes(windows.context, metric)
+    elif _find_jitter(chunk, windows, intervals_ms).any():
+        _warn_of_jitter(windows.context, metric)
     return _add_up(rates, replace(windows, values=rates.values, starts=starts, counts=windows.ends - starts), metric)
 
 
@@ -149,6 +213,13 @@ def _warn_of_processes(context: Context, metric: str) -> None:
         f"several processes send deltas of {metric} with the same resource, or their start times are wrong, "
         "so the result is only approximate. "
         "Use rate with a multiple of their interval as its range, or give each a service.instance.id"
+    )
+
+
+def _warn_of_jitter(context: Context, metric: str) -> None:
+    context.warn(
+        f"the deltas of {metric} do not start where earlier ones end, so the result is only approximate. "
+        "Use sum_over_time, which ignores their start times"
     )
 
 

@@ -90,18 +90,44 @@ def warn_of_frequent_falls(samples: Samples, context: Context) -> None:
     np.less(counts[1:], counts[:-1], out=is_fall[1:-1])
     is_fall[samples.offsets] = False
     falls = is_fall.nonzero()[0]
-    if len(falls) < 2:
+    if not len(falls):
         return
     fall_counts = np.diff(falls.searchsorted(samples.offsets))
     offsets = samples.offsets if samples.weights is None else to_offsets(samples.weights)[samples.offsets]
     is_suspect = (fall_counts > 1) & (fall_counts * _SAMPLES_PER_FALL >= np.diff(offsets))
+    is_suspect[_find_undone_falls(samples, counts, falls)] = True
     is_suspect &= ~has_label(samples.labels, DELTA)
     if is_suspect.any():
         metric = series.metric_name(samples.labels, int(is_suspect.argmax()))
         context.warn(
-            f"{metric} falls too often for a counter, so its rate may be wrong. "
+            f"{metric} falls too often or too briefly for a counter, so its rate may be wrong. "
             "If several processes send it, give each a service.instance.id"
         )
+
+
+def _find_undone_falls(samples: Samples, counts: Floats, falls: Indexes) -> Indexes:
+    """Return the series in which a value shortly after a fall exceeds one shortly before it.
+
+    A restarted counter stays low for a while (500, 510, 5, 15), whereas mixed senders do not (500, 5, 510, 15).
+    """
+    weights = samples.all_weights
+    falls = falls[(weights[falls] == 1) & (weights[falls - 1] > 0)]  # The others stand in for a summary.
+    rows: Indexes = samples.offsets.searchsorted(falls, side="right") - 1
+    unthinned_positions = weights.cumsum()
+
+    def read_nearby(shift: int) -> Floats:
+        positions = np.clip(falls + shift, samples.offsets[rows], samples.offsets[rows + 1] - 1)
+        is_near = np.abs(unthinned_positions[positions] - unthinned_positions[falls]) <= _SAMPLES_PER_FALL
+        return np.where(is_near & (weights[positions] > 0), counts[positions], np.nan)
+
+    lowest_before = counts[falls - 1]
+    highest_after = counts[falls]
+    for distance in range(1, _SAMPLES_PER_FALL):
+        lowest_before = np.fmin(lowest_before, read_nearby(-1 - distance))
+        highest_after = np.fmax(highest_after, read_nearby(distance))
+    # If the fall is all that a series has, nothing shows that it stays low.
+    is_undone: Mask = (highest_after > lowest_before) | (np.diff(samples.offsets)[rows] == 2)
+    return rows[is_undone]
 
 
 class _Streams:

@@ -9,7 +9,7 @@ import pytest
 from cratepy.functions.promql import labels
 from cratepy.functions.promql.ranges import over_range
 from cratepy.functions.promql.series import Context, Samples, Steps
-from cratepy.functions.promql.stream_identities import STREAM
+from cratepy.functions.promql.stream_identities import DELTA, INTERVALS, STREAM
 from cratepy.functions.promql.streams import evaluate_streams, warn_of_frequent_falls
 from cratepy.model.plan.promql import AS_RATES, Selector
 from tests import effort
@@ -55,11 +55,11 @@ def _draw_points(chance, intervals, *, start_ms, resources, jitter_ms, per_secon
 
 
 @pytest.mark.parametrize("seed", effort.seeds(short=1, long=10))
-@pytest.mark.parametrize("senders", ["one", "hosts", "workers", "tangled"])
+@pytest.mark.parametrize("senders", ["one", "hosts", "workers", "tangled", "twins"])
 def test_a_split_counter_counts_once_or_gets_a_warning(seed, senders):
     chance = random.Random(seed)
     for case in range(40):
-        intervals = chance.choice([5, 10, 30, 200])
+        intervals = chance.choice([2, 3, 5, 30] if senders == "twins" else [5, 10, 30, 200])
         rates = chance.sample(range(1, 9), 1 if senders == "one" else chance.randint(2, 3))
         points = []
         for number, per_second in enumerate(rates):
@@ -73,12 +73,13 @@ def test_a_split_counter_counts_once_or_gets_a_warning(seed, senders):
             elif senders == "workers":
                 options["start_ms"] = _NOW_MS - 10**8 * (number + 1)
                 options["jitter_ms"] %= 600_000
-            elif number:
-                # Nothing tells senders apart that have both the same resource and the same start.
+            elif senders == "twins":
+                options = {"start_ms": _NOW_MS - 10**8, "resources": [0], "jitter_ms": 0}
+            elif number and case % 2:
                 options["start_ms"] = _NOW_MS - 10**8 + number * 300
             points += _draw_points(chance, intervals, per_second=per_second, **options)
         rate, warnings = _compute_rate(points, intervals)
-        if senders != "tangled" and intervals >= 30:
+        if senders not in ("tangled", "twins") and intervals >= 30:
             assert not warnings, case
         assert warnings or rate == pytest.approx(sum(rates), rel=0.01), case
 
@@ -98,3 +99,68 @@ def test_hosts_that_count_in_step_are_never_joined(seed):
                 times.append(times[-1] + chance.choice([5, 4_000, 14_000]))  # It shuts down.
             points += [(host, _NOW_MS - 10**8 - 5_000 * host, time_ms, time_ms / 1000) for time_ms in times]
         assert _compute_rate(points, 30) == (pytest.approx(hosts, rel=0.02), set()), case
+
+
+@pytest.mark.parametrize("start_ms", [0, _NOW_MS - 10**8])
+def test_a_brief_second_sender_gets_a_warning_but_a_restart_does_not(start_ms):
+    times = range(_NOW_MS + 1, _NOW_MS + 100 * _INTERVAL_MS, _INTERVAL_MS)
+    restarted = [(0, start_ms, time_ms, 60 * (number % 40 + 1)) for number, time_ms in enumerate(times)]
+    assert _compute_rate(restarted, 100) == (pytest.approx(1), set())
+    for value in (7, 10**6):
+        assert _compute_rate([*restarted, (0, start_ms, times[20] + 500, value)], 100)[1]
+
+
+def _compute_delta_rate(function, deltas, range_ms):
+    """Return the rate and the warnings of the range that ends at 0. A delta has a time, an interval and a value."""
+    times, intervals, values = np.array(sorted(delta for delta in deltas if -range_ms < delta[0] <= 0)).T
+    stream = {"__name__": "n_total", STREAM: "1 1 0", DELTA: "0"}
+    samples = Samples(
+        labels.from_dicts([stream, stream | {INTERVALS: "true"}]),
+        np.arange(3) * len(times),
+        np.tile(_NOW_MS + times.astype(np.int64), 2),
+        np.append(values, intervals).astype(float),
+    )
+    context = Context()
+    selector = Selector(number=0, matchers=(), range_ms=range_ms, stream_use=AS_RATES)
+    rates = evaluate_streams(function, selector, samples, Steps(_NOW_MS, 1, 1), context, None)
+    return rates.values[rates.present].sum(), context.warnings
+
+
+@pytest.mark.parametrize("seed", effort.seeds(short=1, long=10))
+@pytest.mark.parametrize("function", ["rate", "irate"])
+def test_deltas_whose_starts_jitter_have_their_rate_or_get_a_warning(seed, function):
+    chance = random.Random(seed)
+    for case in range(100):
+        senders = chance.choice([1, 1, 2])
+        jitter_ms = chance.choice([0, 200, 2_000, 10_000, 40_000])
+        bounds = chance.choice([(-jitter_ms, 0), (0, jitter_ms), (-jitter_ms, jitter_ms)])
+        deltas = [
+            (-offset_ms - number * _INTERVAL_MS, _INTERVAL_MS + chance.randint(*bounds), 60)
+            for offset_ms in chance.sample(range(0, _INTERVAL_MS, 100), senders)
+            for number in range(31)
+        ]
+        range_ms = chance.choice([300_000, 330_000, 600_000, 1_800_000])
+        rate, warnings = _compute_delta_rate(function, deltas, range_ms)
+        if senders == 1 and jitter_ms <= 200:
+            assert not warnings, case
+        # The starts of five deltas can all be off by about the same two seconds, which is no longer jitter.
+        tolerance = 0.035 if (function, jitter_ms) == ("irate", 2_000) else 0.011
+        assert warnings or rate == pytest.approx(senders, rel=tolerance), case
+
+
+@pytest.mark.parametrize(
+    ("function", "periods"),
+    [
+        pytest.param("irate", [(0, 50), (50, 57), (57, 200), (200, 290)], id="flushes"),
+        pytest.param("irate", [(0, 60), (120, 180), (240, 300)], id="silences"),
+        pytest.param("irate", [(0, 60), (60, 75), (100, 160), (160, 220)], id="restart"),
+        pytest.param("rate", [(20, 22), (90, 99), (170, 171), (280, 285)], id="short jobs"),
+    ],
+)
+def test_uneven_deltas_with_true_starts_get_no_warning(function, periods):
+    deltas = [((end - 300) * 1000, (end - start) * 1000, end - start) for start, end in periods]
+    assert not _compute_delta_rate(function, deltas, 300_000)[1]
+
+
+def test_a_range_may_begin_in_the_small_gap_between_two_deltas():
+    assert _compute_delta_rate("rate", [(-30_100, 59_800, 60)], 90_000) == (pytest.approx(1, rel=0.01), set())

@@ -202,6 +202,17 @@ def test_the_deltas_of_one_sender_count_once_if_its_resource_varies(node, schema
     assert "start times are wrong" in ask(node, schema, "irate(early_total[1m])", 95)[1]
 
 
+def test_equal_senders_and_jittering_deltas_get_a_warning(node, schema):
+    send(node, schema, SHOP, range(0, 300, 10))
+    send(node, schema, SHOP, range(103, 120, 10), per_second=2)
+    for query in ("rate(orders_total[5m])", "histogram_count(rate(native[5m]))"):
+        assert "several processes" in ask(node, schema, query, 295)[1]
+    late = [point(end, start_time_unix_nano=(START + end - 9 + end % 3) * 10**9, as_int=10) for end in range(0, 99, 10)]
+    write_metrics(node, schema, SHOP, metric("late", "sum", *late, is_monotonic=True, aggregation_temporality=DELTA))
+    for function in ("rate", "irate"):
+        assert "do not start where" in ask(node, schema, f"{function}(late_total[1m])", 95)[1]
+
+
 def test_a_restart_counts_from_zero_even_if_the_counter_does_not_fall(node, schema):
     send(node, schema, SHOP, range(0, 31, 10), since=-10)
     send(node, schema, SHOP, range(40, 101, 10), since=30, per_second=10)
