@@ -21,6 +21,7 @@ from cratepy.protocols.decoding.decoded_rows import DecodedSeries, Rows, expand_
 from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.row_sizes import bound_bytes, measure_rows
 from cratepy.telemetry.ingest.new_columns import select_columns, takes_all_columns
+from cratepy.telemetry.ingest.renamed_keys import find_renamed_keys
 
 #: The bytes that one statement writes.
 INGEST_BLOCK_BYTES: Final = 16 * limits.MIB
@@ -66,7 +67,7 @@ def list_positions(batch: TableBatch) -> np.ndarray:
 def is_quick_to_prepare(batch: TableBatch, table: TableDefinition) -> bool:
     """Return True if a batch is small, or if :func:`prepare_blocks` need not look at any of its rows."""
     rows, flat = batch.rows, batch.flat
-    if flat is None or rows.num_columns > limits.INGEST_FEW_COLUMNS_MAX:
+    if flat is None or rows.num_columns > limits.INGEST_FEW_COLUMNS_MAX or find_renamed_keys(table):
         return False
     if len(rows) <= limits.WRITE_INLINE_ROWS and flat.text_bytes <= limits.INGEST_INLINE_BODY_BYTES:
         return True
@@ -93,6 +94,8 @@ def prepare_blocks(batch: TableBatch, table: TableDefinition) -> PreparedBatch:
 
 def _add_blocks(prepared: PreparedBatch, given: Block, batch: TableBatch, table: TableDefinition) -> None:
     """Do the work of :func:`prepare_blocks` for rows of the batch that have the same columns."""
+    if batch.derived:  # Otherwise the sender has chosen the columns.
+        given = _fill_renamed_keys(given, table)
     if isinstance(given.rows, DecodedSeries) and takes_all_columns(given.rows, table, given.flat):
         prepared.blocks.extend(_split(given))
         return
@@ -109,6 +112,15 @@ def _add_blocks(prepared: PreparedBatch, given: Block, batch: TableBatch, table:
         return
     selected = replace(given, rows=rows)
     prepared.blocks.extend(_split(selected.take(np.flatnonzero(is_kept)) if refused else selected))
+
+
+def _fill_renamed_keys(block: Block, table: TableDefinition) -> Block:
+    """Return the rows with a copy of each identifying column under the name that it has in the table."""
+    for name, sent_name in find_renamed_keys(table).items():
+        if sent_name in block.rows.schema.names and name not in block.rows.schema.names:
+            rows = expand_rows(block.rows)
+            block = replace(block, rows=rows.append_column(name, rows[sent_name]))
+    return block
 
 
 def _split(block: Block) -> list[Block]:

@@ -44,6 +44,7 @@ from cratepy.telemetry.ingest.future_rows import refuse_future_rows
 from cratepy.telemetry.ingest.inserts import InsertPlans
 from cratepy.telemetry.ingest.quotas import Quota, Quotas
 from cratepy.telemetry.ingest.receipts import Receipts
+from cratepy.telemetry.ingest.renamed_keys import find_renamed_keys
 from cratepy.telemetry.ingest.retries import identify_records
 from cratepy.telemetry.ingest.statuses import is_outage
 from cratepy.telemetry.ingest.tables import check_may_write, session_catalog
@@ -237,12 +238,15 @@ class Call:
             self._quota.check_rate()
 
     def find_keys(self, schema: str, tables: Sequence[str]) -> dict[str, tuple[str, ...]]:
-        """Return the primary key of each of the schema's tables that exists."""
+        """Return the primary key of each of the schema's tables that exists, in the names that decoders use."""
         catalog, names = session_catalog(self.session), {table: table_name(schema, table) for table in tables}
         found = {table: catalog.find((name.schema, name.name)) for table, name in names.items()}
-        return {
-            table: relation.primary_key for table, relation in found.items() if isinstance(relation, TableDefinition)
-        }
+        keys = {}
+        for table, relation in found.items():
+            if isinstance(relation, TableDefinition):
+                sent_names = find_renamed_keys(relation)
+                keys[table] = tuple(sent_names.get(name, name) for name in relation.primary_key)
+        return keys
 
     def decode_nowait(self, decoder: Callable[[bytes], _T | None]) -> _T | None:
         """Decompress and decode a small body on the event loop. Return None if :meth:`decode` has to be used.

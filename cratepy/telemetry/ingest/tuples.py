@@ -26,6 +26,7 @@ from cratepy.statements.session.session import Session
 from cratepy.support.records import dataclass
 from cratepy.telemetry.ingest.inserts import Insert, InsertPlans
 from cratepy.telemetry.ingest.merges import list_fixed_columns
+from cratepy.telemetry.ingest.renamed_keys import find_renamed_keys
 from cratepy.telemetry.ingest.statuses import is_fault_of_rows
 from cratepy.telemetry.ingest.tables import find_table
 
@@ -86,6 +87,8 @@ async def _prepare(session: Session, plans: InsertPlans, batch: TupleBatch) -> _
     try:
         table = find_table(session, batch.table)
         if table is None or (batch.point_columns and not _takes_points_unchanged(table, batch, columns)):
+            return _Prepared()
+        if find_renamed_keys(table):
             return _Prepared()
         targets = tuple(name for name in columns if name not in batch.derived or table.column(name))
         if not all(stores_unchanged(table.column(name), columns[name]) for name in targets):

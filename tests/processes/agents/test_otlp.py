@@ -226,6 +226,38 @@ def test_delta_points_of_one_microsecond_are_all_stored_but_only_once(cluster):
     node.sql("DROP TABLE otlp_deltas.metrics")
 
 
+def test_deltas_are_stored_once_after_point_id_is_renamed(cluster):
+    node = cluster.nodes[0]
+    points = [(nanos, 1) for nanos in range(300)]
+    post_deltas(node, "otlp_renamed", *points[:200])
+    for change in ("RENAME COLUMN point_id TO other", "ADD COLUMN point_id BIGINT"):
+        node.sql(f"ALTER TABLE otlp_renamed.metrics {change}")
+        for sent in (points[:2], points):
+            assert post_deltas(node, "otlp_renamed", *sent).error_message == ""
+        assert select(node, "otlp_renamed.metrics", "sum(value) AS total", "") == [{"total": 300}]
+    node.sql("DROP TABLE otlp_renamed.metrics")
+    node.sql(
+        "CREATE TABLE otlp_renamed.metrics (series_id BIGINT, time TIMESTAMPTZ(6), tenant BIGINT DEFAULT 0,"
+        " PRIMARY KEY (series_id, time, tenant)) CLUSTERED INTO 1 SHARDS WITH (column_policy = 'dynamic')"
+    )
+    post_deltas(node, "otlp_renamed", (1, 1))
+    assert select(node, "otlp_renamed.metrics", "tenant") == [{"tenant": 0}]
+    node.sql("DROP TABLE otlp_renamed.metrics")
+
+
+def test_logs_are_stored_once_after_their_time_is_renamed(cluster):
+    node = cluster.nodes[0]
+    records = [{"time_unix_nano": NOW + 1999 * number, "body": to_any_value("a" * 99)} for number in range(1, 501)]
+    bodies = [encode_logs(records[:2]), encode_logs(records[2:])]
+    for body in bodies:
+        post(node, "logs", "otlp_renamed", body)
+    node.sql("ALTER TABLE otlp_renamed.logs RENAME COLUMN time TO other")
+    for body in bodies * 2:
+        assert post(node, "logs", "otlp_renamed", body) == (200, b"")
+    assert select(node, "otlp_renamed.logs", "count(*) AS total", "") == [{"total": 500}]
+    node.sql("DROP TABLE otlp_renamed.logs")
+
+
 def test_a_table_of_an_earlier_version_reports_the_delta_points_that_it_cannot_hold(cluster):
     node = cluster.nodes[0]
     node.sql(
