@@ -65,3 +65,11 @@ def test_only_a_voter_stays_missing_indefinitely() -> None:
     observer.apply(A, B)
     observer.clock.advance(limits.MISSING_NODE_KEPT_MS / 1000)
     assert observer.apply(A, B) == {"c": 0}
+
+
+def test_a_node_that_joined_before_a_loss_replaces_nothing_but_a_restart_forgets_the_loss() -> None:
+    observer = Observer()
+    observer.apply(A, B, C, D)
+    observer.apply(A, B, C, D, E)
+    assert observer.apply(A, B, C, E) == {"d": 0}
+    assert Observer().apply(A, B, C, E) == {}
