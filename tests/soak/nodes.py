@@ -35,6 +35,9 @@ SMALL_LIMITS = {
     "SWEEP_INTERVAL_S": 5,
     "WRITE_OPERATIONS_REMEMBERED": 300,
 }
+#: With huge pages, Arrow's allocator has 45 to 75 MiB resident for 4 MiB of arrays, as the kernel happens to fill them.
+#: That is three times the growth that the judge of memory has to notice.
+_WITHOUT_HUGE_PAGES = {"MIMALLOC_ALLOW_THP": "0"}
 SMALL_SETTINGS = "cluster.cold.cache_size = '1mb', stats.jobs_log_size = 500"
 #: All users that have a password have this one, which the examples of the manual use.
 PASSWORD = "choose-a-password"
@@ -56,7 +59,13 @@ class SmallNode(WatchedNode):
     def spawn(self, arguments, log):
         command = [sys.executable, "-c", _COMMAND.format(limits=self.limits), *arguments]
         return subprocess.Popen(
-            command, cwd=ROOT, stdout=log, stderr=log, stdin=subprocess.DEVNULL, process_group=self.process_group
+            command,
+            cwd=ROOT,
+            env=os.environ | _WITHOUT_HUGE_PAGES,
+            stdout=log,
+            stderr=log,
+            stdin=subprocess.DEVNULL,
+            process_group=self.process_group,
         )
 
 
