@@ -27,3 +27,7 @@ def test_a_restarted_node_accepts_no_copy_before_the_master_knows_of_the_restart
     """
     assert explore(range(seed, seed + 1), REPLICATION_STEPS, "restart")[1] is not None
     assert explore(range(seed, seed + 1), REPLICATION_STEPS)[1] is None
+
+
+def test_an_initial_replica_does_not_replace_a_cancelled_primary_that_still_serves_reads() -> None:
+    assert explore(range(3762, 3763), 250)[1] is None

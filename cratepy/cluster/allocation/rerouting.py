@@ -14,6 +14,7 @@ import msgspec
 from cratepy.cluster.allocation.allocation import build_placement, reroute, shard_counts, with_routing
 from cratepy.cluster.allocation.deciders import Deciders
 from cratepy.cluster.allocation.shard_copies import (
+    CANCELLED,
     Placement,
     fail_copy,
     force_primary,
@@ -146,7 +147,7 @@ def _cancel_allocation(routing: ShardRouting, copy: ShardCopy, node: NodeInfo, *
         successor = next(in_sync_replicas, None)
         if successor is not None:
             return hand_over_primary(routing, successor)
-    return fail_copy(routing, cancelled.allocation_id, term=routing.primary_term, reason="cancelled")
+    return fail_copy(routing, cancelled.allocation_id, term=routing.primary_term, reason=CANCELLED)
 
 
 def _allocate_manually(

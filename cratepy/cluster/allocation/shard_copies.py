@@ -44,6 +44,8 @@ MOVED: Final = "moved"
 #: The reason for an unassigned copy that was missing from the cluster state until its node reported it after the
 #: primary was lost.
 FOUND: Final = "found on disk"
+#: The reason for a copy that an operator has unassigned.
+CANCELLED: Final = "cancelled"
 #: The reason of an initial replica. It names the term, because only that term's primary has promised to wait for it.
 _INITIAL: Final = "created together with the primary of term {}"
 _DISPLACED: Final = "its node is needed for the primary"
@@ -234,7 +236,9 @@ def _assign_primary(routing: ShardRouting, place: Placement) -> ShardRouting:
     for copy in sorted(complete, key=lambda copy: place.rank(copy.node_id or "")):
         if copy.state == "started" and place.has_data_node(copy.node_id):
             return _promote(routing, copy, copy)
-    for copy in (*list_initial_replicas(routing), *complete):
+    # A cancelled primary serves reads until its node learns of that, so it is opened again instead of being replaced.
+    initial = [] if primary.reason == CANCELLED else list_initial_replicas(routing)
+    for copy in (*initial, *complete):
         # The copy may have just begun to recover from the lost primary.
         node_id = copy.last_node_id if copy.node_id is None else copy.node_id
         if place.has_data_node(node_id) and copy.failed_attempts < place.retries_max:
