@@ -18,12 +18,25 @@ def count_as_lost(batch: TableBatch, outcome: Outcome, lost: list[int], error: C
     outcome.refuse(lost, error, table=batch.table)
 
 
-def find_lost(sent: dict[int, tuple[Any, ...]], stored: Sequence[Sequence[Any]], key_size: int) -> list[int]:
-    """Return the positions of the records whose key is stored, but not with their values."""
+def find_lost(
+    sent: dict[int, tuple[Any, ...]], stored: Sequence[Sequence[Any]], key_size: int, added: Sequence[int] = ()
+) -> list[int]:
+    """Return the positions of the records whose key is stored, but not with their values.
+
+    ``added`` has the indexes of the columns that may be newer than a stored row. Its NULL there matches any value.
+    """
     keys = {tuple(row[:key_size]) for row in stored}
     rows = set(map(_make_comparable, stored))
-    return [position for position, row in sent.items() if row[:key_size] in keys and _make_comparable(row) not in rows]
+    null_patterns = {tuple(index for index in added if row[index] is None) for row in stored}
+
+    def is_stored(row: Sequence[Any]) -> bool:
+        return any(_make_comparable(row, nulls) in rows for nulls in null_patterns)
+
+    return [position for position, row in sent.items() if row[:key_size] in keys and not is_stored(row)]
 
 
-def _make_comparable(row: Sequence[Any]) -> tuple[Any, ...]:
-    return tuple(value if value == value else "NaN" for value in row)
+def _make_comparable(row: Sequence[Any], nulls: Sequence[int] = ()) -> tuple[Any, ...]:
+    values = [value if value == value else "NaN" for value in row]
+    for index in nulls:
+        values[index] = None
+    return tuple(values)

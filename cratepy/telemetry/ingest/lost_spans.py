@@ -17,9 +17,11 @@ from cratepy import limits
 from cratepy.errors import BadRequest, CrateError
 from cratepy.execution.multi_step import collect_rows
 from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.protocols.decoding.batches import Batch, Outcome, TableBatch, TupleBatch
 from cratepy.protocols.decoding.decoded_rows import expand_rows
 from cratepy.statements.session.session import Session
+from cratepy.telemetry.decoders.otlp.tables import SPANS
 from cratepy.telemetry.ingest.lost_records import count_as_lost, find_lost
 from cratepy.telemetry.ingest.tables import find_table, session_catalog
 from cratepy.types.data_types import TEXT, TIMESTAMPTZ_MICROS, array_of
@@ -57,8 +59,15 @@ async def report_lost_spans(session: Session, written: Batch, outcome: Outcome) 
     except CrateError:
         outcome.warnings.append(_WARNING)
         return
-    lost = await trio.to_thread.run_sync(find_lost, spans, stored, len(_KEY))
+    added = [index for index, name in enumerate(compared, len(_KEY)) if _may_be_added(table, name)]
+    lost = await trio.to_thread.run_sync(find_lost, spans, stored, len(_KEY), added)
     count_as_lost(batch, outcome, lost, BadRequest(_REASON))
+
+
+def _may_be_added(table: TableDefinition, name: str) -> bool:
+    """Return True unless a column is the template's. After ``name`` is renamed, the next span adds a new one."""
+    column = table.column(name)
+    return column is None or column.oid != list(SPANS.columns).index(name) + 1
 
 
 def _list_spans(batch: TableBatch, compared: Sequence[str]) -> tuple[dict[int, tuple[Any, ...]], list[Any]]:

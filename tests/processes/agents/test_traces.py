@@ -266,3 +266,13 @@ def test_a_different_span_with_a_stored_key_is_reported_but_a_repeated_one_is_no
     reply = send(node, "shared_ids", servers, Authorization=f"Basic {b64encode(b'span_sender:secret').decode()}")
     node.sql("DROP USER span_sender")
     assert "skipped" in reply.error_message
+
+
+def test_a_repeated_span_is_not_reported_after_a_column_is_renamed(cluster):
+    node = cluster.node(0)
+    clients = encode_spans("web", [make_span(1, 1, kind=3)])
+    send(node, "renamed_spans", clients)
+    node.sql("ALTER TABLE renamed_spans.spans RENAME COLUMN name TO operation")
+    assert [send(node, "renamed_spans", clients).error_message for _ in range(2)] == ["", ""]
+    assert send(node, "renamed_spans", encode_spans("web", [make_span(1, 1, kind=2)])).rejected_spans == 1
+    node.sql("DROP TABLE renamed_spans.spans")
