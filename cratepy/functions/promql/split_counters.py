@@ -24,21 +24,26 @@ from cratepy.functions.promql import series
 from cratepy.functions.promql.arrays import Floats, Indexes, Mask, expand_runs, owners_of
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.series import Context, Samples
+from cratepy.functions.promql.stray_points import (
+    DELAY_SHARE,
+    HANDOVER_RATE_FACTOR,
+    JUMP_RATE_FACTOR,
+    find_falls_and_jumps,
+    find_stray_points,
+)
 from cratepy.functions.promql.stream_identities import DELTA, STREAM, has_label, parse_streams, read_counts
 from cratepy.resources.work_budget import spend_work
 
-#: Unless its start proves it, a stream continues another only if that implies at most this multiple of their rates.
-HANDOVER_RATE_FACTOR: Final = 4
 #: Starts that are this close may well be the same one. A boot time is often rounded to seconds.
 _SAME_START_MS: Final = 1_000
 #: Streams are tried together if their starts are this close. The smaller distances leave other senders out.
 _START_DISTANCES_MS: Final = (math.inf, 600_000, 30_000, _SAME_START_MS)
 #: A gap between two points is one interval if it is less than this multiple of the shortest gap.
 _ONE_INTERVAL_FACTOR: Final = 1.5
+#: The gaps that one timer makes are usually less than this multiple of the shortest.
+_SAME_SCHEDULE_FACTOR: Final = 1.01
 #: Points are regular if so many of their gaps are one interval for each that is longer, as after a lost request.
 _INTERVALS_PER_PAUSE: Final = 4
-#: A point that arrives within this share of an interval of its due time is punctual.
-_DELAY_SHARE: Final = 0.1
 #: The rough time in nanoseconds for trying some groups, and for each of their points.
 _TRIAL_NS, _POINT_NS = 150_000, 150
 
@@ -62,6 +67,8 @@ class _Verdict(NamedTuple):
     is_regular: Mask
     #: A stream has a point where those of another were dropped by thinning.
     lacks_points: Mask
+    #: The values jump from one stream to another, which may be that of another sender.
+    has_odd_jump: Mask
 
 
 class _Origins:
@@ -113,6 +120,7 @@ def join_split_counters(samples: Samples, context: Context) -> Samples:
         if (verdict := verdicts[groups.tobytes()]) is None:
             continue
         is_one = verdict.is_one[groups]
+        _warn_of_jumps(samples, (is_one & verdict.has_odd_jump[groups]).nonzero()[0], context)
         # A stream takes those along that an earlier trial has joined with it.
         targets = streams.copy()
         targets[joined[is_one]] = groups[is_one]
@@ -131,6 +139,15 @@ def join_split_counters(samples: Samples, context: Context) -> Samples:
     return samples
 
 
+def _find_concurrent(samples: Samples, origins: _Origins) -> Mask:
+    """Return which streams are in a series where some overlap. If they only follow each other, they are joined."""
+    first_times = samples.times[samples.offsets[:-1]]
+    last_times = samples.times[samples.offsets[1:] - 1]
+    order = np.lexsort((first_times, origins.series))
+    is_overlap = (np.diff(origins.series[order]) == 0) & (first_times[order[1:]] <= last_times[order[:-1]])
+    return np.isin(origins.series, origins.series[order[1:][is_overlap]])
+
+
 def _find_unjoined(groups: Indexes, joined: Indexes) -> Mask:
     """Return which streams are in a group that has not been joined as a whole."""
     is_unjoined: Mask = np.zeros(len(groups), np.bool_)
@@ -143,6 +160,14 @@ def _warn(samples: Samples, rows: Indexes, context: Context) -> None:
         context.warn(
             f"{series.metric_name(samples.labels, rows[0])} has matching values under several start times or "
             "resources. Their rates were added up, which is wrong if they report the same counter"
+        )
+
+
+def _warn_of_jumps(samples: Samples, rows: Indexes, context: Context) -> None:
+    if len(rows):
+        context.warn(
+            f"{series.metric_name(samples.labels, rows[0])} jumps where its start time or resource changes. "
+            "Its rate is wrong if several processes send it"
         )
 
 
@@ -226,7 +251,23 @@ def _judge(samples: Samples, groups: Indexes, pairs: _Pairs) -> _Verdict:
         is_matching=is_interleaved & never_falls & (count(pairs.changes > 0) > 0),
         is_regular=is_regular,
         lacks_points=lacks_points,
+        has_odd_jump=_find_odd_jumps(pairs, is_switch, gaps, shortest_gaps),
     )
+
+
+def _find_odd_jumps(pairs: _Pairs, is_switch: Mask, gaps: Floats, shortest_gaps: Floats) -> Mask:
+    """Return which groups grow at every point, jump once between streams, and do not keep to one schedule."""
+
+    def count(is_counted: Mask) -> Indexes:
+        return np.bincount(pairs.groups[is_counted], minlength=len(shortest_gaps))
+
+    largest_changes = np.zeros(len(shortest_gaps))
+    np.fmax.at(largest_changes, pairs.groups, pairs.changes)
+    is_large = pairs.changes >= largest_changes[pairs.groups] / JUMP_RATE_FACTOR
+    is_off_schedule = gaps > _SAME_SCHEDULE_FACTOR * shortest_gaps[pairs.groups]
+    jumps_once = (count(is_large) == 1) & (count(is_large & is_switch) == 1)
+    has_odd_jump: Mask = jumps_once & (count(pairs.changes == 0) == 0) & (count(is_off_schedule) > 0)
+    return has_odd_jump
 
 
 def _find_filled_pauses(samples: Samples, origins: _Origins) -> Indexes:
@@ -242,13 +283,13 @@ def _find_filled_pauses(samples: Samples, origins: _Origins) -> Indexes:
     gaps = np.diff(times, prepend=0).astype(np.float64)
     gaps[firsts] = np.nan
     gaps[(samples.all_weights != 1) | has_label(samples.labels, DELTA)[owners]] = np.nan
-    intervals = _estimate_intervals(samples, gaps, origins.series)
+    # A fall or a jump may lead to the point of another sender, so its gap says nothing about the interval.
+    is_abrupt = find_falls_and_jumps(values, samples.offsets, origins.series)
+    intervals = _estimate_intervals(samples, np.where(is_abrupt, np.nan, gaps), origins.series)
     resumed = (gaps >= _ONE_INTERVAL_FACTOR * intervals[owners]).nonzero()[0]
 
-    # If the streams of a series only follow each other, the caller joins them.
-    order = np.lexsort((times[firsts], origins.series))
-    is_overlap = (np.diff(origins.series[order]) == 0) & (times[firsts[order[1:]]] <= times[lasts[order[:-1]]])
-    ends = lasts[np.isin(origins.series, origins.series[order[1:][is_overlap]])]
+    is_concurrent = _find_concurrent(samples, origins)
+    ends = lasts[is_concurrent]
     stops: Indexes = np.append(resumed - 1, ends)
     stopped = owners[stops]
     with np.errstate(all="ignore"):
@@ -267,11 +308,12 @@ def _find_filled_pauses(samples: Samples, origins: _Origins) -> Indexes:
         is_filled |= (
             (origins.series[owners[nearby]] == origins.series[stopped])
             & (origins.starts[owners[nearby]] < times[firsts[stopped]])
-            & (np.abs(times[nearby] - due_times) < _DELAY_SHARE * intervals[stopped])
+            & (np.abs(times[nearby] - due_times) < DELAY_SHARE * intervals[stopped])
             & (values[stops] < values[nearby])
             & (values[nearby] <= ceilings)
         )
-    rows: Indexes = stopped[is_filled]
+    continued = find_stray_points(samples, origins.series, origins.starts, np.append(resumed, is_abrupt.nonzero()[0]))
+    rows: Indexes = np.append(stopped[is_filled], continued[is_concurrent[continued]])
     return rows
 
 

@@ -26,7 +26,8 @@ from cratepy.functions.promql.deltas import compute_delta_rates
 from cratepy.functions.promql.histograms import HistogramCells
 from cratepy.functions.promql.labels import NAME, Labels
 from cratepy.functions.promql.series import Context, Samples, Steps, Vector
-from cratepy.functions.promql.split_counters import HANDOVER_RATE_FACTOR, join_split_counters
+from cratepy.functions.promql.split_counters import join_split_counters
+from cratepy.functions.promql.stray_points import HANDOVER_RATE_FACTOR, JUMP_RATE_FACTOR
 from cratepy.functions.promql.stream_identities import (
     DELTA,
     INTERVALS,
@@ -42,8 +43,6 @@ from cratepy.model.plan.promql import ANCHORED, AS_RATES, AS_SUMS, AS_TOTALS, Se
 from cratepy.resources.work_budget import spend_work
 
 _ROW: Final = "row"
-#: A restart that implies this multiple of their rates may bring a total that was counted before its start.
-_JUMP_RATE_FACTOR: Final = 100
 #: For ``irate``, a stream has ended once another of its series is ahead by this many of its intervals.
 _ENDED_INTERVALS: Final = 1.5
 #: A counter that falls repeatedly, and at least once in so many samples, is hardly that of one process.
@@ -248,7 +247,7 @@ class _Streams:
         own_growth = self._rates_per_ms[later] * self._ages_ms[later]
         is_from_zero = self._first_values[later] <= HANDOVER_RATE_FACTOR * own_growth
         is_continued = self._changes < HANDOVER_RATE_FACTOR * self._usual_growth
-        is_jump = (self._usual_growth > 0) & (self._growth > _JUMP_RATE_FACTOR * self._usual_growth)
+        is_jump = (self._usual_growth > 0) & (self._growth > JUMP_RATE_FACTOR * self._usual_growth)
         self._warn(
             later[is_restart & ~is_from_zero & (is_jump | (has_no_fall & ~is_continued))],
             "has a new start time, but may not have counted from zero since then, so its rate there may be wrong",

@@ -57,8 +57,33 @@ def _draw_points(chance, intervals, *, start_ms, resources, jitter_ms, per_secon
 @pytest.mark.parametrize("seed", effort.seeds(short=1, long=10))
 @pytest.mark.parametrize("senders", ["one", "hosts", "workers", "tangled", "twins"])
 def test_a_split_counter_counts_once_or_gets_a_warning(seed, senders):
+    _check_cases(seed, senders, range(40))
+
+
+@pytest.mark.parametrize(
+    ("seed", "case"),
+    [(104, 1), (116, 7), (127, 22), (134, 24), (151, 8), (201, 4), (274, 18), (467, 7), (584, 4), (5262, 12)],
+)
+def test_senders_that_take_over_each_others_streams_count_once_or_get_a_warning(seed, case):
+    _check_cases(seed, "tangled", [case])
+
+
+@pytest.mark.parametrize("seed", effort.seeds(short=1, long=10))
+def test_hosts_with_bursts_get_no_warning(seed):
     chance = random.Random(seed)
-    for case in range(40):
+    for case in range(20):
+        points = []
+        for host in range(chance.randint(2, 8)):
+            total = chance.randrange(1000)
+            for time_ms in range(_NOW_MS + 1 + host, _NOW_MS + 60 * _INTERVAL_MS, _INTERVAL_MS):
+                total += chance.choice([0, 1, 2, 5, 300, 1000])
+                points.append((host, _NOW_MS - 10**8 - 5_000 * host, time_ms, total))
+        assert not _compute_rate(points, 60)[1], case
+
+
+def _check_cases(seed, senders, cases):
+    chance = random.Random(seed)
+    for case in range(max(cases) + 1):
         intervals = chance.choice([2, 3, 5, 30] if senders == "twins" else [5, 10, 30, 200])
         rates = chance.sample(range(1, 9), 1 if senders == "one" else chance.randint(2, 3))
         points = []
@@ -78,6 +103,8 @@ def test_a_split_counter_counts_once_or_gets_a_warning(seed, senders):
             elif number and case % 2:
                 options["start_ms"] = _NOW_MS - 10**8 + number * 300
             points += _draw_points(chance, intervals, per_second=per_second, **options)
+        if case not in cases:
+            continue
         rate, warnings = _compute_rate(points, intervals)
         if senders not in ("tangled", "twins") and intervals >= 30:
             assert not warnings, case
