@@ -260,8 +260,10 @@ class Leadership:
                     self._leaving.discard(node.id)
                     # A node that has not applied the latest state needs a publication to become a follower.
                     is_forced |= self._applied.get(node.id) != base.version
-                case NodeLeave(node_id):
-                    nodes.pop(node_id, None)
+                case NodeLeave(node_id, reason):
+                    removed = nodes.pop(node_id, None)
+                    if removed is not None:
+                        self._outbox.add(Report(f"removing node {removed.name} from the cluster: {reason}"))
                     self._leaving.discard(node_id)
                 case CommandTask():
                     commands.append(task)

@@ -509,7 +509,8 @@ class ShardLifecycle:
         try:
             await self._cluster.submit(command)
         except CrateError as error:
-            logger.warning("could not submit %s to the master: %s", command, error.message)
+            # A report can list a thousand copies.
+            logger.warning("could not submit %.400s to the master: %s", command, error.message)
             return False
         return True
 
