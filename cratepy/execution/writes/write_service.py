@@ -58,6 +58,7 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.clock import Clock
+from cratepy.runtime.tasks import run_in_turns
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing, wait_until_reopened
 from cratepy.shards.primary.remote_writes import RemoteWrites
@@ -80,6 +81,8 @@ from cratepy.storage.store import ShardStore
 
 #: How long OPTIMIZE waits for a node to rewrite its shards of the tables.
 OPTIMIZE_TIMEOUT_S: Final = 6 * 3600.0
+#: A refresh waits for the replicas of this many shards at once. After the loss of a node, each waits for the master.
+REFRESH_WAITS_MAX: Final = 32
 #: Asks a node to perform an action on shards, and returns the shards that it does not have.
 _Ask = Callable[[str, list[tuple[str, int]]], Awaitable[list[tuple[str, int]]]]
 
@@ -399,10 +402,14 @@ class WriteService:
         The reply lists the shards for which this was not possible.
         """
         missing = await self._run_on_local_shards(request.shards, self._store.shard, Shard.refresh, self._threads)
-        for uuid, number in set(request.shards).difference(missing):
-            copy = self._store.shard(uuid, number)
+
+        async def wait_for_replicas(shard: tuple[str, int]) -> None:
+            copy = self._store.shard(*shard)
             if copy is None or not await self._show_everywhere(copy):
-                missing.append((uuid, number))
+                missing.append(shard)
+
+        refreshed = sorted(set(request.shards).difference(missing))
+        await run_in_turns(refreshed, wait_for_replicas, tasks=min(len(refreshed), REFRESH_WAITS_MAX))
         return Counted(missing=missing)
 
     async def _on_optimize(self, _source: str, request: OptimizeShards) -> Counted:
