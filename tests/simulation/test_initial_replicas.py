@@ -1,11 +1,13 @@
 """The first rows of a table or partition are as safe as later ones, although its replicas start after its primaries."""
 
+import errno
 from contextlib import suppress
 from random import Random
 
 import pytest
 import trio
 
+from cratepy.cluster.allocation.shard_copies import list_initial_replicas
 from cratepy.errors import OutcomeUnknown
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
 from tests.simulation.nodes.scripts import fetch
@@ -84,6 +86,45 @@ def test_an_unreachable_initial_replica_neither_blocks_writes_nor_becomes_the_pr
         assert find_routing(master).copies[0].node_id is None
         world.start(holder)
         await trio.sleep(15)
+        assert await fetch(master, "SELECT id FROM t WHERE day = 1 AND id = 1") == [(1,)]
+
+    run_scenario(script)
+
+
+def test_an_initial_replica_on_a_full_disk_does_not_block_the_first_write():
+    async def script(world):
+        master = find_master(world)
+        await create_table(world, master, 1)
+
+        def refuse_replica(call, path):
+            routing = find_routing(master)
+            if call == "create" and routing and routing.copies[1].allocation_id in path.strip("/").split("/"):
+                raise OSError(errno.ENOSPC, "No space left on device")
+
+        for node in world.living:
+            node.disk.watcher = refuse_replica
+        await master.sql("INSERT INTO t VALUES (1, 1)")
+        assert find_routing(master).copies[1].failed_attempts
+        assert not list_initial_replicas(find_routing(master))
+
+    run_scenario(script)
+
+
+def test_an_operator_can_promote_an_initial_replica_that_restarted_when_its_primary_was_lost():
+    async def script(world):
+        master = find_master(world)
+        await create_table(world, master, 1)
+        await master.sql("INSERT INTO t VALUES (1, 1)")
+        (replica,) = list_initial_replicas(find_routing(master))
+        survivor = master.cluster.state.nodes[replica.node_id].name
+        world.crash(find_holder(master), is_power_cut=True)
+        world.crash(survivor, is_power_cut=True)
+        world.start(survivor)
+        await trio.sleep(20)
+        await master.sql(
+            f"ALTER TABLE t PARTITION (day = 1) REROUTE PROMOTE REPLICA SHARD 0 ON '{survivor}' "
+            "WITH (accept_data_loss = true)"
+        )
         assert await fetch(master, "SELECT id FROM t WHERE day = 1 AND id = 1") == [(1,)]
 
     run_scenario(script)
