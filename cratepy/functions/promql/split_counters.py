@@ -120,11 +120,13 @@ def join_split_counters(samples: Samples, context: Context) -> Samples:
         if (verdict := verdicts[groups.tobytes()]) is None:
             continue
         is_one = verdict.is_one[groups]
-        _warn_of_jumps(samples, (is_one & verdict.has_odd_jump[groups]).nonzero()[0], context)
         # A stream takes those along that an earlier trial has joined with it.
         targets = streams.copy()
         targets[joined[is_one]] = groups[is_one]
-        joined = targets[joined]
+        # A few short streams of two senders can match by chance, although those that they take along do not.
+        is_refuted = np.isin(origins.series, origins.series[_find_falling_groups(samples, targets[joined])])
+        joined = np.where(is_refuted, joined, targets[joined])
+        _warn_of_jumps(samples, (is_one & ~is_refuted & verdict.has_odd_jump[groups]).nonzero()[0], context)
         # Hosts behind a load balancer have matching values too, so a warning needs a further reason.
         has_reason = verdict.lacks_points | (verdict.is_regular & (keys is origins.stored))
         if distance_ms == _SAME_START_MS:
@@ -179,8 +181,7 @@ def _try_groups(samples: Samples, groups: Indexes, starts: Floats) -> _Verdict |
     is_possible = np.bincount(groups, minlength=len(groups)) > 1
     is_possible[groups[starts[groups] > samples.times[firsts]]] = False
     # Their first and last points already tell most senders apart.
-    ends = _pair_points(samples, np.tile(groups, 2), np.append(firsts, firsts + lengths - 1))
-    is_possible[ends.groups[ends.changes < 0]] = False
+    is_possible[_find_falling_groups(samples, groups)] = False
     rows = is_possible[groups].nonzero()[0]
     if not len(rows):
         return None
@@ -189,6 +190,13 @@ def _try_groups(samples: Samples, groups: Indexes, starts: Floats) -> _Verdict |
     is_real = samples.all_weights[positions] > 0  # The others stand in for a summary, and have made-up times.
     pairs = _pair_points(samples, groups[rows].repeat(lengths[rows])[is_real], positions[is_real])
     return _judge(samples, groups, pairs)
+
+
+def _find_falling_groups(samples: Samples, groups: Indexes) -> Indexes:
+    """Return the groups of several streams whose first and last points fall when they are mixed."""
+    ends = _pair_points(samples, np.tile(groups, 2), np.append(samples.offsets[:-1], samples.offsets[1:] - 1))
+    falling: Indexes = ends.groups[(ends.changes < 0) & (np.bincount(groups)[ends.groups] > 1)]
+    return falling
 
 
 def _pair_points(samples: Samples, groups: Indexes, positions: Indexes) -> _Pairs:

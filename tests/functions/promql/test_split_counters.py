@@ -68,6 +68,10 @@ def test_senders_that_take_over_each_others_streams_count_once_or_get_a_warning(
     _check_cases(seed, "tangled", [case])
 
 
+def test_two_hosts_are_not_joined_through_short_streams_that_match_by_chance():
+    _check_cases(9002, "hosts", [33])
+
+
 @pytest.mark.parametrize("seed", effort.seeds(short=1, long=10))
 def test_hosts_with_bursts_get_no_warning(seed):
     chance = random.Random(seed)
