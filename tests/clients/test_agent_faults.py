@@ -143,6 +143,7 @@ def test_logs_are_not_repeated_while_one_of_their_partitions_refuses_them(cluste
     """A batch spans the end of a month. Log records have no key, so each retry would store its other part again."""
     node, february_ms = cluster.nodes[0], 1_769_904_000_000
     create_users(node)
+    node.sql("CREATE TABLE filler (n INT) CLUSTERED INTO 3 SHARDS WITH (number_of_replicas = 0)")
     with Collector(tmp_path / "collector", node) as collector:
         collector.wait_until_ready()
         collector.send_logs({0: february_ms - 2})
