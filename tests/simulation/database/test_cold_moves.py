@@ -38,13 +38,12 @@ def _run(steps: Sequence[Step], *, nodes: int) -> History:
     return history
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("nodes", [1, 3])
+@pytest.mark.parametrize("nodes", [1, pytest.param(3, marks=pytest.mark.long)])
 @pytest.mark.parametrize("move", MOVES, ids=["to the repository", "back"])
 def test_a_kill_at_any_step_of_a_move_loses_no_row_and_leaves_no_orphan(
     move: cold.MoveToRepository, nodes: int
 ) -> None:
-    for steps in range(1, cold.MOVE_STEPS_MAX):
+    for steps in range(1, cold.MOVE_STEPS_MAX, effort.choose(short=7, long=1)):
         kill = (Kill, CutPower)[steps % 2](steps % nodes)
         history = _run([cold.KillAtStepOfMove(move, kill, steps)], nodes=nodes)
         if any(cold.KILLED_AFTER_MOVE in event for event in history.events):
