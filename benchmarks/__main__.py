@@ -95,6 +95,7 @@ BENCHMARKS = {
     "partitions": partitions.run,
     "aged": aged.run,
     "replication": replication.run,
+    "failover": replication.run_failover,
     "snapshots": snapshots.run,
     "cold": cold.run,
     "mirrors": mirrors.run,

@@ -61,7 +61,7 @@ def _is_green(node: Node) -> bool:
 
 
 def run() -> list[Claim]:
-    return [*_writes(), *_searches(), *_gaps(), *_recovery(), *_balance(), _allocation()]
+    return [*_writes(), *_searches(), *_recovery(), *_balance(), _allocation()]
 
 
 def _writes() -> list[Claim]:
@@ -171,7 +171,7 @@ class _Clients:
         return max(b - a for a, b in zip([before, *times], times, strict=False))
 
 
-def _gaps() -> list[Claim]:
+def run_failover() -> list[Claim]:
     """Measure the interruption of writes and reads when the primary's node is killed or paused."""
     gaps: dict[str, list[float]] = {"kill -9": [], "silence": []}
     searches: dict[str, list[float]] = {kind: [] for kind in gaps}
