@@ -118,11 +118,13 @@ def test_small_requests_need_the_same_messages_in_a_cluster_of_any_size(nodes: i
                 await write(client, encode_scrape([target], 100, start_ms + 1000 * step))
             with watch_messages() as asked:
                 assert await ask(client, panel)
-        with watch_messages() as logged:
-            await client.post(
-                "/v1/logs", logs.encode([(logs.FINE_NS + n, str(start_ms)) for n in range(50)]), logs.JSON
-            )
-        return len(asked), len(written), len(logged)
+        log_messages = []
+        for request in range(4):  # A single request may happen to have its primary on the node that takes it.
+            lines = [(logs.FINE_NS + n, f"{start_ms} {request}") for n in range(50)]
+            with watch_messages() as logged:
+                await client.post("/v1/logs", logs.encode(lines), logs.JSON)
+            log_messages.append(len(logged))
+        return len(asked), len(written), max(log_messages)
 
     async def count_for_telegraf(cluster: Cluster, client: HttpClient, host: str) -> tuple[int, int]:
         lines = "".join(f"disk,host={host},path=/{n} used={n}.5 {_MIDNIGHT_MS}000000\n" for n in range(40))
