@@ -35,9 +35,9 @@ SMALL_LIMITS = {
     "SWEEP_INTERVAL_S": 5,
     "WRITE_OPERATIONS_REMEMBERED": 300,
 }
-#: With huge pages, Arrow's allocator has 45 to 75 MiB resident for 4 MiB of arrays, as the kernel happens to fill them.
-#: That is three times the growth that the judge of memory has to notice.
-_WITHOUT_HUGE_PAGES = {"MIMALLOC_ALLOW_THP": "0"}
+#: The allocators keep free memory too, in steps that are larger than the growth that the judge has to notice. With huge
+#: pages, Arrow's has 45 to 75 MiB resident for 4 MiB of arrays. Each arena of glibc keeps its peak, up to 64 MiB.
+_SMALL_ALLOCATOR_CACHES = {"MIMALLOC_ALLOW_THP": "0", "MALLOC_TRIM_THRESHOLD_": str(256 * KIB)}
 SMALL_SETTINGS = "cluster.cold.cache_size = '1mb', stats.jobs_log_size = 500"
 #: All users that have a password have this one, which the examples of the manual use.
 PASSWORD = "choose-a-password"
@@ -61,7 +61,7 @@ class SmallNode(WatchedNode):
         return subprocess.Popen(
             command,
             cwd=ROOT,
-            env=os.environ | _WITHOUT_HUGE_PAGES,
+            env=os.environ | _SMALL_ALLOCATOR_CACHES,
             stdout=log,
             stderr=log,
             stdin=subprocess.DEVNULL,
