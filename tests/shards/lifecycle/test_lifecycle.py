@@ -6,6 +6,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -60,6 +61,10 @@ class RecordingStore:
             raise ShardFailed("checksum of segment 3 does not match")
         self.opened.append((shard, allocation_id, primary_term, create))
         return FakeShard(definition.uuid, shard, [])
+
+    def shard(self, table_uuid: str, shard: int) -> SimpleNamespace:
+        was_created = any(create for number, _, _, create in self.opened if number == shard)
+        return SimpleNamespace(was_created=was_created, definition=table_definition())
 
     def update_definition(self, definition: TableDefinition) -> None:
         self.definitions.append(definition.version)
