@@ -221,6 +221,8 @@ def test_long_and_cold_executions_leave_the_event_loop_and_short_ones_return(mon
 
     monkeypatch.setattr(BufferedBlock, "encode_columns", watch_encoding)
     monkeypatch.setattr(limits, "INLINE_WORK_NS", 700_000)
+    # The caches fill in up to three steps. With the backoff after each, that would take seven queries on a thread.
+    monkeypatch.setattr(limits, "INLINE_BACKOFF_DOUBLINGS_MAX", 0)
     text = "SELECT count(*), sum(v) FROM m WHERE ts >= $1 AND ts < $2"
 
     async def test(client: Client) -> None:
