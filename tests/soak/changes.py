@@ -38,6 +38,22 @@ def upgrade(site):
     first_day.load_rule_file(site)
     for table in (*workload.PARTITIONED, "prometheus.samples", "otel.logs", "otel.spans"):
         site.sql(f"ALTER TABLE {table} SET (number_of_shards = 1, auto_shards = true)")
+    run_large_join(site)
+
+
+def run_large_join(site):
+    """Make the survivor load the libraries for streamed scans, which take about 7 MiB once.
+
+    The growing tables would first need them after about 50 minutes, where that step looks like a leak.
+    """
+    site.sql(
+        "CREATE TABLE report (amount DOUBLE PRECISION) CLUSTERED INTO 1 SHARDS "
+        f"""WITH (number_of_replicas = 0, "routing.allocation.require._name" = '{site.survivor.name}')"""
+    )
+    site.sql("INSERT INTO report SELECT g * 1.5::double FROM generate_series(1, 300000) g")
+    site.sql("REFRESH TABLE report")
+    assert site.sql("SELECT count(*) FROM report a JOIN report b USING (amount)") == [[300_000]]
+    site.sql("DROP TABLE report")
 
 
 @follows("operations/clusters.md#adding-a-node")
