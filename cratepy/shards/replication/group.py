@@ -36,7 +36,7 @@ class ReplicationGroup:
         self.confirmation.start_tracking(confirmed)
         #: The local checkpoint that each replica reported: the last operation on its disk.
         self._local_checkpoints: dict[str, int] = {}
-        #: The replicas that the cluster state lists as in-sync.
+        #: The replicas that the cluster state lists as in-sync, or as the initial replicas of a new shard.
         self.in_sync: frozenset[str] = frozenset()
         #: Replicas that have caught up, or are about to, but that the cluster state does not list as in-sync yet.
         self._joining: set[str] = set()
@@ -53,7 +53,7 @@ class ReplicationGroup:
     def update(self, in_sync: Collection[str], copies: Collection[str]) -> None:
         """Apply the shard's routing.
 
-        ``in_sync`` are the in-sync replicas and ``copies`` those assigned to a node, both without the primary.
+        ``in_sync`` are the in-sync and initial replicas, and ``copies`` the replicas that are assigned to a node.
         """
         self.in_sync = frozenset(in_sync)
         self._joining = (self._joining & {*copies}) - self.in_sync

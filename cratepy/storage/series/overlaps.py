@@ -28,7 +28,7 @@ class OwnPeriods(NamedTuple):
         return OwnPeriods(self.first_times, np.where(is_kept, self.last_times, self.first_times - 1))
 
     def equal(self, first_times: np.ndarray, last_times: np.ndarray) -> Mask:
-        """Return which periods have these ends. Given the ends of the runs, those are the runs without an overlap."""
+        """Return which periods have these first and last times. A run whose period has its times overlaps no other."""
         is_equal: Mask = (self.first_times == first_times) & (self.last_times == last_times)
         return is_equal
 
