@@ -44,6 +44,7 @@ from cratepy.errors import (
 )
 from cratepy.model.catalog.catalog_objects import ForeignTable
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, SYSTEM_SCHEMAS
+from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.catalog.table_blocks import check_replication
 from cratepy.model.cluster.commands import (
     AbortSnapshot,
@@ -136,7 +137,7 @@ from cratepy.model.cluster.dump_holds import replace_holds
 from cratepy.model.cluster.recreation import may_recreate_schema, record_recreation
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_protected_views
-from cratepy.model.settings.cluster_settings import AUDIT_SETTINGS
+from cratepy.model.settings.cluster_settings import AUDIT_SETTINGS, CLUSTER_PREFIXES
 from cratepy.protocols.node.capabilities import Capability
 
 replace = msgspec.structs.replace
@@ -464,14 +465,26 @@ def _set_cluster_settings(state: ClusterState, command: SetClusterSettings) -> C
     A value of None resets a setting. In a transient command it removes the persistent value as well. The settings of
     the audit log are always persistent, so that a restart of the cluster does not switch it off.
     """
+    settings = _reset_nested_settings(state, command) | command.settings
     if command.is_persistent:
-        persistent = table_commands.merge_settings(state.settings_persistent, command.settings)
+        persistent = table_commands.merge_settings(state.settings_persistent, settings)
         return state if persistent == state.settings_persistent else replace(state, settings_persistent=persistent)
-    lasting = {name: value for name, value in command.settings.items() if value is None or name in AUDIT_SETTINGS}
-    passing = {name: value for name, value in command.settings.items() if name not in AUDIT_SETTINGS}
+    lasting = {name: value for name, value in settings.items() if value is None or name in AUDIT_SETTINGS}
+    passing = {name: value for name, value in settings.items() if name not in AUDIT_SETTINGS}
     # A reset applies to the setting as a whole: it removes both the persistent and the transient value.
     persistent = table_commands.merge_settings(state.settings_persistent, lasting)
     transient = table_commands.merge_settings(state.settings_transient, passing)
     if (persistent, transient) == (state.settings_persistent, state.settings_transient):
         return state
     return replace(state, settings_persistent=persistent, settings_transient=transient)
+
+
+def _reset_nested_settings(state: ClusterState, command: SetClusterSettings) -> dict[str, SettingValue]:
+    """Return resets for the stored settings beneath the user-defined names that a command resets.
+
+    ``…force.zone = {values = 'a,b'}`` is stored as ``…force.zone.values``, and resetting ``…force.zone`` must undo it.
+    The analyzer expands the prefixes of declared settings, but only the state knows these names.
+    """
+    reset = (name for name, value in command.settings.items() if value is None)
+    prefixes = tuple(f"{name}." for name in reset if name.startswith(tuple(CLUSTER_PREFIXES)))
+    return {name: None for name in (*state.settings_persistent, *state.settings_transient) if name.startswith(prefixes)}

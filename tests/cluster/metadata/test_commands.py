@@ -216,6 +216,15 @@ def test_cluster_settings_are_set_and_reset() -> None:
     assert (state.settings_transient, state.settings_persistent) == ({}, {})
 
 
+@pytest.mark.parametrize("is_persistent", [False, True])
+def test_a_reset_undoes_an_object_that_was_given_to_a_user_defined_name(is_persistent: bool) -> None:
+    zone = "cluster.routing.allocation.awareness.force.zone"
+    others = {f"{zone}s.values": "c", "logger.cratepy.sql": "debug"}
+    state = apply(THREE, SetClusterSettings(settings={f"{zone}.values": "a,b", **others}, is_persistent=is_persistent))
+    state = apply(state, SetClusterSettings(settings={zone: None, "logger.cratepy": None}))
+    assert state.collect_settings() == others
+
+
 def test_indexes_take_their_oids_from_the_counter_of_columns() -> None:
     index = IndexDefinition(oid=0, name="ft", columns=("a",))
     made = apply(THREE, CreateTable(definition=msgspec.structs.replace(definition(), indexes=(index,))))
