@@ -104,6 +104,41 @@ def test_scheduled_refreshes_go_on_after_an_unexpected_error(tmp_path):
     run_beside_schedules(script, tmp_path)
 
 
+@pytest.mark.parametrize(
+    "repair",
+    [
+        "SET GLOBAL cluster.materialized_views.refresh_timeout = '2h'",
+        """ALTER MATERIALIZED VIEW v SET ("refresh.every" = '2 seconds')""",
+        "ALTER USER ann SET (statement_timeout = '1h')",
+    ],
+)
+def test_a_change_of_configuration_ends_the_backoff_of_a_failing_view(tmp_path, repair):
+    async def script(node):
+        for statement in ("CREATE TABLE t (n INT) CLUSTERED INTO 1 SHARDS", "CREATE USER ann", "GRANT ALL TO ann"):
+            await node.sql(statement)
+        session = Session(node.statements.for_sessions, user="ann", aborts_transactions=False)
+        create = """CREATE MATERIALIZED VIEW v CLUSTERED INTO 1 SHARDS WITH ("refresh.every" = '1 second')
+            AS SELECT n FROM t"""
+        find_due_time_ms, is_backing_off = schedule.find_due_time_ms, trio.Event()
+
+        def wait_for_ever_after_two_failures(view, last):
+            if last is not None and last.failures >= 2:
+                is_backing_off.set()
+                return None
+            return find_due_time_ms(view, last)
+
+        with mock.patch.object(schedule, "find_due_time_ms", wait_for_ever_after_two_failures):
+            with mock.patch.object(ViewRefresher, "is_current", side_effect=KeyError):
+                await session.execute(await session.compile(create))
+                await node.sql("INSERT INTO t VALUES (1)")
+                await is_backing_off.wait()
+            await node.sql(repair)
+            await wait_for(node, "SELECT n FROM v", [(1,)])
+
+    with mock.patch.object(schedule, "VIEW_RETRY_MS", 10):
+        run_beside_schedules(script, tmp_path)
+
+
 def fail_for(module, name, is_affected):
     """Make a function of a module raise KeyError for some of its first arguments."""
     original = getattr(module, name)

@@ -1,14 +1,16 @@
 """Refreshes materialized views on the master when their schedules say so, and cleans up after interrupted refreshes.
 
 Scheduled work leaves room for clients. Refreshes take turns (:mod:`cratepy.upkeep.views.turns`) and have a time limit.
-A view rests several times as long as its last refresh took, and one whose refresh fails is tried less and less often.
-A new master needs nothing from the old one: the time of each view's last refresh is in the cluster state.
+A view rests several times as long as its last refresh took, and one whose refresh fails is tried less and less often,
+until its configuration changes. A new master needs nothing from the old one: the time of each view's last refresh is in
+the cluster state.
 """
 
 from __future__ import annotations
 
 import itertools
 import math
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -47,6 +49,8 @@ class Attempt:
     started_ms: int
     duration_ms: int
     failures: int
+    #: The settings and privileges under which it ran.
+    configuration: tuple[object, ...] = ()
 
 
 def find_due_time_ms(view: TableDefinition, last: Attempt | None) -> int | None:
@@ -72,6 +76,13 @@ def _find_last_attempt(view: TableDefinition, known: Attempt | None) -> Attempt:
     if known is None or known.started_ms < record.refreshed_ms:
         return Attempt(started_ms=record.refreshed_ms, duration_ms=record.duration_ms or 0, failures=0)
     return known
+
+
+def _get_configuration(state: ClusterState, view: TableDefinition) -> tuple[object, ...]:
+    """Return what an administrator may change to repair a failing refresh, such as a time limit or a privilege."""
+    assert view.materialized is not None
+    owner = state.roles.get(view.materialized.owner)
+    return view.settings, owner, state.settings_persistent, state.settings_transient
 
 
 class RefreshSchedule:
@@ -133,6 +144,8 @@ class RefreshSchedule:
     def _find_waiting(self, state: ClusterState, view: TableDefinition, now_ms: int) -> Waiting | None:
         """Return the view's request for a turn, or None if its refresh is not due or cannot start."""
         last = self._attempts.get(view.oid)
+        if last is not None and last.failures > 1 and last.configuration != _get_configuration(state, view):
+            last = self._attempts[view.oid] = replace(last, failures=1)
         due_ms = find_due_time_ms(view, last)
         if due_ms is None or due_ms > now_ms or view.oid in self._running or is_busy(state, view):
             return None
@@ -142,16 +155,19 @@ class RefreshSchedule:
 
     async def _take_turn(self, view: TableDefinition, turn: Turn) -> None:
         """Refresh one view and remember the attempt. The refresh itself records an error in the view."""
-        started_ms, last = self._clock.wall_ms(), self._attempts.get(view.oid)
+        started_ms, last = self._clock.wall_ms(), _find_last_attempt(view, self._attempts.get(view.oid))
+        configuration = _get_configuration(self._cluster.state, view)
         refresh = partial(self._refresh, view, turn)
         try:
             error = await self._cluster.tasks.try_once(Task.VIEW_REFRESH, refresh, _describe(view))
         finally:
             del self._running[view.oid]
             self._has_ended.set()
-        failures = 0 if error is None else 1 if last is None else last.failures + 1
+        failures = 0 if error is None else last.failures + 1
         took_ms = self._clock.wall_ms() - started_ms
-        self._attempts[view.oid] = Attempt(started_ms=started_ms, duration_ms=took_ms, failures=failures)
+        self._attempts[view.oid] = Attempt(
+            started_ms=started_ms, duration_ms=took_ms, failures=failures, configuration=configuration
+        )
 
     async def _refresh(self, view: TableDefinition, turn: Turn) -> None:
         """Refresh a view within its time limit and its turn."""
