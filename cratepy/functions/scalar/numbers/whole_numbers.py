@@ -43,13 +43,18 @@ def _factorial(number: int) -> str:
 
 
 def _declare_common(name: str, compute: Callable[[int, int], int]) -> Declaration:
-    """Declare ``gcd`` or ``lcm``. Numerics are scaled to whole numbers for ``compute``."""
+    """Declare ``gcd`` or ``lcm``. ``compute`` is the function for integers."""
 
     def of_numerics(*texts: str) -> str:
         check_digit_limit(name, sum(map(len, texts)))
         scale = max(len(text.partition(".")[2]) for text in texts)
-        left, right = (int(decimal_of(text).scaleb(scale, EXACT_CONTEXT)) for text in texts)
-        return numeric_text(Decimal(compute(left, right)).scaleb(-scale, EXACT_CONTEXT))
+        left, right = (decimal_of(text).scaleb(scale, EXACT_CONTEXT) for text in texts)
+        found = Decimal(math.gcd(int(left), int(right)))
+        if name == "lcm" and found:
+            # Converting an integer to a decimal takes quadratic time, so the long product is computed as a decimal.
+            product = EXACT_CONTEXT.multiply(EXACT_CONTEXT.divide_int(left, found), right)
+            found = EXACT_CONTEXT.quantize(product.copy_abs(), Decimal(1))
+        return numeric_text(found.scaleb(-scale, EXACT_CONTEXT))
 
     def row_of(_arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any]:
         if result.kind == TypeKind.NUMERIC:
