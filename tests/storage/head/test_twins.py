@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from cratepy.errors import ShardFailed
+from cratepy.errors import SegmentBuildFailed, ShardFailed
 from tests import effort
 from tests.storage.head.mutants import MUTANTS
 from tests.storage.head.twins import Twins, small_heads
@@ -21,8 +21,11 @@ def test_a_shard_with_a_head_equals_its_twin_without(seed: int) -> None:
 @pytest.mark.parametrize("mutant", effort.choose(short=list(MUTANTS)[:2], long=list(MUTANTS)))
 def test_the_twins_detect_a_missing_rule(mutant: str) -> None:
     def run_histories() -> None:
-        for seed in range(60):
-            Twins(seed).run(60)
+        try:
+            for seed in range(60):
+                Twins(seed).run(60)
+        except SegmentBuildFailed as error:  # The twins are also compared during a build, which wraps the error.
+            raise error.__cause__ from None
 
     with small_heads(), MUTANTS[mutant](), pytest.raises((AssertionError, IndexError, ShardFailed)):
         run_histories()
