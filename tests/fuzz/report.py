@@ -12,7 +12,7 @@ import msgspec
 
 from tests.fuzz.path_counts import READ_PATHS
 
-#: The key of ``Report.counts`` for the statements that were sent to a node.
+#: The key of ``Report.counts`` for the statements that were checked.
 STATEMENTS = "statements"
 #: The key for those among them that name a table whose partitions are cold.
 COLD_STATEMENTS = "of them on cold partitions"
@@ -60,7 +60,7 @@ class Report(msgspec.Struct):
         for kind, found in kinds.items():
             seeds = ", ".join(str(finding.seed) for finding in found[:SEEDS_SHOWN])
             yield f"\n{len(found)} × {kind} (seeds {seeds})\n{found[0].text}\n  again: {found[0].again}"
-        if self.counts.get(STATEMENTS):
+        if self.taken:
             yield "\nStatements that took each read path:"
             yield from (f"{self.taken.get(path, 0):9,} {path}" for path in READ_PATHS)
         yield f"{', '.join(f'{count:,} {name}' for name, count in self.counts.items())}; {len(self.findings)} failed"

@@ -39,6 +39,7 @@ from tests.fuzz.databases import Refused, Rows, comparable
 from tests.fuzz.expressions import Expressions, Scope
 from tests.fuzz.marks import plain, written_for
 from tests.fuzz.postgres_meanings import DifferingExpressions
+from tests.fuzz.report import STATEMENTS
 from tests.fuzz.servers import Servers
 from tests.sql.analyze.helpers import EMPTY, analysis
 
@@ -130,6 +131,7 @@ class ScalarChecker:
             generate_items(seed, is_postgres=self.is_postgres),
             Comparison(self.postgres, self.evaluator),
         )
+        self.counts[STATEMENTS] += 1
         outcome: Counter[str] = Counter()
         if comparison.difference(select(items, number), outcome) is None and outcome["answers compared"]:
             self.counts["expressions compared"] += len(items)

@@ -13,7 +13,7 @@ from tests import effort
 from tests.fuzz import scalars, small_blocks
 from tests.fuzz.dashboards.checking import DashboardChecker
 from tests.fuzz.fuzzer import DASHBOARDS, OPERANDS, SAMPLES, SCALARS, TYPED, Fuzzer
-from tests.fuzz.report import COLD_STATEMENTS
+from tests.fuzz.report import COLD_STATEMENTS, STATEMENTS
 from tests.fuzz.sampling import find_problem
 from tests.fuzz.servers import postgres_dsn
 from tests.named_limits import limits
@@ -141,6 +141,7 @@ def test_expressions_have_postgresqls_values_without_a_node(postgres: str | None
         assert_no_failures(fuzzer, SCALARS, seeds)
         assert not fuzzer.servers.list_observers()
     assert fuzzer.counts["expressions compared"] > 0.9 * len(seeds) * scalars.EXPRESSIONS_PER_SEED
+    assert fuzzer.counts[STATEMENTS] == len(seeds)  # The nightly run takes this count as the progress.
 
 
 def test_a_wrong_function_is_found_and_shrunk_without_a_node(
