@@ -8,12 +8,13 @@ from contextlib import closing
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
+from urllib.parse import urlencode
 
 import pyarrow as pa
 
 from harness import prometheus, shippers
 from tests.simulation.database.cluster import Cluster
-from tests.simulation.database.layouts import GROUPED_TARGETS, PARTITION_COLUMN, Layout, RowKey
+from tests.simulation.database.layouts import GROUPED_TARGETS, LOGS, PARTITION_COLUMN, Layout, RowKey
 from tests.simulation.database.model import is_key
 from tests.simulation.database.values import format_literal
 from tests.simulation.nodes.protocol_clients import Refused
@@ -113,9 +114,16 @@ async def send_copy(cluster: Cluster, batch: Batch) -> None:
         await client.query(statement, copy_data="".join(lines).encode())
 
 
+def _format_upload_path(batch: Batch, **options: str) -> str:
+    """Return the path of an upload. A table of logs would make an attribute of a new column, unless told otherwise."""
+    if batch.layout is LOGS and not all(is_key(name) for _, values in batch.rows for name in values):
+        options["log_records"] = "false"
+    return f"/_upload/{batch.table}?{urlencode(options)}".removesuffix("?")
+
+
 async def send_upload(cluster: Cluster, batch: Batch) -> None:
     body = "".join(json.dumps(record) + "\n" for record in batch.list_records(_format_time))
-    await cluster.post(f"/_upload/{batch.table}?format=json", body.encode(), {}, user=batch.user)
+    await cluster.post(_format_upload_path(batch, format="json"), body.encode(), {}, user=batch.user)
 
 
 async def send_arrow(cluster: Cluster, batch: Batch) -> None:
@@ -123,7 +131,7 @@ async def send_arrow(cluster: Cluster, batch: Batch) -> None:
     with pa.ipc.new_stream(sink, table.schema) as writer:
         writer.write_table(table)
     headers = {"Content-Type": "application/vnd.apache.arrow.stream"}
-    await cluster.post(f"/_upload/{batch.table}", sink.getvalue().to_pybytes(), headers, user=batch.user)
+    await cluster.post(_format_upload_path(batch), sink.getvalue().to_pybytes(), headers, user=batch.user)
 
 
 async def send_lines(cluster: Cluster, batch: Batch) -> None:
