@@ -143,9 +143,15 @@ def find_widening_obstacle(definition: TableDefinition, column: ColumnDefinition
     expressions = [(f"constraint {check.name}", check.sql) for check in definition.checks]
     expressions += [(f"generated column {path}", sql) for path, sql in list_generated(definition).items()]
     for owner, sql in expressions:
-        if may_reference(sql, column.name) and all(key.replace("'", "''") in sql for key in keys):
+        if may_reference(sql, column.name) and all(_may_reference_key(sql, key) for key in keys):
             return f"{owner} computes with it"
     return None
+
+
+def _may_reference_key(sql: str, key: str) -> bool:
+    """Return True if an object key occurs as a word in a stored SQL expression: ``id`` does not occur in ``width``."""
+    quoted = re.escape(key.replace("'", "''"))
+    return re.search(rf"(?<!\w){quoted}(?!\w)", sql) is not None
 
 
 def may_reference(sql: str, name: str) -> bool:
