@@ -74,8 +74,7 @@ class ExpireBySize(retention.Expire):
 
     async def set_limit(self, cluster: Cluster, database: Database, further_settings: str = "") -> None:
         await wait_until_grown(cluster)
-        # Only segments count. A full disk refuses OPTIMIZE, but idle shards are flushed too.
-        await (maintenance.Idle() if database.is_disk_full else maintenance.Optimize(self.table)).run(cluster, database)
+        await maintenance.Optimize(self.table).run(cluster, database)  # Only fully merged segments count.
         live_bytes = dict(map(tuple, await cluster.sql(_READ_LIVE_BYTES, args=[self.table])))
         by_day = {}
         for ident, values, tier, cold_bytes, _ in await cluster.sql(_READ_TIERS, args=[self.table]):
