@@ -48,12 +48,14 @@ def pack(array: pa.Array, series: np.ndarray | None, how: Effort = BALANCED) -> 
     if chunk.raw_size and is_fixed_width(array.type):
         chance = np.random.default_rng(len(array))
         choices = [[range(1)], [range(len(array) - 1, len(array))], [range(1), range(1, len(array))]]
+        boundaries = len(array) + 1
         for count in (1, 1, 1, 2, 9):
-            ends = np.sort(chance.choice(len(array) + 1, 2 * min(count, len(array) // 2), replace=False)).reshape(-1, 2)
+            ends = np.sort(chance.choice(boundaries, 2 * min(count, boundaries // 2), replace=False)).reshape(-1, 2)
             choices.append([range(*pair) for pair in ends.tolist()])
         for ranges in choices:
             part = unpack_ranges(chunk, read_sections(pa.py_buffer(data)), ranges, storage_type=array.type)
-            assert as_bits(part).equals(as_bits(array).take(np.concatenate(ranges))) if part else not chunk.width
+            expected = pa.concat_arrays([array[rows.start : rows.stop] for rows in ranges])
+            assert as_bits(part).equals(as_bits(expected)) if part else not chunk.width
     if has_codes(chunk, array.type):
         coded = read_codes(chunk, unpacked, len(array), array.type).decode()
         assert as_bits(coded.cast(array.type)).equals(as_bits(array))
@@ -131,6 +133,12 @@ def test_every_bit_survives(kind: pa.DataType) -> None:
             if len(array) < 1_000:
                 assert unpack_as_specified(data) == unpack_chunk(chunk, pa.py_buffer(data)).to_pybytes(), seed
     assert packed
+
+
+@pytest.mark.parametrize("kind", [pa.float32(), pa.float64()], ids=str)
+def test_a_block_of_one_float_survives(kind: pa.DataType) -> None:
+    chunk, _ = pack(pa.array([1.5], kind), None, ALWAYS_PACK)
+    assert chunk.raw_size == 8
 
 
 def unpack_as_specified(stored: bytes) -> bytes:
