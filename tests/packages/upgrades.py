@@ -646,3 +646,29 @@ def test_tables_of_agents_grow_only_once_all_nodes_are_upgraded(tmp_path):
             first.sql(f"REFRESH TABLE {schema}.logs")
             assert first.sql(f"SELECT count(*) FROM {schema}.logs WHERE body = 'step 0'")["rows"] == [[40]]
         goes_on()
+
+
+def test_a_fraction_is_kept_while_the_master_would_not_widen_its_key(tmp_path):
+    """The previous release takes the keys ``id``, ``d`` and ``w`` for used, because they occur in ``width``."""
+    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, _):
+        first = cluster.nodes[0]
+        first.sql(
+            "CREATE TABLE boxes (n int PRIMARY KEY, o object AS (width int), CHECK (o['width'] > 0)) "
+            'WITH ("mapping.keep_conflicts" = true)'
+        )
+        first.sql("INSERT INTO boxes VALUES (1, {id = 1, d = 1, w = 1})")
+        wait_for(first, "green")
+        [[master]] = first.sql("SELECT n.name FROM sys.nodes n JOIN sys.cluster c ON n.id = c.master_node")["rows"]
+        new, *others = sorted(cluster.nodes, key=lambda node: node.name == master)
+        upgrade(cluster, [new])
+        assert new.sql("INSERT INTO boxes VALUES (2, {id = 2.5}), (3, {id = 3})")["rowcount"] == 2
+        assert new.sql("UPDATE boxes SET o = {d = 1.5} WHERE n = 1")["rowcount"] == 1
+        for node in others:
+            upgrade(cluster, [node])
+        new.sql("INSERT INTO boxes VALUES (4, {w = 4.5})")
+        assert new.sql("SELECT o, o['w'] FROM boxes WHERE n IN (1, 2, 3, 4) ORDER BY n")["rows"] == [
+            [{"d": 1.5}, None],
+            [{"id": 2.5}, None],
+            [{"id": 3}, None],
+            [{"w": 4.5}, 4.5],
+        ]

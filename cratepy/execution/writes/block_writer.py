@@ -18,7 +18,7 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService
+from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import (
     ColumnValidation,
     CrateError,
@@ -45,14 +45,7 @@ from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout, make_
 from cratepy.execution.writes.rows.program import WriteProgram
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.steps import SequenceValuesNeeded, add_sequence_values
-from cratepy.execution.writes.schema_evolution import (
-    SchemaEvolution,
-    definition_of,
-    has_older_nodes,
-    may_keep_fractions,
-    may_widen_numerics,
-    preview_change,
-)
+from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of, preview_change
 from cratepy.execution.writes.updater import Candidates, Updater
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, Keys
 from cratepy.model.catalog.table_blocks import check_insert_need_not_wait
@@ -199,9 +192,7 @@ class BlockWriter:
                 if name in layout.position_by_name
             }
             block = RowBlock(layout, count, {}, (errors or {}) | (refused or {}), unnamed, refused=refused or {})
-            block.has_older_nodes = has_older_nodes(self._cluster)
-            block.may_keep_fractions = may_keep_fractions(self._cluster)
-            block.may_widen_numerics = may_widen_numerics(self._cluster)
+            block.protocol_level = lowest_protocol_level(self._cluster)
             block.paths = context
             block.may_hold_series = True
             fill = partial(self._fill, block, program, read, numbers, context, is_raw=is_raw)
@@ -247,7 +238,7 @@ class BlockWriter:
 
         The changes are applied to a private copy of the cluster state, and no row is written.
         """
-        first_state, is_mixed = self._cluster.state, has_older_nodes(self._cluster)
+        first_state, protocol_level = self._cluster.state, lowest_protocol_level(self._cluster)
         first = definition_of(self._cluster, program.table_uuid, program.table)
 
         def build() -> RowBlock:
@@ -258,9 +249,7 @@ class BlockWriter:
                 with suppress(ColumnValidation):
                     state = preview_change(state, definition, grown, large_integers)
                 definition = state.tables[definition.uuid].definition
-                block = RowBlock(make_layout(definition), count, {}, has_older_nodes=is_mixed)
-                block.may_keep_fractions = may_keep_fractions(self._cluster)
-                block.may_widen_numerics = may_widen_numerics(self._cluster)
+                block = RowBlock(make_layout(definition), count, {}, protocol_level=protocol_level)
                 if (conflict := program.find_conflict(block.layout)) is not None:
                     raise conflict
                 if refused is None:

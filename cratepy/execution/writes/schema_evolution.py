@@ -54,16 +54,6 @@ def has_older_nodes(cluster: ClusterService) -> bool:
     return lowest_protocol_level(cluster) < Capability.TYPE_WIDENING
 
 
-def may_widen_numerics(cluster: ClusterService) -> bool:
-    """Return True unless a reachable node is too old to give an inferred numeric more digits."""
-    return lowest_protocol_level(cluster) >= Capability.DECIMAL_WIDENING
-
-
-def may_keep_fractions(cluster: ClusterService) -> bool:
-    """Return True unless a reachable node would round a fraction that is kept under a key of long integers."""
-    return lowest_protocol_level(cluster) >= Capability.KEPT_FRACTIONS
-
-
 class SchemaEvolution:
     """Asks the master for new columns, new keys and wider types."""
 

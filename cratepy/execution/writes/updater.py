@@ -32,7 +32,7 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
-from cratepy.cluster.service import ClusterService
+from cratepy.cluster.service import ClusterService, lowest_protocol_level
 from cratepy.errors import CrateError, OutcomeUnknown, ShardUnavailable, StaleRouting, VersionConflict
 from cratepy.execution.column_values import column_of_values
 from cratepy.execution.engine.engine import Engine
@@ -50,13 +50,7 @@ from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, evaluate
-from cratepy.execution.writes.schema_evolution import (
-    SchemaEvolution,
-    definition_of,
-    has_older_nodes,
-    may_keep_fractions,
-    may_widen_numerics,
-)
+from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import SubcolumnsBySource, subcolumns_of
 from cratepy.model.plan.plans import StatementContext
@@ -308,12 +302,7 @@ class Updater:
             return Decision(rows=found, errors=errors)
         block, grown = await compute_inline_or_in_thread(
             context,
-            partial(
-                apply_changes,
-                has_older_nodes=has_older_nodes(self._cluster),
-                may_keep_fractions=may_keep_fractions(self._cluster),
-                may_widen_numerics=may_widen_numerics(self._cluster),
-            ),
+            partial(apply_changes, protocol_level=lowest_protocol_level(self._cluster)),
             found.layout,
             found.columns,
             len(found.positions),

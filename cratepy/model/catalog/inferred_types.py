@@ -134,27 +134,32 @@ def find_widened(before: DataType, after: DataType) -> list[Keys]:
     return [keys for keys, old in types_by_keys(before) if keys in now and is_widening(old, now[keys])]
 
 
-def find_widening_obstacle(definition: TableDefinition, column: ColumnDefinition, keys: Keys) -> str | None:
-    """Return why an inferred type cannot be widened, as a clause of a message; None if it can."""
+def find_widening_obstacle(
+    definition: TableDefinition, column: ColumnDefinition, keys: Keys, *, whole_words: bool = True
+) -> str | None:
+    """Return why an inferred type cannot be widened, as a clause of a message; None if it can.
+
+    Without ``whole_words``, the key ``id`` counts as used by ``o['width']``. Older masters decide so, and a writer that
+    asked them to widen it would fail with all its rows.
+    """
     if keys in column.large_integers:
         return "it has held an integer that is too large for double precision"
     # The same SQL would give another result with a double: 7 / 2 is 3 for integers, and a time would be read as
     # seconds.
     expressions = [(f"constraint {check.name}", check.sql) for check in definition.checks]
     expressions += [(f"generated column {path}", sql) for path, sql in list_generated(definition).items()]
+    quoted = [key.replace("'", "''") for key in keys]
     for owner, sql in expressions:
-        if may_reference(sql, column.name) and all(_may_reference_key(sql, key) for key in keys):
+        has_keys = all(_has_word(sql, key) if whole_words else key in sql for key in quoted)
+        if has_keys and may_reference(sql, column.name):
             return f"{owner} computes with it"
     return None
 
 
-def _may_reference_key(sql: str, key: str) -> bool:
-    """Return True if an object key occurs as a word in a stored SQL expression: ``id`` does not occur in ``width``."""
-    quoted = re.escape(key.replace("'", "''"))
-    return re.search(rf"(?<!\w){quoted}(?!\w)", sql) is not None
-
-
 def may_reference(sql: str, name: str) -> bool:
     """Return True if a column's name occurs as a word in a stored SQL expression. False positives are possible."""
-    quoted = re.escape(name.replace('"', '""'))
-    return re.search(rf"(?<!\w){quoted}(?!\w)", sql, re.IGNORECASE) is not None
+    return _has_word(sql, name.replace('"', '""'), re.IGNORECASE)
+
+
+def _has_word(text: str, word: str, flags: re.RegexFlag = re.NOFLAG) -> bool:
+    return re.search(rf"(?<!\w){re.escape(word)}(?!\w)", text, flags) is not None

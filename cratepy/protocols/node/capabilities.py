@@ -108,6 +108,7 @@ class Capability(IntEnum):
     CONSOLE_LOGINS = 21  # Knows ``StoreConsoleLogin``, and keeps those logins in the cluster state.
     ELEMENT_TEXTS = 21  # Has ``field_text`` for an array of objects.
     JSONB_EXTREMES = 21  # Has ``array_min`` and ``array_max`` for ``jsonb``.
+    KEYS_AS_WORDS = 21  # As master, widens a key whose name is only part of a word in a stored expression.
 
 
 #: The protocol level of this node.

@@ -31,6 +31,7 @@ from cratepy.model.catalog.inferred_types import is_inferred_at, takes_raw_value
 from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SubqueryValue, strip_casts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import from_arrow
 from cratepy.types.casts import to_json_value
@@ -80,9 +81,7 @@ def apply_changes(
     others: Mapping[int, pa.Array] | None = None,
     assigned: Sequence[TargetValues] | None = None,
     *,
-    has_older_nodes: bool = False,
-    may_widen_numerics: bool = True,
-    may_keep_fractions: bool = True,
+    protocol_level: int = PROTOCOL_LEVEL,
 ) -> tuple[RowBlock, dict[str, DataType]]:
     """Apply assignments, generated columns and constraints to the current rows in ``image``.
 
@@ -90,8 +89,7 @@ def apply_changes(
     columns, the rows are incomplete. ``others`` has the additional columns that the expressions read: ``excluded`` and
     subquery results. ``assigned`` has the assignments' values if the caller has already computed them.
     """
-    block = RowBlock(layout, count, dict(image), has_older_nodes=has_older_nodes, may_widen_numerics=may_widen_numerics)
-    block.paths, block.may_keep_fractions = context, may_keep_fractions
+    block = RowBlock(layout, count, dict(image), protocol_level=protocol_level, paths=context)
     columns = {**image, **(others or {})}
     values: Sequence[pa.Array | list[Any]] | None = assigned
     block.warnings = context.warnings

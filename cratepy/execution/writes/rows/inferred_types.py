@@ -55,6 +55,7 @@ from cratepy.model.catalog.kept_conflicts import keeps_conflicts
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
 from cratepy.model.plan.expressions import Expression, Parameter
 from cratepy.model.plan.plans import InsertPlan, StatementContext
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.types.arrow import arrow_type, from_arrow, stored_type, to_arrow
 from cratepy.types.casts import JSON_SCALAR_TYPES, has_time_form
 from cratepy.types.data_types import DataType, TypeKind, innermost, is_undetermined, with_element
@@ -119,7 +120,7 @@ class InferredTypeTracker:
                 wider = None if keys else widen_numeric(innermost(data_type), needed.number)
                 if wider is None:
                     raise
-                is_mixed = self._block is not None and not self._block.may_widen_numerics
+                is_mixed = self._block is not None and self._block.protocol_level < Capability.DECIMAL_WIDENING
                 if (obstacle := _OLDER_NODES if is_mixed else self.find_obstacle(keys)) is not None:
                     raise ValueChanged(f"it cannot get more digits because {obstacle}") from None
                 # Another element of an array may need even more. Each step adds a digit, of which there are 38.
@@ -140,7 +141,7 @@ class InferredTypeTracker:
         """
         self._large.add(keys)
         # An older master would not record it, which is why stored rows are checked before any widening.
-        if self._block is not None and not self._block.has_older_nodes:
+        if self._block is not None and self._block.protocol_level >= Capability.TYPE_WIDENING:
             self._block.large_integers.add((self._name, keys))
 
     def discard_large_integers(self, keys: Keys) -> None:
@@ -158,9 +159,10 @@ class InferredTypeTracker:
             return None
         if is_undetermined(dict(types_by_keys(self._column.type))[keys]):
             return None
-        if self._block.has_older_nodes:
+        if self._block.protocol_level < Capability.TYPE_WIDENING:
             return _OLDER_NODES
-        return find_widening_obstacle(self._block.layout.definition, self._column, keys)
+        whole_words = self._block.protocol_level >= Capability.KEYS_AS_WORDS
+        return find_widening_obstacle(self._block.layout.definition, self._column, keys, whole_words=whole_words)
 
 
 def raw_targets(plan: InsertPlan, layout: TableLayout) -> set[str]:

@@ -36,6 +36,7 @@ from cratepy.model.catalog.kept_conflicts import keeps_conflicts
 from cratepy.model.catalog.names import check_key_name
 from cratepy.model.catalog.schema import Keys, too_many_columns
 from cratepy.model.settings.access_paths import AccessPath, note_path
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.support.records import dataclass
 from cratepy.types.canonical_strings import spell_non_finite
 from cratepy.types.cast_rules import stored_common_type
@@ -218,7 +219,7 @@ class _Fitter:
         self._name = name
         self._tracker = tracker
         self._block = block
-        self._has_older_nodes = block is not None and block.has_older_nodes
+        self._has_older_nodes = block is not None and block.protocol_level < Capability.TYPE_WIDENING
         self._keeps_conflicts = (
             block is not None and keeps_conflicts(block.layout.definition) and not self._has_older_nodes
         )
@@ -299,9 +300,9 @@ class _Fitter:
 
     def _is_cast_by_older_nodes(self, kept: Any, data_type: DataType) -> bool:
         """Return True if a node would read a kept value as a long integer, because any numeric can be made of it."""
-        if self._block is None or self._block.may_keep_fractions or innermost(data_type) != LONG_INTEGER:
+        if self._block is None or self._block.protocol_level >= Capability.KEPT_FRACTIONS:
             return False
-        return not _reads_as_null(kept, with_element(data_type, NUMERIC))
+        return innermost(data_type) == LONG_INTEGER and not _reads_as_null(kept, with_element(data_type, NUMERIC))
 
     def _widen_or_pin(self, value: Any, inferred: _InferredKey) -> Any:
         """Store a value that an integer key reads as NULL but a double would read, such as ``"NaN"``.

@@ -23,6 +23,7 @@ from cratepy.model.catalog.schema import Keys, allowed_columns, total_columns
 from cratepy.model.cluster.partitions import PartitionValues
 from cratepy.model.series_rows import SeriesRows
 from cratepy.model.settings.access_paths import PathScope, PlanningScope
+from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.support.records import dataclass
 
 #: The values of one target column: a list of SQL values, or an array in the execution or storage representation.
@@ -79,12 +80,8 @@ class RowBlock:
     shards: np.ndarray[Any, np.dtype[np.int64]] = field(default_factory=lambda: np.zeros(0, dtype=np.int64))
     #: Set for a partitioned table. The shard keys are known once all of these partitions exist.
     partitioned: PartitionedRows | None = None
-    #: True if some node of the cluster can neither widen types nor record large integers.
-    has_older_nodes: bool = False
-    #: False if some node of the cluster cannot give an inferred numeric more digits.
-    may_widen_numerics: bool = True
-    #: False if some node would round a fraction that is kept under a key of long integers.
-    may_keep_fractions: bool = True
+    #: The lowest protocol level in the cluster, which decides how inferred types may change.
+    protocol_level: int = PROTOCOL_LEVEL
     #: The statement's switches and notes of access paths.
     paths: PathScope = field(default_factory=PlanningScope)
     #: The inferred integer columns and keys that get their first value beyond 2**53 from these rows.
