@@ -58,7 +58,7 @@ test-portable: $(COMPILED)  ## the tests with real processes, whose nodes use th
 	@CRATEPY_PORTABLE=1 $(PYTEST) -n $(or $(WORKERS),3) $(or $(ARGS),tests/processes)
 
 # exec lets the runner receive the signal that ends make, so that it stops its parts.
-nightly: $(COMPILED)  ## every long suite with fresh seeds, within two and a half hours; resumes (DEEP=1 PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
+nightly: $(COMPILED)  ## every long suite with fresh seeds, in about three hours; resumes (DEEP=1 PARTS="fuzz chaos" MINUTES=30 SEED=n ARGS=--help)
 	@exec $(BIN)/python -m tests.nightly $(PARTS) $(if $(filter-out 0,$(DEEP)),--deep) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) $(ARGS)
 
 nightly-debs:  ## install the Debian packages that make nightly needs (root; Debian starts the servers among them)
