@@ -16,7 +16,7 @@ SPHINX := $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: programs nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: programs nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-rest gate test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -45,7 +45,13 @@ demo: $(DEMO_STAMP)  ## three nodes with live metrics, logs and traces, until Ct
 demo-check: $(DEMO_STAMP)  ## both tours, with every answer checked; prints N passed, N failed
 	@$(BIN)/python -m demo --check
 
-test: $(COMPILED)  ## the gate for every change, in three processes (WORKERS=0: in one; ARGS="--share 2/4")
+test: $(COMPILED)  ## the core of the gate, in under ten minutes and three processes (WORKERS=0: in one)
+	@$(PYTEST) -n $(or $(WORKERS),3) --part core $(ARGS)
+
+test-rest: $(COMPILED)  ## the tests of the gate that make test leaves out
+	@$(PYTEST) -n $(or $(WORKERS),3) --part rest $(ARGS)
+
+gate: $(COMPILED)  ## both in one run, which every change has to pass (ARGS="--share 2/4")
 	@$(PYTEST) -n $(or $(WORKERS),3) $(ARGS)
 
 test-changed: $(COMPILED)  ## the quick tests of what differs from main, and a smoke test, in about two minutes (BASE=commit ARGS=--list)

@@ -1,4 +1,4 @@
-"""Chooses between the short form of a test, which ``make test`` runs, and its long form, and provides its seeds."""
+"""Chooses between the short form of a test, which the gate runs, and its long form, and provides its seeds."""
 
 from typing import TypeVar
 

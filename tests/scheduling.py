@@ -20,6 +20,10 @@ from tests.shares import parse_share, select_share
 
 #: Every test in these folders starts real servers, and gets the marker ``processes``.
 PROCESS_FOLDERS: Final = ("chaos", "clients", "postgres", "processes", "stress")
+#: ``make test`` has the quick tests that start no servers, all tests under these paths, and the quick ones under the
+#: next. Together they have to take less than ten minutes on two cores.
+CORE_PATHS: Final = ("tests/chaos/", "tests/corpus/", "tests/crash/", "tests/programs/")
+CORE_QUICK_PATHS: Final = ("tests/processes/cluster/", "tests/processes/storage/", "tests/processes/writes/")
 #: The reason for skipping a test after ``--seconds`` have passed.
 OUT_OF_TIME: Final = "the time of this run is over"
 
@@ -28,6 +32,7 @@ _OPTIONS_AGAINST_RECORDING: Final = (
     "long",
     "every_way",
     "quick",
+    "part",
     "quick_in",
     "share",
     "seconds",
@@ -49,6 +54,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         metavar="FILE[=WORD,…]",
         help="leave out the slow tests of this file, except those whose names or parameters have one of the words",
     )
+    parser.addoption("--part", choices=("core", "rest"), help="run only the tests of make test, or only the others")
     parser.addoption("--share", type=parse_share, metavar="K/N", help="run only the K-th of N shares of the tests")
     parser.addoption(
         "--seconds", type=_parse_seconds, help="skip the tests that have not begun by then; --seed orders the files"
@@ -117,6 +123,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         _select(
             config, items, lambda item: _is_in_gate(item, cases) or item.name in named or item.originalname in named
         )
+    if part := config.getoption("--part"):
+        _select(config, items, lambda item: _is_core(item, durations) == (part == "core"))
     if share := config.getoption("--share"):
         in_share = select_share(items, share, durations)
         _select(config, items, lambda item: item in in_share)
@@ -156,6 +164,14 @@ def _is_in_gate(item: pytest.Item, cases: Mapping[str, Iterator[int]]) -> bool:
     if sampled := item.get_closest_marker("sampled"):
         return next(cases[item.nodeid.partition("[")[0]]) % sampled.args[0] == 0
     return item.get_closest_marker("long") is None
+
+
+def _is_core(item: pytest.Item, durations: Durations) -> bool:
+    """Return True if a test of the gate belongs to ``make test``, and False if it belongs to ``make test-rest``."""
+    if item.nodeid.startswith(CORE_PATHS):
+        return True
+    starts_servers = _get_folder(item) in PROCESS_FOLDERS or item.get_closest_marker("processes") is not None
+    return not durations.is_slow(item.nodeid) and (not starts_servers or item.nodeid.startswith(CORE_QUICK_PATHS))
 
 
 def _leave_out_slow_tests(config: pytest.Config, items: list[pytest.Item]) -> None:

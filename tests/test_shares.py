@@ -47,7 +47,16 @@ def test_the_workflow_runs_every_share_on_every_python() -> None:
     assert len(SHARES) > 1
     assert [parse_share(text) for text in SHARES] == [(number, len(SHARES)) for number in range(1, len(SHARES) + 1)]
     assert JOB["strategy"]["matrix"].keys() == {"python", "share"}, "no combination is excluded"
-    assert JOB["steps"][-1] == {"run": 'make test ARGS="--share ${{ matrix.share }}"'}
+    assert JOB["steps"][-1] == {"run": 'make gate ARGS="--share ${{ matrix.share }}"'}
+
+
+def test_the_two_parts_that_run_before_landing_have_each_test_of_the_gate_once() -> None:
+    core, rest = (collect("--part", part, hash_seed=1) for part in ("core", "rest"))
+    assert core
+    assert rest
+    assert sorted(core + rest) == sorted(collect(hash_seed=1))
+    commands = (ROOT / ".ci/run").read_text().splitlines()
+    assert {"make test || status=$?", "make test-rest || status=$?"} <= set(commands)
 
 
 def test_each_test_of_this_run_is_in_exactly_one_share(request: pytest.FixtureRequest) -> None:

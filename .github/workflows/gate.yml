@@ -27,7 +27,7 @@ jobs:
       - uses: ./.github/actions/setup
         with:
           python: ${{ matrix.python }}
-      - run: make test ARGS="--share ${{ matrix.share }}"
+      - run: make gate ARGS="--share ${{ matrix.share }}"
 
   check:
     name: Lint, types and imports

@@ -69,7 +69,7 @@ def describe_plan(plan: Plan, *, files_max: int | None) -> Iterator[str]:
     if files_max is not None and len(plan.chosen) > files_max:
         yield f"           and {len(plan.chosen) - files_max} more, which ARGS=--list shows"
     limited = sum(choice.words is not None for choice in plan.chosen)
-    yield f"Left to make test: the slow tests of {limited} chosen files, {len(plan.left)} related files, and all others"
+    yield f"Left to make gate: the slow tests of {limited} chosen files, {len(plan.left)} related files, and all others"
     close = [candidate for candidate in plan.left if files_max is None or candidate.rank <= Rank.DIRECT_USER]
     yield from (f"           {candidate.path}: {candidate.reason}" for candidate in close[:files_max])
 
