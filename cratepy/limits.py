@@ -63,6 +63,8 @@ TABLE_SHARDS_MAX: Final = 1_024
 IDENTIFIER_BYTES_MAX: Final = 255
 #: Key combinations up to which a WHERE clause on the primary key becomes key lookups instead of a scan.
 PRIMARY_KEY_GETS_MAX: Final = 10_000
+#: The same within a larger query. With more keys, their table is refreshed and scanned, which is as fresh and streams.
+NESTED_KEY_READS_MAX: Final = 1_000
 #: Keys that are read on the event loop, at some 5 µs each; more are read on a worker thread.
 GET_INLINE_KEYS: Final = 128
 #: The estimated work, in nanoseconds, that one attempt may do on the event loop (``cratepy.resources.work_budget``).

@@ -70,6 +70,8 @@ class BoundStatement:
         self.writes = _list_writes(plan)
         #: True if a read-only session has to refuse the statement.
         self.is_change = bool(self.writes) or isinstance(plan, _OTHER_CHANGES)
+        #: True if the statement stores what it reads, so that no later refresh makes up for a row that it misses.
+        self.stores_result = bool(self.writes) or isinstance(plan, plans.CopyToPlan)
         setters = _find_nodes_that_set(plan) if type(plan) is QueryPlan else set()
         #: True for a query that calls ``set_config``.
         self.changes_settings = bool(setters)
@@ -79,7 +81,7 @@ class BoundStatement:
     @cached_property
     def scanned_tables(self) -> frozenset[tuple[str, str]]:
         """The uuid of each table that is read as of its last refresh, with that of the partition or table itself."""
-        return frozenset(find_scanned_tables(self._plan))
+        return frozenset(find_scanned_tables(self._plan, has_key_reads=True))
 
 
 def bind_statement(plan: Plan) -> BoundStatement:

@@ -28,7 +28,7 @@ from cratepy.execution.local_view import JobEntry, JobLogEntry, OperationEntry, 
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_error
-from cratepy.model.plan.plans import CompiledStatement, StatementContext
+from cratepy.model.plan.plans import CompiledStatement, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import PathNotes, add_notes
 from cratepy.runtime.clock import Clock
 
@@ -65,6 +65,7 @@ class Job:
         "_timeout_s",
         "classification",
         "context",
+        "early_results",
         "error",
         "file_report",
         "has_read",
@@ -108,6 +109,8 @@ class Job:
         self.is_bulk = False
         #: The rows of WITH queries that several steps of the statement read, keyed by query number.
         self.materialized: dict[int, MaterializedRows] = {}
+        #: The queries that have run before their turn, each with its rows.
+        self.early_results: list[tuple[QueryPlan, MaterializedRows]] = []
         #: Warnings for the client about the files that the statement has read, or None if it has read none.
         self.file_report: FileReport | None = None
         #: The uuids of the tables that the statement writes, and the version of the cluster state that admitted it.

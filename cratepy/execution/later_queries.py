@@ -9,9 +9,12 @@ from cratepy.model.plan.plans import DeletePlan, InsertPlan, MultiStepPlan, Plan
 
 
 def list_later_queries(plan: Plan) -> list[QueryPlan]:
-    """Return the queries of a multi-step write, or the query with the subqueries of ON CONFLICT."""
+    """Return the queries of a multi-step write, the query with the subqueries of ON CONFLICT, or that of a recheck."""
     if isinstance(plan, MultiStepPlan):
-        return [query for step in plan.steps for query in (_source_query(step), *list_later_queries(step)) if query]
+        queries = [query for step in plan.steps for query in (find_source_query(step), *list_later_queries(step))]
+        return list(filter(None, (*queries, plan.rematch)))
+    if isinstance(plan, UpdatePlan | DeletePlan) and plan.recheck.query is not None:
+        return [plan.recheck.query]
     if isinstance(plan, InsertPlan) and plan.conflict is not None and plan.conflict.query is not None:
         return [plan.conflict.query]
     return []
@@ -28,7 +31,8 @@ def find_counterpart(query: QueryPlan, old: Plan, new: Plan) -> QueryPlan | None
     return after[before.index(query)]
 
 
-def _source_query(step: QueryPlan | InsertPlan | UpdatePlan | DeletePlan) -> QueryPlan | None:
+def find_source_query(step: QueryPlan | InsertPlan | UpdatePlan | DeletePlan) -> QueryPlan | None:
+    """Return the query that finds the rows of a step, or None for INSERT … VALUES."""
     if isinstance(step, QueryPlan):
         return step
     return step.query if isinstance(step, InsertPlan) else step.find

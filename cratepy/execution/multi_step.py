@@ -10,11 +10,20 @@ from typing import Any, Final
 
 import msgspec
 import pyarrow as pa
+from msgspec.structs import replace
 
-from cratepy.errors import CardinalityViolation, CircuitBreaking, CrateError, ShardUnavailable, StaleRouting
+from cratepy import limits
+from cratepy.errors import (
+    CardinalityViolation,
+    CircuitBreaking,
+    CrateError,
+    ShardUnavailable,
+    StaleRouting,
+    VersionConflict,
+)
+from cratepy.execution.later_queries import find_source_query
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import rows_of_batch
-from cratepy.limits import MIB
 from cratepy.model.plan.plans import (
     DeletePlan,
     InsertPlan,
@@ -30,48 +39,92 @@ from cratepy.types.data_types import DataType, Field, TypeKind, array_of
 
 #: What a statement keeps in memory between two of its steps: the rows that a MERGE changes, the RETURNING of a WITH.
 STEP_ROWS_MAX: Final = 100_000
-STEP_BYTES_MAX: Final = 16 * MIB
+#: Of the bytes, 2 MiB are for the versions of a MERGE's rows.
+STEP_BYTES_MAX: Final = 18 * limits.MIB
 
 RunStep = Callable[[Plan, StatementContext], Awaitable[Result]]
+#: Runs a query now, and keeps its rows for the step that is going to ask for them.
+RunEarly = Callable[[QueryPlan, StatementContext], Awaitable[None]]
+_Rows = list[tuple[Any, ...]]
 
 
-async def run_multi_step(plan: MultiStepPlan, context: StatementContext, run: RunStep) -> Result:
+async def run_multi_step(plan: MultiStepPlan, context: StatementContext, run: RunStep, run_early: RunEarly) -> Result:
     """Run the steps in order, passing the rows of each step to later steps as an extra parameter.
 
     Return the result of the last step or, for a MERGE, the number of changed rows. If a step fails, earlier changes are
     not undone, and the error says how many rows they affected. Raise CardinalityViolation if a MERGE would affect a row
     twice.
     """
-    values, types = context.parameters[: plan.first_parameter], context.parameter_types[: plan.first_parameter]
-    counts: list[int] = []
-    warnings: tuple[str, ...] = ()
-    for index, step in enumerate(plan.steps):
-        context = msgspec.structs.replace(context, parameters=values, parameter_types=types)
-        try:
+    count = plan.first_parameter
+    context = replace(context, parameters=context.parameters[:count], parameter_types=context.parameter_types[:count])
+    steps = _Steps(run)
+    try:
+        for step in plan.steps[: plan.merge]:
             await _check_returning_size(step, context, run)
-            result = await run(step, context)
-            counts.append(0 if isinstance(step, QueryPlan) else abs(result.rowcount))
-            rows = await collect_rows(result)
-            warnings += result.warnings
-        except (CrateError, StaleRouting) as error:
-            if not any(counts):
-                raise
-            # Do not re-raise StaleRouting: it would cause a retry of the whole statement.
-            kind = type(error) if isinstance(error, CrateError) else ShardUnavailable
-            raise kind(f"{error} (earlier steps of the statement have changed {sum(counts)} rows)") from error
-        if index == plan.merge:
-            ids = [row[0] for row in rows if row[0] is not None]
-            if len(set(ids)) < len(ids):
-                raise CardinalityViolation("MERGE command cannot affect row a second time")
-        record = DataType(
-            TypeKind.RECORD, fields=tuple(Field(column.name, column.type) for column in result.columns or ())
-        )
-        values, types = (*values, rows), (*types, array_of(record))
-    if plan.merge is not None:
-        return Result(rowcount=sum(counts[plan.merge :]), warnings=warnings)
+            result, rows = await steps.run(step, context)
+            context = _with_rows(context, rows, result.columns or ())
+        if plan.merge is not None:
+            changed_before = steps.changed
+            await _run_merge(plan, context, steps, run_early)
+            return Result(rowcount=steps.changed - changed_before, warnings=steps.warnings)
+    except (CrateError, StaleRouting) as error:
+        if not steps.changed:
+            raise
+        # Do not re-raise StaleRouting: it would cause a retry of the whole statement.
+        kind = type(error) if isinstance(error, CrateError) else ShardUnavailable
+        raise kind(f"{error} (earlier steps of the statement have changed {steps.changed} rows)") from error
     if result.columns is None:
-        return Result(rowcount=result.rowcount, warnings=warnings)
-    return Result(columns=result.columns, rows=rows, warnings=warnings)
+        return Result(rowcount=result.rowcount, warnings=steps.warnings)
+    return Result(columns=result.columns, rows=rows, warnings=steps.warnings)
+
+
+class _Steps:
+    """Runs the steps of one statement, and adds up their changed rows and their warnings."""
+
+    def __init__(self, run: RunStep) -> None:
+        self._run = run
+        self.changed = 0
+        self.warnings: tuple[str, ...] = ()
+
+    async def run(self, step: Plan, context: StatementContext) -> tuple[Result, _Rows]:
+        result = await self._run(step, context)
+        self.changed += 0 if isinstance(step, QueryPlan) else abs(result.rowcount)
+        rows = await collect_rows(result)
+        self.warnings += result.warnings
+        return result, rows
+
+
+async def _run_merge(plan: MultiStepPlan, context: StatementContext, steps: _Steps, run_early: RunEarly) -> None:
+    """Join a MERGE's source to its target and run its branches, again for the rows that other writers have changed."""
+    match, *branches = plan.steps[plan.merge :]
+    assert isinstance(match, QueryPlan)
+    _, rows = await steps.run(match, context)
+    ids = [row[0] for row in rows if row[0] is not None]
+    if len(set(ids)) < len(ids):
+        raise CardinalityViolation("MERGE command cannot affect row a second time")
+    for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
+        given = _with_rows(context, rows, match.columns)
+        taken = [branches[number] for number in sorted({row[1] for row in rows})]
+        for query in filter(None, map(find_source_query, taken[1:])):
+            await run_early(query, given)  # Its subqueries must not see what the branches before it write.
+        done: set[str | None] = {None}
+        for branch in taken:
+            _, written = await steps.run(branch, given)
+            done.update(row_id for (row_id,) in written)
+        if not (rows := [row for row in rows if row[0] not in done]):
+            return
+        if plan.rematch is None:
+            break
+        _, rows = await steps.run(plan.rematch, _with_rows(context, rows, match.columns))
+    if rows:
+        raise VersionConflict(f"Other writers have changed {len(rows)} rows before the MERGE could write them")
+
+
+def _with_rows(context: StatementContext, rows: _Rows, columns: tuple[OutputColumn, ...]) -> StatementContext:
+    """Return the context with the rows of a step as a further parameter."""
+    record = DataType(TypeKind.RECORD, fields=tuple(Field(column.name, column.type) for column in columns))
+    types = (*context.parameter_types, array_of(record))
+    return replace(context, parameters=(*context.parameters, rows), parameter_types=types)
 
 
 async def _check_returning_size(step: Plan, context: StatementContext, run: RunStep) -> None:
@@ -80,7 +133,7 @@ async def _check_returning_size(step: Plan, context: StatementContext, run: RunS
     This runs the query that finds the step's rows and discards the result.
     """
     if isinstance(step, InsertPlan | UpdatePlan | DeletePlan) and step.returning:
-        query = step.query if isinstance(step, InsertPlan) else step.find
+        query = find_source_query(step)
         if query is not None:
             await collect_rows(await run(query, context))
 

@@ -24,7 +24,7 @@ from cratepy.execution.commands.statements import KillExecutor, find_error_if_ro
 from cratepy.execution.distributed.distributed_copy import DistributedCopy
 from cratepy.execution.external.files.copy_to import CopyToExecutor
 from cratepy.execution.external.service import ExternalData
-from cratepy.execution.multi_step import run_multi_step
+from cratepy.execution.multi_step import RunEarly, run_multi_step
 from cratepy.execution.results import Result
 from cratepy.execution.writes.routing.first_writer import FILLED_TABLE
 from cratepy.execution.writes.write_service import WriteService
@@ -163,6 +163,7 @@ class PlanExecutor:
         external: ExternalData,
         outside: ExternalAccessPolicy,
         run_query: Callable[[QueryPlan, StatementContext], Awaitable[Result]],
+        run_early: RunEarly,
         count: Callable[[RowCount], Awaitable[int]],
         value_of: Callable[[Expression, StatementContext], Any],
     ) -> None:
@@ -177,6 +178,7 @@ class PlanExecutor:
         self._repositories = RepositoryStatements(cluster=cluster, snapshots=snapshots, clock=clock)
         self._mirrors = mirrors
         self._run_query = run_query
+        self._run_early = run_early
         self._count = count
         self._value_of = value_of
         self._exporter = CopyToExecutor(cluster=cluster, run_query=run_query, outside=outside)
@@ -368,18 +370,14 @@ class PlanExecutor:
     async def _run_multi_step(
         self, plan: MultiStepPlan, compiled: CompiledStatement, context: StatementContext
     ) -> Result:
-        """Execute a multi-step write. The target table of a MERGE is refreshed first."""
+        """Execute a multi-step write."""
 
         async def run(step: Plan, given: StatementContext) -> Result:
             return await (
                 self._run_query(step, given) if isinstance(step, QueryPlan) else self.execute(step, compiled, given)
             )
 
-        last = plan.steps[-1]
-        if plan.merge is not None and not isinstance(last, QueryPlan):
-            # A target row that the join does not see would be inserted again.
-            await self._writes.refresh(RefreshPlan(tables=(last.table_uuid,)))
-        return await run_multi_step(plan, context, run)
+        return await run_multi_step(plan, context, run, self._run_early)
 
     async def _truncate(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Delete every row written so far, refreshing before and after so that queries see the effect immediately."""

@@ -28,6 +28,7 @@ from cratepy.execution.commands.statements import KillExecutor, classify_plan
 from cratepy.execution.commands.unfilled_tables import drop_unfilled_table
 from cratepy.execution.commands.verifications import Verifications
 from cratepy.execution.distributed.distributed_copy import DistributedCopy
+from cratepy.execution.distributed.freshness import Freshness
 from cratepy.execution.distributed.phases import NodeServices, to_client_error
 from cratepy.execution.distributed.queries import QueryRunner
 from cratepy.execution.distributed.query_context import QueryRegistry
@@ -92,8 +93,6 @@ if TYPE_CHECKING:
     from cratepy.protocols.decoding.batches import FlatRows
     from cratepy.protocols.decoding.decoded_rows import Rows
 
-#: How long a query waits for the refresh that makes the session's own writes visible.
-SHOW_WRITES_WAIT_S: Final = 5.0
 #: COPY statements that run in the background with no waiting client.
 BACKGROUND_COPIES_MAX: Final = 16
 
@@ -151,8 +150,14 @@ class ExecutionService:
         )
         reader = RowReader(cluster=cluster, store=store, durability=shards.durability)
         key_reads = KeyReads(cluster=cluster, reader=reader, engine=engine, workers=shards.workers)
+        self.freshness = Freshness(cluster=cluster, refresh=self._refresh)
         self._queries = QueryRunner(
-            cluster=cluster, store=store, services=self._parts, registry=self._running_queries, key_reads=key_reads
+            cluster=cluster,
+            store=store,
+            services=self._parts,
+            registry=self._running_queries,
+            key_reads=key_reads,
+            freshness=self.freshness,
         )
         self.rollup_reads = self._queries.rollup_reads
         self._missing_nodes = MissingNodeTracker(clock)
@@ -215,6 +220,7 @@ class ExecutionService:
             external=self.external,
             outside=outside,
             run_query=self.run_query,
+            run_early=self._run_early,
             count=self._queries.count,
             value_of=self._value_of,
         )
@@ -329,7 +335,7 @@ class ExecutionService:
 
     @contextlib.contextmanager
     def compile_job(self, context: StatementContext, *, timeout_s: float | None) -> Iterator[None]:
-        """List a statement in sys.jobs while it is compiled. Raises JobKilled if the job is stopped.
+        """List a statement in sys.jobs while it is compiled or waits for a refresh. Raises JobKilled if it is stopped.
 
         Only a job that was stopped is logged. Any other statement is logged when it has run or was refused.
         """
@@ -540,16 +546,8 @@ class ExecutionService:
             case _:
                 pass
 
-    async def refresh_best_effort(self, tables: Collection[str]) -> None:
-        """Refresh the given tables and partitions so that queries see the latest writes.
-
-        This is best effort and has a timeout: a full disk or a lost node must not block reads.
-        """
-        try:
-            with trio.move_on_after(SHOW_WRITES_WAIT_S):
-                await self._writes.refresh(RefreshPlan(tables=tuple(sorted(tables))))
-        except* CrateError as errors:  # Shards refresh concurrently, so their errors come as a group.
-            log.info("could not refresh before a query, which may miss the latest writes: %r", errors.exceptions[0])
+    async def _refresh(self, plan: RefreshPlan) -> Result:
+        return await self._writes.refresh(plan)
 
     async def run_query(self, plan: QueryPlan, context: StatementContext) -> Result:
         """Run a query on behalf of a running statement, such as INSERT … SELECT or the search for the rows of an
@@ -560,8 +558,9 @@ class ExecutionService:
         """
         job = self._jobs.job(context.job_id)
         assert job is not None, f"job {context.job_id} is not running here"
-        if plan.tables_to_refresh:
-            await self.refresh_best_effort(plan.tables_to_refresh)
+        if job.early_results and job.early_results[0][0] is plan:
+            _, rows = job.early_results.pop(0)
+            return Result(columns=plan.columns, batches=list(rows.result.partitions[0]))
 
         async def start(query: QueryPlan) -> Result:
             return await self._queries.query(
@@ -576,6 +575,13 @@ class ExecutionService:
             raise
         job.has_read = True
         return result
+
+    async def _run_early(self, plan: QueryPlan, context: StatementContext) -> None:
+        """Run a query of a statement now, and keep its rows until :meth:`run_query` is called for it."""
+        job = self._jobs.job(context.job_id)
+        assert job is not None
+        rows = await self._queries.keep(await self.run_query(plan, context), shares=2 + len(job.early_results))
+        job.early_results.append((plan, rows))
 
     async def collect_profile(self, job_id: str, plan: QueryPlan) -> list[str]:
         """Return the figures of the phases of a query that ran for EXPLAIN ANALYZE, from all its nodes."""
@@ -672,6 +678,7 @@ class ExecutionService:
         """Start a query plan, or execute any other plan within the job's cancel scope."""
         plan = compiled.plan
         if not isinstance(plan, QueryPlan):
+            job.early_results.clear()  # An earlier attempt or item may have failed before it read them.
             with job.scope():
                 await self._admission.admit(job, compiled)
                 return await self._plans.execute(plan, compiled, context)

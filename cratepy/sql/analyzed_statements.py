@@ -17,7 +17,7 @@ import msgspec
 
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.commands import CreateTable
-from cratepy.model.plan.plans import ChangeHistoryPlan, CopyFromPlan, CopyToPlan, InsertPlan, Plan
+from cratepy.model.plan.plans import ChangeHistoryPlan, CopyFromPlan, CopyToPlan, InsertPlan, Plan, Recheck
 from cratepy.model.plan.relations import ColumnOrigin, Item, OutputColumn, Relation
 from cratepy.model.plan.row_conversions import RowUpdate
 from cratepy.model.settings.access_paths import PathNotes
@@ -60,6 +60,10 @@ class AnalyzedQuery(msgspec.Struct, frozen=True, kw_only=True):
     scales: tuple[Scales, ...] = ()
     #: The origin of each column, or nothing if the rows do not go to a client.
     origins: tuple[ColumnOrigin, ...] = ()
+    #: The tables whose scans have to see every write, even if their automatic refresh is off.
+    fresh_tables: tuple[str, ...] = ()
+    #: The tables that the statement has begun to write when this query runs. Reads by key would show it those writes.
+    written_tables: tuple[str, ...] = ()
 
 
 class AnalyzedInsert(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,6 +89,8 @@ class AnalyzedUpdate(msgspec.Struct, frozen=True, kw_only=True):
     table_uuid: str
     table: RelationName
     find: AnalyzedQuery
+    recheck: Recheck = Recheck()
+    recheck_query: AnalyzedQuery | None = None
     assignments: tuple[Item, ...]
     defaults: tuple[Item, ...] = ()
     generated: tuple[Item, ...]
@@ -102,6 +108,8 @@ class AnalyzedDelete(msgspec.Struct, frozen=True, kw_only=True):
     table_uuid: str
     table: RelationName
     find: AnalyzedQuery
+    recheck: Recheck = Recheck()
+    recheck_query: AnalyzedQuery | None = None
     returning: tuple[Item, ...]
     expects_version: bool
     refreshes: bool = False
@@ -124,6 +132,7 @@ class AnalyzedMultiStep(msgspec.Struct, frozen=True, kw_only=True):
     steps: tuple[AnalyzedStep, ...]
     first_parameter: int
     merge: int | None = None
+    rematch: AnalyzedQuery | None = None
 
 
 class AnalyzedSessionCalls(msgspec.Struct, frozen=True, kw_only=True):

@@ -42,7 +42,7 @@ class InlinePhases:
 
     def is_short(self, plan: QueryPlan) -> bool:
         """Return True if a query has one phase, whose latest execution was short."""
-        if len(plan.phases) > 1 or plan.subplans or plan.rollups or plan.snapshots:
+        if len(plan.phases) > 1 or plan.subplans or plan.rollups or plan.snapshots or plan.tables_to_refresh:
             return False
         return _find_short_program(plan.phases[0]) is not None
 

@@ -14,7 +14,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
 from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES, profile_lines
 from cratepy.execution.jobs import Operation
-from cratepy.model.plan.plans import QueryPlan
+from cratepy.model.plan.plans import QueryPlan, list_usual_parts
 from cratepy.runtime.clock import Clock
 from cratepy.storage.cold.reader import PROFILED_FETCHES, FetchCounts
 
@@ -82,7 +82,8 @@ class Profiles:
         The nodes then forget them. A node that does not answer gets a line that says so.
         """
         lines: list[str] = []
-        phases = [phase for query_plan in (plan, *(sub.plan for sub in plan.subplans)) for phase in query_plan.phases]
+        queries = (plan, *(subplan.plan for subplan in plan.subplans))
+        phases = [phase for query in queries for part in (query, *list_usual_parts(query)) for phase in part.phases]
         for node_id in sorted({node_id for phase in phases for node_id in phase.nodes} - {cluster.node_id}):
             try:
                 reply: Profile = await cluster.transport.request(

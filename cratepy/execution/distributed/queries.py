@@ -27,8 +27,10 @@ from cratepy.errors import (
     drop_tracebacks,
 )
 from cratepy.execution.distributed.fragment_host import FragmentHost
+from cratepy.execution.distributed.freshness import Freshness
 from cratepy.execution.distributed.inline_phases import InlinePhases
 from cratepy.execution.distributed.kept_fragments import KeptFragments
+from cratepy.execution.distributed.key_inputs import fetch_key_inputs
 from cratepy.execution.distributed.messages import RunPlan
 from cratepy.execution.distributed.partition_rounds import PartitionRounds, is_cut_worthwhile, plan_rounds
 from cratepy.execution.distributed.pg_sleep import count_sleep_seconds
@@ -80,6 +82,7 @@ class QueryRunner:
         services: NodeServices,
         registry: QueryRegistry,
         key_reads: KeyReads,
+        freshness: Freshness,
     ) -> None:
         self._cluster = cluster
         self._transport = cluster.transport
@@ -87,6 +90,7 @@ class QueryRunner:
         self._services = services
         self._registry = registry
         self._key_reads = key_reads
+        self._freshness = freshness
         self._counts = TableCounts(cluster=cluster, store=store)
         self._nursery: trio.Nursery | None = None
         self._remote_nodes = RemoteNodes(cluster=cluster, registry=registry, name_of=services.name_of)
@@ -138,7 +142,7 @@ class QueryRunner:
         try:
             with job.scope():
                 materialized = {} if materialized is None else materialized
-                if plan.subplans:
+                if plan.subplans or plan.tables_to_refresh:
                     plan, context = await self._run_subplans(job, plan, context, state_version, materialized)
                 sleep_s = count_sleep_seconds(plan, context)
                 if sleep_s > 0:
@@ -221,24 +225,19 @@ class QueryRunner:
         state_version: int,
         materialized: dict[int, MaterializedRows],
     ) -> tuple[QueryPlan, StatementContext]:
-        """Run the plan's subplans, and add the rows of its WITH queries to ``materialized``.
+        """Run the plan's subplans, reads by key and refreshes, and add the rows that are kept to ``materialized``.
 
         Return the plan with the phases that are to run next, and a context with its subqueries' values.
         """
         execute = partial(
             self.query, job, state_version=state_version, on_end=lambda _error, _rows: None, materialized=materialized
         )
-        services = self._services
 
         async def keep_rows(subplan: SubPlan, context: StatementContext) -> None:
             kept = job.materialized if subplan.kind == MATERIALIZED_FOR_STEPS else materialized
             if subplan.slot not in kept:
-                # All WITH queries of a statement share one memory limit.
-                memory_bytes = services.exchange_memory_bytes // len(plan.subplans)
-                buffer = BatchBuffer(
-                    workers=services.workers, spill_path=services.spill_path, memory_bytes_max=memory_bytes
-                )
-                kept[subplan.slot] = await materialize(await execute(subplan.plan, context), buffer)
+                shares = len(plan.subplans) + (len(plan.by_key.inputs) if plan.by_key else 0)
+                kept[subplan.slot] = await self.keep(await execute(subplan.plan, context), shares=shares)
             materialized[subplan.slot] = kept[subplan.slot]
 
         try:
@@ -248,12 +247,21 @@ class QueryRunner:
                 raise
             materialized.clear()
             return await self._run_subplans(job, plan.subplans[-1].plan, context, state_version, materialized)
+        fetch = partial(fetch_key_inputs, materialized=materialized, key_reads=self._key_reads, keep_rows=keep_rows)
+        plan = await self._freshness.prepare_query(job, plan, context, fetch)
         parts = [subplan for subplan in plan.subplans if subplan.is_cut_out]
         if parts and not is_cut_worthwhile([part.plan for part in parts], self._cluster.state, context):
             return msgspec.structs.replace(plan, phases=plan.uncut_phases), context
         for part in parts:
             await keep_rows(part, context)
         return plan, context
+
+    async def keep(self, result: Result, *, shares: int) -> MaterializedRows:
+        """Read a result to its end and keep its rows. The memory for that is divided among ``shares`` results."""
+        services = self._services
+        memory_bytes = services.exchange_memory_bytes // shares
+        buffer = BatchBuffer(workers=services.workers, spill_path=services.spill_path, memory_bytes_max=memory_bytes)
+        return await materialize(result, buffer)
 
     async def _read_directly(self, plan: QueryPlan, context: StatementContext) -> list[tuple[Any, ...]] | None:
         """Execute a key lookup or a table row count, which need no phases, and return its rows.

@@ -97,7 +97,7 @@ class InlineSearches:
 
 def _prepare_search(plan: QueryPlan, node_id: str) -> _Search | None:
     """Analyze a plan for inline execution. Return None unless it is a top-k search with one MATCH on local shards."""
-    if len(plan.phases) != 1 or plan.subplans:
+    if len(plan.phases) != 1 or plan.subplans or plan.tables_to_refresh:
         return None
     phase = plan.phases[0]
     best = as_top_k_plan(phase.relation)

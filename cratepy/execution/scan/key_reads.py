@@ -12,6 +12,8 @@ import math
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, RelationUnknown, StaleRouting, UnsupportedFeature
@@ -30,6 +32,7 @@ from cratepy.model.plan.parameter_columns import columns_of_rows, values_of_colu
 from cratepy.model.plan.plans import QueryPlan, StatementContext, key_read
 from cratepy.model.plan.relations import KeyRead, Relation, output_columns
 from cratepy.runtime.future import Future
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.write_requests import ShardRows
 from cratepy.support.records import dataclass
@@ -168,6 +171,35 @@ class KeyReads:
         found = await self._fetch_rows(prepared, self._evaluate_keys(prepared, context), for_change=False)
         return await self._run_operators(prepared, found, context)
 
+    async def read_few(
+        self, plan: QueryPlan, context: StatementContext, key_values: Sequence[tuple[Any, ...]]
+    ) -> list[Row] | None:
+        """Return the rows of a read within a larger query, or None if it has over ``NESTED_KEY_READS_MAX`` keys.
+
+        The keys are evaluated once for each of ``key_values``; see ``KeyRead.key_rows``.
+        """
+        prepared = self._prepare(plan)
+        leaf = prepared.leaf
+        count = len(key_values) * (len(leaf.keys) if leaf.key_list is None else _min_key_count(prepared, context))
+
+        def evaluate() -> _Keys | None:
+            values: list[Any] = []
+            for row in key_values:
+                values += _evaluate_key_values(
+                    prepared, replace(context, subquery_values=context.subquery_values + row)
+                )
+                if leaf.key_list is not None and len(values) > limits.NESTED_KEY_READS_MAX:
+                    return None
+            return self._locate_keys(prepared, values)
+
+        if max(count, len(key_values)) > limits.NESTED_KEY_READS_MAX:
+            return None
+        is_quick = 0 < count <= limits.GET_INLINE_KEYS and not context.calls_user_functions
+        keys = evaluate() if is_quick else await run_in_thread(evaluate)
+        if keys is None or len(keys.ids) > limits.PRIMARY_KEY_GETS_MAX:  # An id may have to be sought in every shard.
+            return None
+        return await self._fetch_rows(prepared, keys, for_change=False)
+
     async def read_for_update(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
         """Read rows by key for an UPDATE or DELETE.
 
@@ -284,16 +316,15 @@ class KeyReads:
         return derive(plan, _prepare_lookup, leaf, table.definition)
 
     def _evaluate_keys(self, prepared: _PreparedLookup, context: StatementContext) -> _Keys:
-        """Evaluate the plan's keys into row ids and their shards, skipping duplicates and keys that contain NULL.
+        """Evaluate the plan's keys into row ids and their shards."""
+        return self._locate_keys(prepared, _evaluate_key_values(prepared, context))
+
+    def _locate_keys(self, prepared: _PreparedLookup, values: list[Any]) -> _Keys:
+        """Turn the flattened values of keys into row ids and shards, skipping duplicates and keys that contain NULL.
 
         If a key does not determine its shard, its id is listed once for every shard.
         """
         leaf, definition = prepared.leaf, prepared.definition
-        values = (
-            evaluate_constants(prepared.key_expressions, context)
-            if leaf.key_list is None
-            else _evaluate_key_list(leaf.key_list, context)
-        )
         width = len(leaf.keys[0]) if leaf.keys and leaf.key_list is None else 1
         if prepared.finders:
             values = _find_stored_keys(prepared.finders, values, width)
@@ -313,6 +344,13 @@ class KeyReads:
         if len(ids) == 1:
             return _Keys(ids, [prepared.shard_of(routings[ids[0]])])
         return _Keys(ids, shards_of(list(routings.values()), definition).tolist())
+
+
+def _evaluate_key_values(prepared: _PreparedLookup, context: StatementContext) -> list[Any]:
+    """Return the values of all keys of a lookup, flattened."""
+    if prepared.leaf.key_list is None:
+        return evaluate_constants(prepared.key_expressions, context)
+    return _evaluate_key_list(prepared.leaf.key_list, context)
 
 
 def _find_stored_keys(finders: Sequence[FindEqual | None], values: list[Any], width: int) -> list[Any]:

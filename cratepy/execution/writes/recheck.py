@@ -1,66 +1,77 @@
-"""Extracts the WHERE condition from the search plan of an UPDATE or DELETE, to recheck rows that changed since the
-search.
+"""Decides whether an UPDATE or DELETE still applies to rows that have changed since its search.
 
-There is no such condition if the search is more than a filter over one table (a subquery, a join). A changed row is
-then written regardless, as CrateDB does for every search.
+This is the counterpart of PostgreSQL's EvalPlanQual. ``model.plan.plans.Recheck`` describes the rule.
 """
 
 from __future__ import annotations
 
-from cratepy.execution.writes.updater import Recheck
-from cratepy.model.catalog.subcolumns import is_subcolumn_source
-from cratepy.model.plan.expressions import Expression
-from cratepy.model.plan.plans import QueryPlan, key_read
-from cratepy.model.plan.relations import Filter, Item, KeyRead, Project, Relation, Scan
-from cratepy.model.plan.walk import conjunction, referenced_columns
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import pyarrow as pa
+
+from cratepy.execution.column_values import to_storage_array
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.writes.rows.column_changes import column_conflict
+from cratepy.execution.writes.rows.row_expressions import evaluate
+from cratepy.model.plan.expressions import Column
+from cratepy.model.plan.plans import Recheck, StatementContext
+from cratepy.model.plan.walk import referenced_columns
+from cratepy.types.arrow import from_arrow
 
 
-def extract_recheck(find: QueryPlan) -> Recheck | None:
-    """Return the condition for rechecking a changed row against the WHERE clause of an UPDATE or DELETE.
+def recheck_rows(
+    recheck: Recheck,
+    searched: Mapping[int, pa.Array],
+    latest: Mapping[int, pa.Array],
+    rows: Mapping[int, int],
+    engine: Engine,
+    context: StatementContext,
+) -> tuple[list[int], list[int]]:
+    """Return the changed rows that still match, and those on which only the recheck's query can decide.
 
-    ``find`` is the query that searches for the statement's rows. Return None if it has no condition, or none that can
-    be evaluated on one row's stored columns.
+    ``searched`` has the columns of the search, and ``latest`` those of the present versions, both by column id.
+    ``rows`` maps the index of each changed row in ``latest`` to that in ``searched``. The result has the former.
+    Raise the error of the condition, or VersionConflict if one of its columns has been dropped.
     """
-    if find.subplans:
-        return None
-    scanning = [phase for phase in find.phases if phase.shards or key_read(find) is not None]
-    return _recheck_from_relation(scanning[0].relation) if len(scanning) == 1 else None
+
+    def take_searched(column: Column, indexes: Sequence[int]) -> pa.Array:
+        return _take(to_storage_array(searched[column.id], column.type), [rows[index] for index in indexes])
+
+    same = list(rows)
+    for column in recheck.query_inputs:
+        if column.id not in searched or column.id not in latest:
+            return [], list(rows)
+        before, now = take_searched(column, same), _take(latest[column.id], same)
+        if before.type != now.type:
+            return [], list(rows)
+        pairs = zip(same, from_arrow(before, column.type), from_arrow(now, column.type), strict=True)
+        same = [index for index, old, new in pairs if _are_identical(old, new)]
+    matching = same
+    if recheck.condition is not None and same:
+        columns = {column.id: take_searched(column, same) for column in recheck.carried}
+        for key, column in referenced_columns((recheck.condition,)).items():
+            if key not in columns:
+                if key not in latest:
+                    raise column_conflict(column.name, "was dropped")
+                columns[key] = _take(latest[key], same)
+        (holds,) = evaluate(engine, (recheck.condition,), columns, len(same), context, None)
+        matching = [index for index, is_true in zip(same, holds.to_pylist(), strict=True) if is_true]
+    return matching, sorted(rows.keys() - (matching if recheck.has_join else same))
 
 
-def _recheck_from_relation(relation: Relation) -> Recheck | None:
-    """Return the recheck condition of a scan below filters and projections, or None for any other relation."""
-    conditions: list[Expression] = []
-    while not isinstance(relation, Scan | KeyRead):
-        match relation:
-            case Filter(child, predicate):
-                conditions.append(predicate)
-                relation = child
-            case Project(child, _):
-                relation = child
-            case _:
-                return None
-    if relation.filter is not None:
-        conditions.append(relation.filter)
-    return _make_recheck(conditions, {column.id: column.source for column in relation.columns})
+def bind_recheck_query(
+    recheck: Recheck, searched: Mapping[int, pa.Array], ids: list[str], context: StatementContext
+) -> StatementContext:
+    """Return the context in which the recheck's query decides on the rows with these ids."""
+    fixed = [from_arrow(searched[column.id].slice(0, 1), column.type)[0] for column in recheck.fixed]
+    return context.with_parameters((*context.parameters, *fixed, ids))
 
 
-def _make_recheck(conditions: list[Expression], sources: dict[int, str]) -> Recheck | None:
-    """Combine conditions with AND into a `Recheck`.
+def _take(array: pa.Array, indexes: Sequence[int]) -> pa.Array:
+    return array.take(pa.array(indexes, type=pa.int64()))
 
-    ``sources`` maps column ids to their names in storage. Return None if there are no conditions, or if one reads
-    anything but stored columns.
-    """
-    if not conditions:
-        return None
-    item = Item(max(sources, default=0) + 1, "condition", conjunction(conditions))
-    oids: dict[int, int] = {}
-    leaves: dict[int, str] = {}
-    for key in referenced_columns((item,)):
-        source = sources.get(key, "")
-        if is_subcolumn_source(source):
-            leaves[key] = source
-        elif source.startswith("c") and source[1:].isdigit():
-            oids[key] = int(source[1:])
-        else:
-            return None
-    return Recheck(item, oids, leaves)
+
+def _are_identical(first: Any, second: Any) -> bool:
+    """Return True if no expression can tell two SQL values apart. Python's ``==`` takes -0.0 for 0.0, for example."""
+    return bool(first == second) and (isinstance(first, str) or repr(first) == repr(second))

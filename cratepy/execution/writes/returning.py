@@ -40,6 +40,13 @@ class WrittenRows:
         """Return the same rows with their positions increased by ``rows``."""
         return replace(self, positions=[position + rows for position in self.positions]) if rows else self
 
+    def keep_columns_of(self, items: tuple[Item, ...]) -> WrittenRows:
+        """Return the rows without the columns that these items of RETURNING do not read."""
+        read = referenced_columns(items)
+        if any(column.name in ("_doc", "_raw") for column in read.values()):
+            return self
+        return replace(self, columns={key: array for key, array in self.columns.items() if key in read})
+
 
 def returning_columns(items: tuple[Item, ...]) -> tuple[OutputColumn, ...]:
     return tuple(OutputColumn(item.id, item.name, item.expression.type) for item in items)

@@ -1,7 +1,7 @@
 """Executes UPDATE and DELETE: finds the rows, then changes or deletes the current version of each.
 
-The *search* is the query for the WHERE clause. It returns each row's ``_id``, ``_seq_no`` and ``_primary_term``, and
-sees only the last refresh. The write is conditional on the row's version, and is retried with the latest one. If
+The *search* is the query for the WHERE clause. It returns each row's ``_id``, ``_seq_no`` and ``_primary_term``.
+The write is conditional on the row's version, and the statement decides again if that has changed (``recheck``). If
 ``DELETE … WHERE n = 1`` finds a row that another writer has since set to 2, the row is read again, no longer matches,
 and stays.
 
@@ -12,7 +12,7 @@ time.
 from __future__ import annotations
 
 import base64
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import Any
 
@@ -21,7 +21,14 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, DocumentMissing, StaleRouting, UnsupportedFeature, VersionConflict
+from cratepy.errors import (
+    CrateError,
+    DocumentMissing,
+    ShardUnavailable,
+    StaleRouting,
+    UnsupportedFeature,
+    VersionConflict,
+)
 from cratepy.execution.column_values import evaluate_constants, to_storage_array
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result, RunQuery
@@ -37,7 +44,7 @@ from cratepy.execution.writes.found_rows import (
     returning_rows_from_search,
 )
 from cratepy.execution.writes.inserts import execute_one_by_one
-from cratepy.execution.writes.recheck import extract_recheck
+from cratepy.execution.writes.recheck import bind_recheck_query
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.routing.pending import try_single_row_write
 from cratepy.execution.writes.routing.router import WriteRouter
@@ -62,7 +69,7 @@ from cratepy.model.cluster.partitions import (
 )
 from cratepy.model.cluster.routing import key_text, shards_of
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.plans import DeletePlan, QueryPlan, StatementContext, UpdatePlan, key_read
+from cratepy.model.plan.plans import DeletePlan, QueryPlan, Recheck, StatementContext, UpdatePlan, key_read
 from cratepy.model.plan.relations import RowCount, Scan
 from cratepy.plan_analysis.partition_pruning import whole_partitions
 from cratepy.storage.segment.shredding import shred
@@ -115,18 +122,24 @@ class UpdateDeleteExecutor:
         changed = read = 0
         before = self._cluster.state
         sizer = BatchSizer()
-        async for block in self._find_rows(plan, context):
+
+        async def change(found: FoundRows) -> UpdateOutcome:
+            nonlocal changed, read
+            candidates = await self._candidates(plan, found)
+            outcome = await self._updater.update(candidates, changes, context, wants_rows=bool(plan.returning))
+            sizer.record_batch_size(len(outcome.written), outcome.written_bytes)
+            changed += len(outcome.written)
+            pieces.extend(piece.keep_columns_of(plan.returning).shift_positions(read) for piece in outcome.pieces)
+            read += len(found.ids)
+            if outcome.errors:
+                if not changed:
+                    restart_if_widened(first_error(outcome.errors), plan.table_columns, self._layout(plan))
+                raise _error_with_row_count(outcome.errors, changed=changed)
+            return outcome
+
+        async for block in self._find_rows(plan.find, context):
             for found in sizer.split(block):
-                candidates = await self._candidates(plan, found)
-                outcome = await self._updater.update(candidates, changes, context, wants_rows=bool(plan.returning))
-                sizer.record_batch_size(len(outcome.written), outcome.written_bytes)
-                changed += len(outcome.written)
-                pieces.extend(piece.shift_positions(read) for piece in outcome.pieces)
-                read += len(found.ids)
-                if outcome.errors:
-                    if not changed:
-                        restart_if_widened(first_error(outcome.errors), plan.table_columns, self._layout(plan))
-                    raise _error_with_row_count(outcome.errors, changed=changed)
+                await self._write_until_decided(plan.recheck, found, context, change, lambda: changed)
         if not changed and self._lost_version_to_resize(plan, before):
             return await self.update(plan, context)
         if plan.returning:
@@ -138,7 +151,7 @@ class UpdateDeleteExecutor:
 
     async def count_matches(self, plan: UpdatePlan, context: StatementContext) -> int:
         """Return the number of rows that an UPDATE would change."""
-        return sum([len(found.ids) async for found in self._find_rows(plan, context)])
+        return sum([len(found.ids) async for found in self._find_rows(plan.find, context)])
 
     async def delete(self, plan: DeletePlan, context: StatementContext) -> Result:
         """Execute a DELETE, and return the number of deleted rows or, with RETURNING, the rows as they were.
@@ -154,7 +167,9 @@ class UpdateDeleteExecutor:
         deleted = read = 0
         before = self._cluster.state
         read_by_key = key_read(plan.find)
-        async for found in self._find_rows(plan, context):
+
+        async def remove(found: FoundRows) -> UpdateOutcome:
+            nonlocal deleted, read
             candidates = await self._candidates(plan, found)
             # A delete by key removes whichever row has the key now. A search or RETURNING refers to the version seen.
             is_by_key = read_by_key is not None and read_by_key.filter is None and not plan.returning
@@ -167,6 +182,10 @@ class UpdateDeleteExecutor:
             read += len(found.ids)
             if outcome.errors:
                 raise _error_with_row_count(outcome.errors, changed=deleted)
+            return outcome
+
+        async for found in self._find_rows(plan.find, context):
+            await self._write_until_decided(plan.recheck, found, context, remove, lambda: deleted)
         if not deleted and self._lost_version_to_resize(plan, before):
             return await self.delete(plan, context)
         if plan.returning:
@@ -174,6 +193,34 @@ class UpdateDeleteExecutor:
                 context, returning_result, plan.returning, pieces, self._layout(plan), self._engine, context
             )
         return Result(rowcount=deleted)
+
+    async def _write_until_decided(
+        self,
+        recheck: Recheck,
+        found: FoundRows,
+        context: StatementContext,
+        write: Callable[[FoundRows], Awaitable[UpdateOutcome]],
+        count_changed: Callable[[], int],
+    ) -> None:
+        """Write the found rows, and search again for those whose subqueries or joins another writer has outdated."""
+        batches = [found]
+        for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
+            ids: list[str] = []
+            for batch in batches:
+                ids += [batch.ids[position] for position in sorted((await write(batch)).undecided)]
+            if not ids or recheck.query is None:
+                return
+            try:
+                bound = bind_recheck_query(recheck, found.columns, ids, context)
+                batches = [batch async for batch in self._find_rows(recheck.query, bound)]
+            except (CrateError, StaleRouting) as raised:
+                if not count_changed():
+                    raise
+                # StaleRouting would make the statement start again.
+                error = raised if isinstance(raised, CrateError) else ShardUnavailable(str(raised))
+                raise _error_with_row_count({0: error}, changed=count_changed()) from raised
+        error = VersionConflict(f"Rows changed by other writers in each of {limits.WRITE_CONFLICT_ROUNDS_MAX} attempts")
+        raise _error_with_row_count({0: error}, changed=count_changed())
 
     def _lost_version_to_resize(self, plan: UpdatePlan | DeletePlan, before: ClusterState) -> bool:
         """Return True if a statement that expects a ``_seq_no`` may have missed its row only because of a concurrent
@@ -236,8 +283,7 @@ class UpdateDeleteExecutor:
             expected = dict(enumerate(candidates.seen))
 
         async def recheck(found: ReadRows) -> Decision:
-            keep_matching = self._updater.filter_still_matching
-            return Decision(rows=await compute_inline_or_in_thread(context, keep_matching, candidates, found, context))
+            return await compute_inline_or_in_thread(context, self._updater.recheck, candidates, found, context)
 
         for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
             report = await self._router.write(
@@ -277,13 +323,13 @@ class UpdateDeleteExecutor:
 
     # --- finding -----------------------------------------------------------------------------------------------------
 
-    async def _find_rows(self, plan: UpdatePlan | DeletePlan, context: StatementContext) -> Any:
-        """Yield the rows that the statement's WHERE matches, in `FoundRows` batches.
+    async def _find_rows(self, find: QueryPlan, context: StatementContext) -> Any:
+        """Yield the rows of a search, in `FoundRows` batches.
 
         Only this module iterates this async generator, and always until it ends or fails.
         """
-        if key_read(plan.find) is not None:
-            rows = await self._key_reads.read_for_update(plan.find, context)
+        if key_read(find) is not None:
+            rows = await self._key_reads.read_for_update(find, context)
             if not rows:
                 return
             columns = list(zip(*rows, strict=True))
@@ -292,18 +338,18 @@ class UpdateDeleteExecutor:
                 seen=list(zip(columns[1], columns[2], strict=True)),
                 columns={
                     column.id: to_arrow(list(values), column.type)
-                    for column, values in zip(plan.find.columns[3:], columns[3:], strict=True)
+                    for column, values in zip(find.columns[3:], columns[3:], strict=True)
                 },
             )
             return
-        batches = await self._run_query(plan.find, context)
+        batches = await self._run_query(find, context)
         try:
             while (batch := await batches.receive()) is not None:
                 ids, seq_nos, terms = (batch.column(i).to_pylist() for i in range(3))
                 yield FoundRows(
                     ids=ids,
                     seen=list(zip(seq_nos, terms, strict=True)),
-                    columns={c.id: batch.column(i + 3) for i, c in enumerate(plan.find.columns[3:])},
+                    columns={c.id: batch.column(i + 3) for i, c in enumerate(find.columns[3:])},
                 )
         finally:
             await batches.aclose()
@@ -320,7 +366,8 @@ class UpdateDeleteExecutor:
             ids=found.ids,
             shards=await self._find_shards(definition, found),
             seen=found.seen,
-            recheck=extract_recheck(plan.find),
+            recheck=plan.recheck,
+            searched=found.columns,
             is_pinned=plan.expects_version,
             computed=results,
         )

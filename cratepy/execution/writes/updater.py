@@ -15,15 +15,15 @@ A row is written back whole, so it must be read whole. Each read uses the latest
 the table has gained a column in the meantime.
 
 An id that occurs twice in a statement is changed twice, in order. For a few rows with local primaries there is no await
-between the read and the write, so they cannot conflict. Sources: CrateDB's ``TransportShardUpsertAction`` (retry on
-version conflict), and PostgreSQL's EvalPlanQual for rechecking the predicate.
+between the read and the write, so they cannot conflict. Source: CrateDB's ``TransportShardUpsertAction`` (retry on
+version conflict).
 """
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import field
+from dataclasses import field, replace
 from functools import partial
 
 import msgspec
@@ -40,37 +40,23 @@ from cratepy.execution.results import RunQuery
 from cratepy.execution.scan.row_reader import Row, RowReader
 from cratepy.execution.writes.conflict_subqueries import run_conflict_query
 from cratepy.execution.writes.object_conflicts import ConflictCounts
+from cratepy.execution.writes.recheck import recheck_rows
 from cratepy.execution.writes.refused_rows import find_refused_updates
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.assignments import apply_changes
-from cratepy.execution.writes.rows.column_changes import column_conflict
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, evaluate
 from cratepy.execution.writes.schema_evolution import SchemaEvolution, definition_of
-from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.catalog.subcolumns import SubcolumnsBySource, subcolumns_of
-from cratepy.model.plan.plans import StatementContext
+from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
+from cratepy.model.plan.plans import Recheck, StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns
-from cratepy.storage.segment.shredding import shred
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
-
-
-@dataclass(frozen=True, slots=True)
-class Recheck:
-    """The WHERE condition of a search, for rechecking a newer version of a row.
-
-    ``oids`` maps the condition's column ids to table oids, and ``leaves`` maps those of sub-columns to their sources.
-    """
-
-    condition: Item
-    oids: Mapping[int, int]
-    leaves: Mapping[int, str] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -85,6 +71,8 @@ class Candidates:
     shards: Sequence[int]
     seen: Sequence[tuple[int, int]] | None = None
     recheck: Recheck | None = None
+    #: The other columns of the search, by column id.
+    searched: Mapping[int, pa.Array] = field(default_factory=dict)
     #: If True, a row that no longer has the version seen is left unchanged.
     is_pinned: bool = False
     #: The subquery results that the search computed for the new values, keyed by column id.
@@ -99,6 +87,8 @@ class UpdateOutcome:
     read: set[int] = field(default_factory=set)
     written: set[int] = field(default_factory=set)
     missing: set[int] = field(default_factory=set)
+    #: Positions of rows that have changed in such a way that the search has to run for them again.
+    undecided: set[int] = field(default_factory=set)
     errors: dict[int, CrateError] = field(default_factory=dict)
     #: The in-memory size of the new rows.
     written_bytes: int = 0
@@ -116,6 +106,20 @@ class ReadRows:
     #: ``_version``, which counts the changes of a row.
     counts: list[int]
     columns: dict[int, pa.Array]
+
+    def list_system_columns(self, ids: Sequence[str], items: Iterable[Item]) -> dict[int, pa.Array]:
+        """Return the ids and versions of the rows by column id, as far as the items read them."""
+        read = referenced_columns(items)
+        row_ids = [ids[position] for position in self.positions]
+        values: dict[str, Iterable[object]] = {
+            "_id": row_ids,
+            "_uid": row_ids,
+            "_seq_no": (seq_no for seq_no, _ in self.versions),
+            "_primary_term": (term for _, term in self.versions),
+            "_version": self.counts,
+        }
+        wanted = {SYSTEM_COLUMN_IDS[name]: given for name, given in values.items() if SYSTEM_COLUMN_IDS[name] in read}
+        return {key: column_of_values(list(given), read[key].type) for key, given in wanted.items()}
 
     def take(self, keep: list[int]) -> ReadRows:
         """Return only the rows at the given indexes, which must be ascending and distinct."""
@@ -137,6 +141,8 @@ class Decision:
 
     #: The rows to write or delete, as they were read.
     rows: ReadRows
+    #: The positions for ``UpdateOutcome.undecided``.
+    undecided: Sequence[int] = ()
     #: The errors of rows that cannot be changed, by position.
     errors: Mapping[int, CrateError] = field(default_factory=dict)
     #: The new rows of an update, including invalid ones, and the indexes of those that replace ``rows``.
@@ -195,7 +201,14 @@ class Updater:
         outcome = UpdateOutcome(errors=dict(refused or {}))
         pending = [position for position in range(len(candidates.ids)) if position not in outcome.errors]
         others = {-oid: array for oid, array in (proposed or {}).items()} | dict(candidates.computed)
-        decide = partial(self._compute_new_rows, candidates, changes, context, others, assigned, stops_at_error)
+        compute = partial(self._compute_new_rows, candidates, changes, context, others, assigned, stops_at_error)
+
+        async def decide(found: ReadRows) -> Decision:
+            if candidates.seen is None:
+                return await compute(found)
+            matching = await compute_inline_or_in_thread(context, self.recheck, candidates, found, context)
+            return replace(await compute(matching.rows), undecided=matching.undecided)
+
         stuck_rounds = 0
         while pending:
             if stops_at_error and outcome.errors:
@@ -290,12 +303,11 @@ class Updater:
         if (conflict := changes.find_conflict(found.layout)) is not None:
             return Decision(rows=found, column_conflict=conflict)
         errors: dict[int, CrateError] = {}
-        found = await compute_inline_or_in_thread(context, self.filter_still_matching, candidates, found, context)
         if changes.condition is not None and found.positions:
             found = await compute_inline_or_in_thread(
-                context, self._filter_by_condition, changes.condition, found, others, context, errors
+                context, self._filter_by_condition, changes.condition, found, candidates.ids, others, context, errors
             )
-        given = _take_columns(others, found.positions)
+        given = _take_columns(others, found.positions) | found.list_system_columns(candidates.ids, changes.assignments)
         if changes.query is not None and found.positions:
             found, given = await self._add_subquery_values(changes, found, given, context, errors)
         if not found.positions:
@@ -343,7 +355,7 @@ class Updater:
                 raise
             is_confirmed = False
         else:
-            left_unchanged = sorted(set(positions).difference(decision.rows.positions))
+            left_unchanged = sorted(set(positions).difference(decision.rows.positions, decision.undecided))
             is_confirmed = await self._are_durable_as_read(candidates, left_unchanged, found, outcome)
         if not is_confirmed:
             found = await self._read_rows(candidates, positions, outcome, must_be_durable=True)
@@ -351,6 +363,7 @@ class Updater:
         outcome.read.update(positions)
         outcome.missing.update(set(positions).difference(found.positions))
         outcome.errors.update(decision.errors)
+        outcome.undecided = outcome.undecided.difference(positions).union(decision.undecided)
         return decision
 
     async def _are_durable_as_read(
@@ -434,35 +447,21 @@ class Updater:
             newest = msgspec.structs.replace(newest, uuid=definition.uuid)
         return self._layouts.of(newest)
 
-    def filter_still_matching(self, candidates: Candidates, found: ReadRows, context: StatementContext) -> ReadRows:
-        """Filter out the rows that changed since the search and no longer match the WHERE or expected version.
-
-        If no version is expected and the candidates have no recheck condition, changed rows are kept.
-        """
-        seen = candidates.seen
-        if seen is None or not found.positions:
-            return found
-        changed = [
-            i
-            for i, (position, version) in enumerate(zip(found.positions, found.versions, strict=True))
-            if seen[position] != version
-        ]
+    def recheck(self, candidates: Candidates, found: ReadRows, context: StatementContext) -> Decision:
+        """Keep the rows that are as the search saw them, and those that have changed and still match its WHERE."""
+        seen, recheck = candidates.seen, candidates.recheck
+        versions = enumerate(zip(found.positions, found.versions, strict=True))
+        changed = {index: at for index, (at, version) in versions if seen is not None and seen[at] != version}
         if not changed:
-            return found
-        if candidates.is_pinned:
-            dropped = set(changed)
-            return found.take([i for i in range(len(found.positions)) if i not in dropped])
-        recheck = candidates.recheck
-        if recheck is None:
-            return found
-        indexes = pa.array(changed, type=pa.int64())
-        columns = _recheck_columns(recheck, found, indexes)
-        errors: dict[int, CrateError] = {}
-        (holds,) = evaluate(self._engine, (recheck.condition,), columns, len(changed), context, errors)
-        if errors:
-            raise errors[min(errors)]
-        dropped = {i for i, is_true in zip(changed, holds.to_pylist(), strict=True) if is_true is not True}
-        return found.take([i for i in range(len(found.positions)) if i not in dropped])
+            return Decision(rows=found)
+        matching: list[int] = []
+        undecided: list[int] = []
+        if recheck is not None and not candidates.is_pinned:
+            latest = found.columns | found.list_system_columns(candidates.ids, filter(None, [recheck.condition]))
+            matching, undecided = recheck_rows(recheck, candidates.searched, latest, changed, self._engine, context)
+        dropped = changed.keys() - matching
+        kept = found.take([index for index in range(len(found.positions)) if index not in dropped])
+        return Decision(rows=kept, undecided=[changed[index] for index in undecided])
 
     async def _add_subquery_values(
         self,
@@ -488,13 +487,14 @@ class Updater:
         self,
         condition: Item,
         found: ReadRows,
+        ids: Sequence[str],
         others: Mapping[int, pa.Array],
         context: StatementContext,
         errors: dict[int, CrateError],
     ) -> ReadRows:
         """Return the rows for which the ON CONFLICT condition is true, adding evaluation errors to ``errors``."""
         errors_by_row: dict[int, CrateError] = {}
-        columns = found.columns | _take_columns(others, found.positions)
+        columns = found.columns | _take_columns(others, found.positions) | found.list_system_columns(ids, [condition])
         (holds,) = evaluate(self._engine, (condition,), columns, len(found.positions), context, errors_by_row)
         errors.update({found.positions[row]: error for row, error in errors_by_row.items()})
         return found.take([row for row, is_true in enumerate(holds.to_pylist()) if is_true])
@@ -548,22 +548,6 @@ def _unknown_after_writes(outcome: UpdateOutcome) -> Iterator[None]:
         if outcome.written or any(isinstance(earlier, OutcomeUnknown) for earlier in outcome.errors.values()):
             raise OutcomeUnknown(f"Some rows were or may have been changed: {error.message}") from error
         raise
-
-
-def _recheck_columns(recheck: Recheck, found: ReadRows, indexes: pa.Array) -> dict[int, pa.Array]:
-    """Return the columns and sub-columns that the WHERE names. Raises VersionConflict if one has been dropped."""
-    columns = {key: found.columns[oid].take(indexes) for key, oid in recheck.oids.items() if oid in found.columns}
-    if recheck.leaves:
-        known = SubcolumnsBySource(
-            {subcolumn.source: subcolumn for column in found.layout.columns for subcolumn in subcolumns_of(column)}
-        )
-        for key, source in recheck.leaves.items():
-            if (leaf := known.get(source)) is not None and (oid := int(leaf.base[1:])) in found.columns:
-                columns[key] = shred(found.columns[oid].take(indexes), [leaf])[0]
-    for key, column in referenced_columns((recheck.condition,)).items():
-        if key not in columns:
-            raise column_conflict(column.name, "was dropped")
-    return columns
 
 
 def _take_columns(columns: Mapping[int, pa.Array], positions: list[int]) -> dict[int, pa.Array]:

@@ -256,12 +256,12 @@ class WriteService:
         """
 
         async def ask(node_id: str, shards: list[tuple[str, int]]) -> list[tuple[str, int]]:
-            request = ShardsOf(shards=shards)
+            request = ShardsOf(shards=shards, is_implicit=plan.is_implicit)
             if node_id == self._cluster.node_id:
                 return (await self._on_refresh(node_id, request)).missing
             return await self._request_shard_action(node_id, REFRESH, request, timeout_s=limits.REQUEST_TIMEOUT_S)
 
-        return await self._on_all_shards(plan.tables, ask)
+        return await self._on_all_shards(plan.tables, ask, is_implicit=plan.is_implicit)
 
     async def optimize(self, plan: OptimizePlan) -> Result:
         """Refresh the tables, then merge the segments of all started copies of their shards, and wait for that.
@@ -288,12 +288,15 @@ class WriteService:
 
         return await self._on_all_shards(plan.tables, ask, with_replicas=True)
 
-    async def _on_all_shards(self, tables: Sequence[str], ask: _Ask, *, with_replicas: bool = False) -> Result:
+    async def _on_all_shards(
+        self, tables: Sequence[str], ask: _Ask, *, with_replicas: bool = False, is_implicit: bool = False
+    ) -> Result:
         """Call ``ask`` for every node that has started primaries of the tables, retrying shards that have moved.
 
         New shards are waited for, and other shards without a started primary are skipped with a warning. With
         ``with_replicas``, nodes with replicas are asked too, but a missing replica is not retried. The result's row
-        count is the number of tables. Raises ShardUnavailable if a primary cannot be reached.
+        count is the number of tables. Raises ShardUnavailable if a primary cannot be reached. With ``is_implicit``,
+        tables that are gone are skipped, and so are cold partitions, which take no writes.
         """
         wanted = {entry for uuid in tables for entry in tables_with_shards(self._cluster.state, uuid)}
         await wait_for_routing(
@@ -309,6 +312,8 @@ class WriteService:
             for named in sorted(wanted):
                 uuid = state.current_uuid(named)
                 table = state.tables.get(uuid)
+                if is_implicit and (table is None or table.definition.is_remote):
+                    continue
                 if table is None and uuid not in tables:
                     continue  # a partition that was dropped since
                 if table is None:
@@ -401,7 +406,9 @@ class WriteService:
 
         The reply lists the shards for which this was not possible.
         """
-        missing = await self._run_on_local_shards(request.shards, self._store.shard, Shard.refresh, self._threads)
+        stale = list(filter(self._may_be_stale, request.shards)) if request.is_implicit else request.shards
+        refresh = Shard.show_rows if request.is_implicit else Shard.refresh
+        missing = await self._run_on_local_shards(stale, self._store.shard, refresh, self._threads)
 
         async def wait_for_replicas(shard: tuple[str, int]) -> None:
             copy = self._store.shard(*shard)
@@ -411,6 +418,11 @@ class WriteService:
         refreshed = sorted(set(request.shards).difference(missing))
         await run_in_turns(refreshed, wait_for_replicas, tasks=min(len(refreshed), REFRESH_WAITS_MAX))
         return Counted(missing=missing)
+
+    def _may_be_stale(self, shard: tuple[str, int]) -> bool:
+        """Return False if the shard's primary is here and shows all its rows, which spares a trip to a thread."""
+        copy = self._store.shard(*shard)
+        return copy is None or copy.has_unrefreshed_changes
 
     async def _on_optimize(self, _source: str, request: OptimizeShards) -> Counted:
         """Optimize the requested local shards, and reply with those that are missing on this node."""

@@ -171,6 +171,15 @@ class SubPlan(msgspec.Struct, frozen=True, kw_only=True):
         return self.is_materialized and self.slot < 0
 
 
+class KeyedQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """The form of a query that reads rows by key. Its parts may use the values of that query's subplans."""
+
+    #: The reads by key, and the queries that supply their keys. They run in this order, and their rows are kept.
+    inputs: tuple[SubPlan, ...]
+    #: What computes the result from those rows.
+    rest: QueryPlan
+
+
 class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only=True, dict=True):
     """The physical plan of a query. Each phase comes after the phases that it reads from.
 
@@ -186,11 +195,18 @@ class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only
     rollups: tuple[RollupRead, ...] = ()
     #: Once those have been replaced, the pinned snapshots that the scans read, by shard.
     snapshots: dict[str, int] = {}
-    #: The tables to refresh first, because a write names their keys in a way that only a scan can match.
+    #: The tables to refresh before the phases scan them, mostly because the statement names their rows by key.
     tables_to_refresh: tuple[str, ...] = ()
     #: If subplans read the first rows of tables with cold partitions: the phases that do without those subplans. They
     #: run in place of ``phases`` if the subplans would keep too many rows, or would spare no cold partition.
     uncut_phases: tuple[Phase, ...] = ()
+    #: This runs in place of the phases, unless there are too many keys or the primaries cannot be asked.
+    by_key: KeyedQuery | None = None
+
+
+def list_usual_parts(plan: QueryPlan) -> list[QueryPlan]:
+    """Return the plans whose phases usually run for a query after its subplans: its form by key, or else itself."""
+    return [plan] if plan.by_key is None else [*(part.plan for part in plan.by_key.inputs), plan.by_key.rest]
 
 
 def direct_leaf(plan: Plan) -> KeyRead | RowCount | None:
@@ -281,6 +297,30 @@ class InsertPlan(msgspec.Struct, frozen=True, tag_field="$", tag="insert", kw_on
     table_columns: tuple[ColumnDefinition, ...] = ()
 
 
+class Recheck(msgspec.Struct, frozen=True, kw_only=True):
+    """How an UPDATE or DELETE decides again on a row that no longer has the version which its search saw.
+
+    If the ``query_inputs`` have kept their values, so have the subqueries, and ``condition`` decides. Otherwise
+    ``query`` does. A branch of a MERGE has no query, and leaves the row to the next round of that MERGE.
+    """
+
+    #: What has to hold of WHERE, over the columns of the new version and the ``carried`` columns of the search.
+    condition: Item | None = None
+    carried: tuple[Column, ...] = ()
+    #: True if the condition joins the row to another. If it fails, the query looks for a new partner.
+    has_join: bool = False
+    #: The table's columns on which subqueries and MATCH depend. One that the search does not return counts as changed.
+    query_inputs: tuple[Column, ...] = ()
+    #: The search again, for the present versions of some rows. Its further parameters, which have negative indexes, are
+    #: the values that the uncorrelated subqueries in ``fixed`` had at first, and then the array of the rows' ids.
+    query: QueryPlan | None = None
+    fixed: tuple[Column, ...] = ()
+
+    @property
+    def needs_query(self) -> bool:
+        return self.has_join or bool(self.query_inputs)
+
+
 class UpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="update", kw_only=True, dict=True):
     """The plan of an UPDATE: find the rows, compute new values, and write each row if its version is unchanged.
 
@@ -292,6 +332,7 @@ class UpdatePlan(msgspec.Struct, frozen=True, tag_field="$", tag="update", kw_on
     table_uuid: str
     table: RelationName
     find: QueryPlan
+    recheck: Recheck = Recheck()
     #: The new value of each target column. An item named ``o['a']`` sets a sub-column of the object column ``o``.
     assignments: tuple[Item, ...]
     #: The defaults of sub-columns, for assigned objects that lack those keys.
@@ -317,6 +358,7 @@ class DeletePlan(msgspec.Struct, frozen=True, tag_field="$", tag="delete", kw_on
     table_uuid: str
     table: RelationName
     find: QueryPlan
+    recheck: Recheck = Recheck()
     returning: tuple[Item, ...] = ()
     expects_version: bool = False
     refreshes: bool = False
@@ -609,6 +651,9 @@ class RefreshPlan(msgspec.Struct, frozen=True, tag_field="$", tag="refresh", kw_
     """The plan of REFRESH TABLE, which makes recent writes visible to scans."""
 
     tables: tuple[str, ...]
+    #: True if another statement is about to scan them. Tables that are gone are then skipped, and rows that do not fit
+    #: on a disk are shown from memory.
+    is_implicit: bool = False
 
 
 class OptimizePlan(msgspec.Struct, frozen=True, tag_field="$", tag="optimize", kw_only=True):
@@ -735,13 +780,15 @@ class MultiStepPlan(msgspec.Struct, frozen=True, tag_field="$", tag="chain", kw_
     """The plan of a multi-step write: a MERGE, or a WITH that modifies data. The steps run in order.
 
     Later steps see the rows of step ``i`` as parameter ``first_parameter + i``. ``merge`` is the index of the step that
-    joins a MERGE's source with its target. Its first column is the target's ``_id``, and the row counts of the steps
-    after it are added up.
+    joins a MERGE's source with its target. Its first columns are the target's ``_id`` and the number of a branch. The
+    steps after it are those branches, and return the ids of the rows that they update or delete.
     """
 
     steps: tuple[QueryPlan | InsertPlan | UpdatePlan | DeletePlan, ...]
     first_parameter: int
     merge: int | None = None
+    #: That join again, for those of its own rows whose target has changed so that their branch did not apply.
+    rematch: QueryPlan | None = None
 
 
 class ScriptPlan(msgspec.Struct, frozen=True, tag_field="$", tag="script", kw_only=True):

@@ -20,45 +20,46 @@ from cratepy.model.plan.plans import (
     SessionCallsPlan,
     UpdatePlan,
     direct_leaf,
+    list_usual_parts,
 )
 from cratepy.model.plan.relations import RowCount
 
 
-def find_scanned_tables(plan: Plan) -> Iterator[tuple[str, str]]:
+def find_scanned_tables(plan: Plan, *, has_key_reads: bool = False) -> Iterator[tuple[str, str]]:
     """Yield (table uuid, uuid of the table or partition with the shards) for each scan in the plan.
 
-    Pairs may repeat.
+    Pairs may repeat. With ``has_key_reads``, queries count in their form by key. A scan that has to take the place of a
+    read by key refreshes its table by itself.
     """
+    pending = list(_list_queries(plan))
+    while pending:
+        query = pending.pop()
+        pending += [subplan.plan for subplan in query.subplans]
+        if has_key_reads and query.by_key is not None:
+            pending += list_usual_parts(query)
+        elif isinstance(leaf := direct_leaf(query), RowCount):
+            yield leaf.table_uuid, leaf.table_uuid
+        else:
+            yield from ((source.scanned_uuid, source.table_uuid) for phase in query.phases for source in phase.shards)
+
+
+def _list_queries(plan: Plan) -> Iterator[QueryPlan]:
+    """Yield the queries that a statement runs."""
     match plan:
         case QueryPlan():
-            yield from _find_query_scans(plan)
+            yield plan
         case InsertPlan():
-            if plan.query is not None:
-                yield from _find_query_scans(plan.query)
-            if plan.conflict is not None and plan.conflict.query is not None:
-                yield from _find_query_scans(plan.conflict.query)
+            yield from filter(None, (plan.query, plan.conflict and plan.conflict.query))
         case ExplainPlan(analyze=QueryPlan() as query):
-            yield from _find_query_scans(query)
+            yield query
         case MultiStepPlan():
             for step in plan.steps:
-                yield from find_scanned_tables(step)
+                yield from _list_queries(step)
         case CreateTableAsPlan():
-            yield from find_scanned_tables(plan.insert)
+            yield from _list_queries(plan.insert)
         case UpdatePlan() | DeletePlan():
-            yield from _find_query_scans(plan.find)
+            yield plan.find
         case DeclarePlan() | CopyToPlan() | SessionCallsPlan():
-            yield from _find_query_scans(plan.query)
+            yield plan.query
         case _:
             return
-
-
-def _find_query_scans(plan: QueryPlan) -> Iterator[tuple[str, str]]:
-    """Yield the pairs of :func:`find_scanned_tables` for a query and its subplans."""
-    for phase in plan.phases:
-        for source in phase.shards:
-            yield source.scanned_uuid, source.table_uuid
-    leaf = direct_leaf(plan)
-    if isinstance(leaf, RowCount):
-        yield leaf.table_uuid, leaf.table_uuid
-    for subplan in plan.subplans:
-        yield from _find_query_scans(subplan.plan)

@@ -129,7 +129,7 @@ async def _load(session: Session, request: Request, parts: tuple[str, ...], warn
             return Result(columns=result.columns, rows=rows, warnings=(*warnings, *result.notices, *result.warnings))
         result = await run_text(session, f"{head} {query}")
         if table is not None:
-            await services.execution.refresh_best_effort([table.uuid])
+            await services.execution.freshness.refresh([table.uuid])
     return Result(rowcount=result.rowcount, warnings=(*warnings, *result.notices, *result.warnings))
 
 

@@ -41,7 +41,7 @@ NextMessage = Callable[[int, int], Awaitable[FrontendMessage]]
 async def copy_to_client(plan: CopyStreamPlan, session: Session, client: ClientSocket) -> Result:
     """Run COPY TO STDOUT: stream the rows of the plan's query to the client, as fast as it reads them."""
     compiled = await session.compile(plan.statement)
-    result = await session.execute(compiled)
+    result = await session.execute(compiled, is_export=True)
     client.may_refuse_reply = result.is_repeatable
     try:
         if result.columns is None:

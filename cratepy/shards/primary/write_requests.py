@@ -130,6 +130,8 @@ class ShardsOf(msgspec.Struct, frozen=True, kw_only=True):
     """A request to count or refresh the given (table uuid, shard) pairs on the receiving node."""
 
     shards: list[tuple[str, int]]
+    #: As in ``RefreshPlan``. A node of an earlier version ignores it.
+    is_implicit: bool = False
 
 
 class OptimizeShards(msgspec.Struct, frozen=True, kw_only=True):

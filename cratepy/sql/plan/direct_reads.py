@@ -8,8 +8,8 @@ restricts it to a list of values: its equalities (:mod:`cratepy.plan_analysis.re
 combines columns, and OR, which adds keys. For a single-column key, ``= ANY($1)`` reads as many keys as the array has.
 
 These rows are read in real time, and the rest of the predicate is evaluated on the rows that were found. Above
-``PRIMARY_KEY_GETS_MAX`` keys a scan is better. Tables inside joins, aggregations and subqueries are always scanned, so
-they see the last refresh. Modelled on CrateDB's ``EqualityExtractor``, ``DocKeys``, ``Get`` and ``Count``.
+``PRIMARY_KEY_GETS_MAX`` keys a scan is better. ``key_leaves`` reads the tables inside joins, aggregations and
+subqueries by key. Modelled on CrateDB's ``EqualityExtractor``, ``DocKeys``, ``Get`` and ``Count``.
 """
 
 from __future__ import annotations
@@ -33,6 +33,7 @@ from cratepy.model.plan.expressions import (
     Literal,
     conjuncts,
     is_null_literal,
+    strip_casts,
 )
 from cratepy.model.plan.relations import (
     Aggregation,
@@ -110,31 +111,20 @@ def as_row_count(relation: Relation, columns: tuple[OutputColumn, ...], state: C
 # --- rows by key -----------------------------------------------------------------------------------------------------
 
 
-def as_key_read(relation: Relation, state: ClusterState, *, has_subqueries: bool = False) -> Relation | Declined | None:
+def as_key_read(relation: Relation, state: ClusterState) -> Relation | Declined | None:
     """Rewrite a single-table query whose filter fixes the primary key or ``_id`` to use a KeyRead.
 
-    Only projections, sorts and limits may be above the scan. Decline any other query, and one that has volatile
-    expressions, needs an index or reads a system column that a read by key cannot return. Return None if no filter
-    names a key. ``has_subqueries`` tells that other queries run before this one.
+    Only projections, sorts and limits may be above the scan, and nothing may be volatile. Return None for any other
+    query, and if the filter names no key. Decline one that needs an index, or a system column that only a scan has.
     """
-    keyed = [
-        candidate
-        for candidate in operators(relation)
-        if isinstance(candidate, Scan) and _filters_by_key(candidate, state)
-    ]
-    if not keyed:
-        return None
-    if has_subqueries:
-        return Declined("the query has a subquery")
     above: list[Project | Sort | Limit] = []
     scan = relation
     while isinstance(scan, Project | Sort | Limit):
         above.append(scan)
         scan = scan.child
-    if not isinstance(scan, Scan) or scan.filter is None:
-        return Declined("the query does more than select, sort and limit the rows of one table")
-    table = state.tables[scan.table_uuid].definition
-    if (pinned := _extract_keys(scan, table)) is None:
+    if not isinstance(scan, Scan) or scan.filter is None or not _filters_by_key(scan, state):
+        return None
+    if (read := _build_key_read(scan, state)) is None:
         return Declined("the filter does not limit every column of the primary key to a short list of values")
     expressions = [expression for operator in above for expression in expressions_of(operator)]
     if scan.matches or any(map(_needs_index, (scan.filter, *expressions))):
@@ -142,8 +132,34 @@ def as_key_read(relation: Relation, state: ClusterState, *, has_subqueries: bool
     if is_volatile(scan.filter) or any(
         is_volatile(expression, counts_user_functions=False) for expression in expressions
     ):
-        return Declined("the query calls a function whose value may change between calls")
-    read = KeyRead(
+        return None
+    result: Relation = read
+    for operator in reversed(above):
+        if len(read.keys) != 1 or read.may_find_several or not _is_no_op_for_one_row(operator):
+            result = _attach_operator(operator, result)
+    result = prune_columns(result)
+    read_columns = [column for leaf in operators(result) if isinstance(leaf, KeyRead) for column in leaf.columns]
+    if not all(map(_is_readable, read_columns)):
+        return Declined("the query selects a system column that only a scan has")
+    return result
+
+
+def as_key_leaf(scan: Scan, state: ClusterState) -> KeyRead | None:
+    """Return the read by key that has the rows of a scan within a larger query, or None if only a scan has them."""
+    if scan.filter is None or scan.matches or _needs_index(scan.filter):
+        return None
+    if not all(_is_readable(column) and column.source != "_score" for column in scan.columns):
+        return None
+    read = _build_key_read(scan, state)
+    return read if read is not None and len(read.keys) <= limits.NESTED_KEY_READS_MAX else None
+
+
+def _build_key_read(scan: Scan, state: ClusterState) -> KeyRead | None:
+    """Return the read of the keys that a scan's filter allows, or None if it does not list them."""
+    table = state.tables[scan.table_uuid].definition
+    if (pinned := _extract_keys(scan, table)) is None:
+        return None
+    return KeyRead(
         table_uuid=scan.table_uuid,
         table=scan.table,
         columns=scan.columns,
@@ -153,45 +169,30 @@ def as_key_read(relation: Relation, state: ClusterState, *, has_subqueries: bool
         filter=pinned.residual,
         may_find_several=not pinned.is_by_id and _may_find_several(pinned.keys, table),
     )
-    result: Relation = read
-    for operator in reversed(above):
-        if len(pinned.keys) != 1 or read.may_find_several or not _is_no_op_for_one_row(operator):
-            result = _attach_operator(operator, result)
-    result = prune_columns(result)
-    read_columns = [column for leaf in operators(result) if isinstance(leaf, KeyRead) for column in leaf.columns]
-    if not all(map(_is_readable, read_columns)):
-        return Declined("the query selects a system column that only a scan has")
-    return result
 
 
-def find_converted_keys(relation: Relation, state: ClusterState) -> tuple[str, ...]:
-    """Return the tables that are scanned for values of their whole primary key, of which a column is converted first.
+def names_whole_key(scan: Scan, state: ClusterState) -> bool:
+    """Return True if a scan's filter gives values for ``_id``, or for every column of the primary key.
 
-    Many texts equal the number 5, so no read by key can find them, although the statement names its rows by key.
+    A read by key may still be impossible. For example, many texts equal the number 5.
     """
-    found = []
-    for scan in operators(relation):
-        if isinstance(scan, Scan) and scan.filter is not None and _filters_by_key(scan, state):
-            table = state.tables[scan.table_uuid].definition
-            ids = {column.source: column.id for column in scan.columns}
-            key = {ids.get(get_key_column(table, name).source) for name in table.primary_key}
-            compared = [
-                operand for operand in _list_equal_operands(restrictions_of(scan)) if column_ids(operand) <= key
-            ]
-            if key <= column_ids(*compared) and any(map(_is_conversion, compared)):
-                found.append(scan.table_uuid)
-    return tuple(found)
+    if not _filters_by_key(scan, state):
+        return False
+    table, fixed_ids = state.tables[scan.table_uuid].definition, _find_fixed_columns(restrictions_of(scan))
+    fixed = {column.source for column in scan.columns if column.id in fixed_ids}
+    key = {get_key_column(table, name).source for name in table.primary_key}
+    return bool(fixed & {"_id", "_uid"}) or (bool(key) and key <= fixed)
 
 
-def _list_equal_operands(restriction: Restriction) -> list[Expression]:
-    """Return the expressions that some part of a restriction compares with a list of values."""
+def _find_fixed_columns(restriction: Restriction) -> set[int]:
+    """Return the ids of the columns that a restriction compares with a list of values, possibly after a conversion."""
     if isinstance(restriction, Term):
-        return [restriction.operand] if restriction.is_equality else []
-    return [operand for part in restriction.parts for operand in _list_equal_operands(part)]
-
-
-def _is_conversion(operand: Expression) -> bool:
-    return isinstance(operand, Cast) or (isinstance(operand, Call) and operand.function == "_cast_in_zone")
+        operand = strip_casts(restriction.operand)
+        while isinstance(operand, Call) and operand.function in ("_cast_in_zone", EXTENDED_NUMERIC):
+            operand = strip_casts(operand.arguments[0])
+        return {operand.id} if restriction.is_equality and isinstance(operand, Column) else set()
+    found = list(map(_find_fixed_columns, restriction.parts)) or [set()]
+    return set.union(*found) if isinstance(restriction, AllOf) else set.intersection(*found)
 
 
 def _may_find_several(keys: Sequence[Sequence[Expression]], table: TableDefinition) -> bool:

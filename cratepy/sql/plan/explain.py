@@ -42,6 +42,7 @@ from cratepy.model.plan.plans import (
     SkewedKeys,
     TopGroups,
     direct_leaf,
+    key_read,
 )
 from cratepy.model.plan.relations import (
     ASOF,
@@ -286,6 +287,8 @@ def _key_read_text(read: KeyRead, output: str, condition: Expression | None) -> 
     keys = "; ".join(expressions_text(key) for key in read.keys)
     if read.key_list is not None:
         keys = f"ANY({expression_text(read.key_list)})"
+    if read.key_rows is not None:
+        keys = f"from #{read.key_rows[0]}"
     where = "true" if condition is None else expression_text(condition)
     return f"Get[{read.table} | {output} | DocKeys{{{keys}}} | {where}]"
 
@@ -300,10 +303,20 @@ def phases_text(plan: QueryPlan, state: ClusterState) -> str:
     lines: list[str] = []
     for subplan in (subplan for subplan in plan.subplans if subplan.kind != UNSHARED):
         lines.append(f"Subquery #{subplan.slot} ({subplan.kind})")
-        lines.extend("  " + line for phase in subplan.plan.phases for line in _phase_lines(phase, state))
-    for phase in plan.phases:
-        lines.extend(_phase_lines(phase, state))
-    return "\n".join(lines)
+        lines.extend("  " + line for line in _query_lines(subplan.plan, state))
+    return "\n".join([*lines, *_query_lines(plan, state)])
+
+
+def _query_lines(plan: QueryPlan, state: ClusterState) -> list[str]:
+    """Return the EXPLAIN lines of a query's own phases, in its form by key if it has one."""
+    if plan.by_key is None:
+        return [line for phase in plan.phases for line in _phase_lines(phase, state)]
+    lines = []
+    for part in plan.by_key.inputs:
+        read = key_read(part.plan)
+        lines.append(f"Input #{part.slot} ({'keys' if read is None else 'rows by key'})")
+        lines += ["  " + line for line in (_query_lines(part.plan, state) if read is None else [operator_text(read)])]
+    return lines + _query_lines(plan.by_key.rest, state)
 
 
 def _phase_lines(phase: Phase, state: ClusterState) -> list[str]:

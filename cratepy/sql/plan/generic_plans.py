@@ -28,7 +28,7 @@ from cratepy.model.plan.expressions import (
     Parameter,
     conjuncts,
 )
-from cratepy.model.plan.plans import NO_STATEMENT, CompiledStatement, InsertPlan, QueryPlan
+from cratepy.model.plan.plans import NO_STATEMENT, CompiledStatement, InsertPlan, KeyedQuery, QueryPlan, SubPlan
 from cratepy.model.plan.relations import Aggregation, Item, KeyRead, Scan, ScanColumn, TextMatch
 from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.plan_analysis.shard_pruning import prune_phases
@@ -186,11 +186,16 @@ def fill_in(
 
 
 def _prune_shards(plan: QueryPlan, state: ClusterState) -> QueryPlan:
+    def prune(subplans: tuple[SubPlan, ...]) -> tuple[SubPlan, ...]:
+        return tuple([replace(subplan, plan=_prune_shards(subplan.plan, state)) for subplan in subplans])
+
+    by_key = plan.by_key
     return replace(
         plan,
         phases=prune_phases(plan.phases, state),
         uncut_phases=prune_phases(plan.uncut_phases, state),
-        subplans=tuple([replace(subplan, plan=_prune_shards(subplan.plan, state)) for subplan in plan.subplans]),
+        subplans=prune(plan.subplans),
+        by_key=by_key and KeyedQuery(inputs=prune(by_key.inputs), rest=_prune_shards(by_key.rest, state)),
     )
 
 

@@ -37,17 +37,19 @@ from cratepy.model.plan.plans import (
     Phase,
     Plan,
     QueryPlan,
+    Recheck,
     RewritePlan,
     SessionCallsPlan,
     SubPlan,
     UpdatePlan,
     direct_leaf,
+    list_usual_parts,
 )
 from cratepy.model.plan.relations import ExternalScan, OutputColumn, Project, Relation, Scan, output_columns
 from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.plan.row_conversions import RowConversion, RowUpdate
 from cratepy.model.plan.walk import operators
-from cratepy.model.settings.access_paths import AccessPath, PlanningScope, run_path
+from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try, run_path
 from cratepy.plan_analysis.partition_pruning import filters_whole_partitions
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.sql.analyzed_statements import (
@@ -70,7 +72,7 @@ from cratepy.sql.analyzed_statements import (
 )
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
-from cratepy.sql.plan.direct_reads import as_key_read, as_row_count, find_converted_keys
+from cratepy.sql.plan.direct_reads import as_key_read, as_row_count
 from cratepy.sql.plan.distribute.physical import plan_query
 from cratepy.sql.plan.explain import (
     JsonPlan,
@@ -84,6 +86,7 @@ from cratepy.sql.plan.explain import (
     tree_text,
 )
 from cratepy.sql.plan.formatting import expression_text
+from cratepy.sql.plan.key_leaves import KeySplit, split_key_reads
 from cratepy.sql.plan.materialized import Definition, list_in_reading_order, plan_materialized, put_key_conditions_first
 from cratepy.sql.plan.optimizer import Optimized, Step, optimize
 from cratepy.sql.plan.partition_deletes import build_partition_query
@@ -219,7 +222,8 @@ def _plan_multi_step(statement: AnalyzedMultiStep, context: PlannerContext) -> P
         for planned_part in planned
         if isinstance(planned_part.plan, QueryPlan | InsertPlan | UpdatePlan | DeletePlan)
     )
-    plan = MultiStepPlan(steps=steps, first_parameter=statement.first_parameter, merge=statement.merge)
+    rematch = _plan_retry(statement.rematch, replace(context, is_step=True))
+    plan = MultiStepPlan(steps=steps, first_parameter=statement.first_parameter, merge=statement.merge, rematch=rematch)
     return PlannedStatement(plan, planned[-1].columns if statement.merge is None else None)
 
 
@@ -228,8 +232,9 @@ def plan_analyzed_query(
 ) -> PlannedQuery:
     """Plan a query, including the materialized WITH queries that it reads.
 
-    ``may_be_direct`` allows reads by key and row counts. With ``is_for_change``, rows are read by key whenever
-    possible, even if that access path is closed, because a scan would miss the newest writes.
+    ``may_be_direct`` allows a plan that is only a read by key or a row count, which cannot fall back to a scan and
+    keeps all its rows in memory. With ``is_for_change``, rows are read by key whenever possible, even if that access
+    path is closed, because a scan would miss the newest writes.
     """
     plan = partial(_plan_with_materialized, may_be_direct=may_be_direct, is_for_change=is_for_change)
     sharing, sharing_context = _share_sums(query, context)
@@ -249,7 +254,12 @@ def _plan_with_materialized(
         return planned
 
     def plan_with_query(relation: Relation, first_slot: int) -> QueryPlan:
-        with_query = AnalyzedQuery(relation=relation, columns=output_columns(relation))
+        with_query = AnalyzedQuery(
+            relation=relation,
+            columns=output_columns(relation),
+            fresh_tables=query.fresh_tables,
+            written_tables=query.written_tables,
+        )
         return _plan_phases(with_query, context, may_be_direct=False, is_for_change=False, first_slot=first_slot).plan
 
     subplans = plan_materialized(
@@ -288,8 +298,10 @@ def _plan_phases(
 
         optimized = _map_trees(optimized, push_down_to_foreign)
     direct: Relation | None = None
-    if may_be_direct:
-        direct = _rewrite_as_direct_read(optimized, columns, context, is_for_change=is_for_change)
+    key_paths = PlanningScope({}, context.paths.path_notes) if is_for_change else context.paths
+    slots = None if reads else context.slots
+    if may_be_direct and not optimized.subqueries:
+        direct = _rewrite_as_direct_read(optimized.relation, columns, context, key_paths)
     plan = plan_query(
         optimized if direct is None else replace(optimized, relation=direct),
         columns=columns,
@@ -298,7 +310,9 @@ def _plan_phases(
         handler_id=context.handler_id,
         estimates=context.estimates,
         paths=context.paths,
-        slots=None if reads else context.slots,
+        slots=slots,
+        split_keys=partial(_split_keys, context, key_paths, slots, query.written_tables),
+        fresh_tables=query.fresh_tables,
     )
     if query.scales:
         pairs = zip(columns, query.scales, strict=True)
@@ -321,29 +335,32 @@ def _map_trees(optimized: Optimized, change: Callable[[Relation], Relation]) -> 
 
 
 def _rewrite_as_direct_read(
-    optimized: Optimized, columns: tuple[OutputColumn, ...], context: PlannerContext, *, is_for_change: bool
+    relation: Relation, columns: tuple[OutputColumn, ...], context: PlannerContext, key_paths: PlanningScope
 ) -> Relation | None:
-    """Rewrite the query to a row count or a read by key, which need no distributed phases.
+    """Rewrite the query to a row count or a read by key, which need no distributed phases, or return None."""
+    count = run_path(AccessPath.ROW_COUNTS, context.paths, as_row_count, relation, columns, context.state)
+    return count or run_path(AccessPath.KEY_READS, key_paths, as_key_read, relation, context.state)
 
-    Return None if it needs a scan.
-    """
-    paths, state, relation, has_subqueries = (
-        context.paths,
-        context.state,
-        optimized.relation,
-        bool(optimized.subqueries),
-    )
-    key_paths = PlanningScope({}, paths.path_notes) if is_for_change else paths
-    count = None if has_subqueries else run_path(AccessPath.ROW_COUNTS, paths, as_row_count, relation, columns, state)
-    by_key = partial(as_key_read, has_subqueries=has_subqueries)
-    return count or run_path(AccessPath.KEY_READS, key_paths, by_key, relation, state)
+
+def _split_keys(
+    context: PlannerContext,
+    paths: PlanningScope,
+    slots: Iterator[int] | None,
+    skipped: tuple[str, ...],
+    relation: Relation,
+) -> KeySplit | None:
+    """Take the reads by key out of a larger query, unless that access path is closed. Its execution notes the path."""
+    if not may_try(AccessPath.KEY_READS, paths):
+        return None
+    return split_key_reads(relation, context.state, context.estimates, slots, skipped)
 
 
 def _plan_insert(statement: AnalyzedInsert, context: PlannerContext) -> InsertPlan:
     """Return the INSERT's plan, with its source query and the subqueries of ON CONFLICT planned."""
     plan = statement.plan
     if plan.conflict is not None and statement.conflict_query is not None:
-        query = plan_analyzed_query(statement.conflict_query, context, may_be_direct=False).plan
+        subqueries = msgspec.structs.replace(statement.conflict_query, written_tables=(plan.table_uuid,))
+        query = plan_analyzed_query(subqueries, context, may_be_direct=False).plan
         plan = msgspec.structs.replace(plan, conflict=msgspec.structs.replace(plan.conflict, query=query))
     if statement.query is None:
         return plan
@@ -351,27 +368,37 @@ def _plan_insert(statement: AnalyzedInsert, context: PlannerContext) -> InsertPl
     return msgspec.structs.replace(plan, query=query)
 
 
-def _plan_row_lookup(query: AnalyzedQuery, context: PlannerContext, *, expects_version: bool) -> QueryPlan:
+def _plan_row_lookup(statement: AnalyzedUpdate | AnalyzedDelete, context: PlannerContext) -> QueryPlan:
     """Plan the query that finds the rows of an UPDATE or DELETE.
 
-    Raises VersioningValidation if ``expects_version`` is set and the rows cannot be found by key, without a scan.
+    Raises VersioningValidation if the statement expects a version and its rows cannot be found by key, without a scan.
     """
-    planned = plan_analyzed_query(query, context, is_for_change=True)
-    found = planned.plan
-    if expects_version and any(phase.shards for phase in found.phases):
-        # A scan sees the last refresh, so the version that it compares may be stale.
-        raise VersioningValidation(SEQ_NO_USAGE)
-    if any(phase.shards for phase in found.phases):
-        tables = find_converted_keys(planned.optimized.relation, context.state)
-        return msgspec.structs.replace(found, tables_to_refresh=tables)
-    return found
+    find = plan_analyzed_query(statement.find, context, is_for_change=True).plan
+    if statement.expects_version:
+        sources = (source for part in list_usual_parts(find) for phase in part.phases for source in phase.shards)
+        if any(source.scanned_uuid == statement.table_uuid for source in sources):
+            # A scan sees the last refresh, so the version that it compares may be stale.
+            raise VersioningValidation(SEQ_NO_USAGE)
+    return find
+
+
+def _plan_recheck(statement: AnalyzedUpdate | AnalyzedDelete, context: PlannerContext) -> Recheck:
+    query = _plan_retry(statement.recheck_query, context)
+    return msgspec.structs.replace(statement.recheck, query=query)
+
+
+def _plan_retry(query: AnalyzedQuery | None, context: PlannerContext) -> QueryPlan | None:
+    """Plan a query that runs only after a conflict with another writer, and so leaves no notes of its access paths."""
+    context = replace(context, paths=PlanningScope(context.paths.settings, {}))
+    return None if query is None else plan_analyzed_query(query, context, is_for_change=True).plan
 
 
 def _plan_update(statement: AnalyzedUpdate, context: PlannerContext) -> UpdatePlan:
     return UpdatePlan(
         table_uuid=statement.table_uuid,
         table=statement.table,
-        find=_plan_row_lookup(statement.find, context, expects_version=statement.expects_version),
+        find=_plan_row_lookup(statement, context),
+        recheck=_plan_recheck(statement, context),
         assignments=statement.assignments,
         defaults=statement.defaults,
         generated=statement.generated,
@@ -409,7 +436,8 @@ def _plan_delete(statement: AnalyzedDelete, context: PlannerContext) -> DeletePl
     return DeletePlan(
         table_uuid=statement.table_uuid,
         table=statement.table,
-        find=_plan_row_lookup(statement.find, context, expects_version=statement.expects_version),
+        find=_plan_row_lookup(statement, context),
+        recheck=_plan_recheck(statement, context),
         returning=statement.returning,
         expects_version=statement.expects_version,
         refreshes=statement.refreshes,
@@ -438,9 +466,8 @@ def _plan_partition_drop(statement: AnalyzedDelete, context: PlannerContext) -> 
         return None
     query = None if context.is_step else build_partition_query(statement.find, context.state)
     if query is not None:
-        plan = plan_analyzed_query(query, context, may_be_direct=False).plan
         # A partition goes with its newest rows, so the subqueries that decide on it have to see the newest rows too.
-        return msgspec.structs.replace(plan, tables_to_refresh=query.tables)
+        return plan_analyzed_query(msgspec.structs.replace(query, fresh_tables=query.tables), context).plan
     optimized = context.optimize(statement.find.relation)
     scan = optimized.relation
     while isinstance(scan, Project):

@@ -17,17 +17,20 @@ from typing import TYPE_CHECKING, Final
 
 from cratepy.errors import CrateError, InFailedTransaction, MissingPrivilege, ReadOnlyTransaction
 from cratepy.execution.bound_statement import BoundStatement
+from cratepy.model.cluster.partitions import full_definition
+from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan import plans
 from cratepy.model.plan.plans import CompiledStatement, StatementContext
 from cratepy.model.settings.session_settings import DUMP
+from cratepy.shards.lifecycle.refresh import refresh_interval_ms
 from cratepy.statements.logins import admit_by_secret
 from cratepy.statements.session.dumps import plan_refresh
 
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
 
-#: What has to be awaited before an admitted statement runs.
-Preparation = Callable[[], Awaitable[None]]
+#: What has to be awaited before an admitted statement runs. It may return a warning for the client.
+Preparation = Callable[[], Awaitable[str | None]]
 
 #: The statements by which a session can leave a role that it has lost.
 _PLANS_WITHOUT_PRIVILEGES: Final = (plans.SetPlan, plans.ResetPlan, plans.TransactionPlan, plans.DeallocatePlan)
@@ -35,12 +38,17 @@ _SET_CONFIG_ADVICE: Final = "Make it an item of the select list"
 
 
 def admit(
-    session: Session, compiled: CompiledStatement, bound: BoundStatement, *, is_refreshed: bool = False
+    session: Session,
+    compiled: CompiledStatement,
+    bound: BoundStatement,
+    *,
+    is_refreshed: bool = False,
+    is_export: bool = False,
 ) -> Preparation | None:
     """Return None if the statement may run at once, or else what to await first. Raise a CrateError to refuse it.
 
     This changes nothing, so a caller that cannot wait may leave the statement to one that can. With ``is_refreshed``,
-    the statement has to see the earlier writes of all clients.
+    the statement has to see the earlier writes of all clients. ``is_export`` marks the query of COPY TO STDOUT.
     """
     session.check_temporary_relations()
     if session.transaction_status == "E" and type(compiled.plan) is not plans.TransactionPlan:
@@ -51,8 +59,10 @@ def admit(
     if settings.is_read_only and bound.is_change:
         raise ReadOnlyTransaction(f"cannot execute {compiled.tag.removesuffix(' 0')} in a read-only transaction")
     unseen = _find_unseen_writes(session, bound, is_refreshed=is_refreshed) if bound.scanned_tables else []
+    if bound.scanned_tables and (bound.stores_result or is_export) and session.serves_client:
+        unseen += [(set(), uuid) for uuid in _list_refreshing_tables(session.services.cluster.state, bound)]
     if unseen or settings.dump_mode == DUMP:
-        return partial(_prepare, session, compiled, unseen)
+        return partial(_prepare, session, compiled, bound, unseen, is_export=is_export)
     return None
 
 
@@ -113,13 +123,36 @@ def _find_unseen_writes(session: Session, bound: BoundStatement, *, is_refreshed
     ]
 
 
-async def _prepare(session: Session, compiled: CompiledStatement, unseen: list[tuple[set[str], str]]) -> None:
-    """Refresh what the statement has to see, and hold back retention if it belongs to a dump."""
+def _list_refreshing_tables(state: ClusterState, bound: BoundStatement) -> list[str]:
+    """Return the scanned tables and partitions whose automatic refresh is on. The user refreshes the others."""
+    entries = ((uuid, state.current(uuid)) for _, uuid in bound.scanned_tables)
+    return [
+        uuid for uuid, entry in entries if entry and refresh_interval_ms(full_definition(state, entry).settings) > 0
+    ]
+
+
+async def _prepare(
+    session: Session,
+    compiled: CompiledStatement,
+    bound: BoundStatement,
+    unseen: list[tuple[set[str], str]],
+    *,
+    is_export: bool,
+) -> str | None:
+    """Refresh what the statement has to see, and hold back retention if it belongs to a dump.
+
+    Return a warning if a query has to do without its refresh.
+    """
+    warning = None
     if session.settings.dump_mode == DUMP and (refresh := plan_refresh(compiled)):
         await session.execute(refresh)
     elif unseen:
-        await session.services.execution.refresh_best_effort({uuid for _, uuid in unseen})
-        for refreshed, uuid in unseen:
+        freshness = session.services.execution.freshness
+        is_required = freshness.is_required(bound, is_export=is_export)
+        show = partial(freshness.refresh, {uuid for _, uuid in unseen}, is_required=is_required)
+        warning = await session.prepare_as_job(compiled.text, show)
+        for refreshed, uuid in unseen if warning is None else ():
             refreshed.add(uuid)
     if type(compiled.plan) is not plans.TransactionPlan and (dumps := session.get_dump_holds()) is not None:
         await dumps.begin_statement(session, compiled.plan)
+    return warning

@@ -12,7 +12,7 @@ written since BEGIN. (CrateDB rejects ROLLBACK, which breaks most PostgreSQL dri
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Hashable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, nullcontext
 from dataclasses import field
 from functools import partial
@@ -36,6 +36,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.bound_statement import BoundStatement, StatementKind, bind_statement
 from cratepy.execution.commands.verifications import Verifications
+from cratepy.execution.distributed.freshness import Freshness
 from cratepy.execution.distributed.rollup_reads import RollupReads
 from cratepy.execution.local_view import JobProgress
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
@@ -243,8 +244,9 @@ class Execution(Protocol):
     async def collect_profile(self, job_id: str, plan: QueryPlan) -> list[str]:
         """Return the figures of the phases of a query that ran for EXPLAIN ANALYZE."""
 
-    async def refresh_best_effort(self, tables: Collection[str]) -> None:
-        """Refresh the given tables so that queries see the latest writes, giving up after a timeout."""
+    @property
+    def freshness(self) -> Freshness:
+        """The service that refreshes tables for the statements that have to see the latest writes."""
 
     def cancel(self, job_id: str, reason: CrateError | None = None) -> bool:
         """Stop a statement whose handler is this node. Return False if it is not running."""
@@ -583,7 +585,10 @@ class Session:
 
     async def _compile_as_job(self, text: str, work: Callable[[], _T]) -> _T:
         """Run a slow compilation on a worker thread, as a job that is listed in sys.jobs and can be stopped."""
-        compiler = self.services.compiler
+        return await self.prepare_as_job(text, partial(self.services.compiler.run_on_thread, work))
+
+    async def prepare_as_job(self, text: str, work: Callable[[], Awaitable[_T]]) -> _T:
+        """Await what a statement needs before it starts, as a job that is listed in sys.jobs and can be stopped."""
         if len(text) > limits.COMPILE_INLINE_CHARS_MAX:
             # Masking secrets in a long text is slow too.
             context = await trio.to_thread.run_sync(self._make_unplanned_context, text)
@@ -593,7 +598,7 @@ class Session:
         try:
             with self.services.execution.compile_job(context, timeout_s=self.settings.statement_timeout_s):
                 CURRENT_USER.set(self.user)
-                result = await compiler.run_on_thread(work)
+                result = await work()
             self._compile_job = text, context.job_id
             return result
         finally:
@@ -678,27 +683,32 @@ class Session:
     # --- running -----------------------------------------------------------------------------------------------------
 
     def execute(
-        self, compiled: CompiledStatement, parameters: Sequence[Any] = (), *, is_refreshed: bool = False
+        self,
+        compiled: CompiledStatement,
+        parameters: Sequence[Any] = (),
+        *,
+        is_refreshed: bool = False,
+        is_export: bool = False,
     ) -> Coroutine[Any, Any, Result]:
         """Run one statement. The caller must drain or close the Result, and then call :meth:`finish`.
 
         If ``is_refreshed`` is set, the tables it reads are refreshed first, so that it sees all earlier writes of any
-        client.
+        client. ``is_export`` says that the client stores the rows of this query, as with COPY TO STDOUT.
         """
         # A command may be the one that switches the audit log on.
         if self.services.audit.is_enabled or type(compiled.plan) is CommandPlan:
-            return self._execute_audited(compiled, parameters, is_refreshed=is_refreshed)
-        return self._execute(compiled, parameters, is_refreshed=is_refreshed)
+            return self._execute_audited(compiled, parameters, is_refreshed=is_refreshed, is_export=is_export)
+        return self._execute(compiled, parameters, is_refreshed=is_refreshed, is_export=is_export)
 
     async def _execute_audited(
-        self, compiled: CompiledStatement, parameters: Sequence[Any], *, is_refreshed: bool
+        self, compiled: CompiledStatement, parameters: Sequence[Any], *, is_refreshed: bool, is_export: bool
     ) -> Result:
         """Run one statement, and record it in the audit log if it is a change."""
         try:
             with self._audit(compiled, parameters) as change:
                 if change is None:
-                    return await self._execute(compiled, parameters, is_refreshed=is_refreshed)
-                run = partial(self._execute, compiled, parameters, is_refreshed=is_refreshed)
+                    return await self._execute(compiled, parameters, is_refreshed=is_refreshed, is_export=is_export)
+                run = partial(self._execute, compiled, parameters, is_refreshed=is_refreshed, is_export=is_export)
                 return await run_and_assess(run, compiled, change, self.services.cluster, self.user)
         except CrateError as error:
             error.note_statement(compiled.text, parameters)
@@ -710,16 +720,20 @@ class Session:
             return nullcontext()
         return self.services.audit.record_change(event, self.actor, compiled.text, parameters)
 
-    async def _execute(self, compiled: CompiledStatement, parameters: Sequence[Any], *, is_refreshed: bool) -> Result:
+    async def _execute(
+        self, compiled: CompiledStatement, parameters: Sequence[Any], *, is_refreshed: bool, is_export: bool
+    ) -> Result:
         """Run one statement as :meth:`execute` describes."""
         plan_type, bound = type(compiled.plan), bind_statement(compiled.plan)
-        prepare = admit(self, compiled, bound, is_refreshed=is_refreshed)
+        prepare = admit(self, compiled, bound, is_refreshed=is_refreshed, is_export=is_export)
         if compiled.search_parameters:
             return await self.execute(
-                await bind_searches(self, compiled, parameters), parameters, is_refreshed=is_refreshed
+                await bind_searches(self, compiled, parameters),
+                parameters,
+                is_refreshed=is_refreshed,
+                is_export=is_export,
             )
-        if prepare is not None:
-            await prepare()
+        warning = None if prepare is None else await prepare()
         handler, is_restoring = SESSION_PLANS.get(plan_type), self.settings.dump_mode == RESTORE
         if handler is not None:
             result = await handler(self, compiled, parameters)
@@ -742,6 +756,8 @@ class Session:
             if context.warnings:
                 result.early_warnings = tuple(map(WarningText, context.warnings))
                 result.notices += result.early_warnings
+        if warning is not None:
+            result.notices += (WarningText(warning),)
         if compiled.notices:
             result.notices = tuple(dict.fromkeys((*compiled.notices, *result.notices)))
         if is_restoring:

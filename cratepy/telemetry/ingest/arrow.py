@@ -70,7 +70,7 @@ async def _insert(call: Call) -> Reply:
     with nullcontext() if early is None else early.writing():
         outcome = await call.write([batch])
     if has_query_flag(call.request.query, "refresh") and (table := find_table(session, name)) is not None:
-        await session.services.execution.refresh_best_effort([table.uuid])
+        await session.services.execution.freshness.refresh([table.uuid])
     if outcome.errors:
         outcome.errors = [(row, _name_column(error)) for row, error in outcome.errors]
         error = type(outcome.errors[0][1])(outcome.describe("row"))

@@ -70,7 +70,7 @@ async def _read_points(
     )
     compiled = await session.compile(text, (array_of(BIGINT), array_of(TIMESTAMPTZ_MICROS)))
     if (table := find_table(session, batch.table)) is not None:
-        await session.services.execution.refresh_best_effort([table.uuid])
+        await session.services.execution.freshness.refresh([table.uuid])
     keys = await trio.to_thread.run_sync(
         tuple, (sorted({point[index] for point in points.values()}) for index in (0, 1))
     )

@@ -6,21 +6,23 @@ assignment ``n + 1``. The version lets the write notice that a row has changed s
 
 from __future__ import annotations
 
-from typing import Any
+from collections.abc import Sequence
 
 import msgspec
 
 from cratepy.errors import SQLParseError, VersioningValidation
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Call, Column, Expression, strip_casts
+from cratepy.model.plan.plans import Recheck
 from cratepy.model.plan.relations import Filter, Item, OutputColumn, Project, WindowCalculation, output_columns
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.dml.key_updates import analyze_key_update
+from cratepy.sql.analyze.dml.rechecks import build_recheck, build_recheck_query, list_matched_columns
 from cratepy.sql.analyze.dml.targets import analyze_assignment, highest_oid, returned_columns, returning_items
 from cratepy.sql.analyze.expression import stored_expressions
-from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply
 from cratepy.sql.analyze.query.applies import filter_with_applies, with_applies
 from cratepy.sql.analyze.query.from_clause import RelationBuilder, cross_join_tables
 from cratepy.sql.analyze.query.scope import TableSource
@@ -35,9 +37,12 @@ _VERSIONING = frozenset({"_version", "_seq_no", "_primary_term"})
 
 
 def analyze_update(
-    context: Context, node: statement_tree.UpdateNode, *, may_change_key: bool = False
+    context: Context, node: statement_tree.UpdateNode, *, may_change_key: bool = False, is_merge: bool = False
 ) -> AnalyzedUpdate:
-    """Analyze an UPDATE. Only one that is a statement of its own, and no step of another, ``may_change_key``."""
+    """Analyze an UPDATE. Only one that is a statement of its own, and no step of another, ``may_change_key``.
+
+    With ``is_merge``, it is a branch of a MERGE, whose conditions may use the versions of rows in any way.
+    """
     table = context.catalog.table(node.name, "UPDATE")
     context.start_ids_above(highest_oid(table))
     scope, source = stored_expressions.table_scope(context, table, node.alias)
@@ -60,17 +65,22 @@ def analyze_update(
         # SET o['a'] = 1 needs the rest of o. Looking a column up adds it to the scan.
         if "[" in item.name and table.column(item.name) is None:
             source.find(item.name[: item.name.index("[")])
-    find = _build_find_query(context, table, source, join, where, a, needed)
+    expects_version = not is_merge and _expects_version(where[0] if where else None)
+    values = [item.expression for item in assignments]
+    find, recheck = _build_find_query(context, table, source, join, where, needed, values, a.applies)
+    has_query = recheck.needs_query and not (is_merge or expects_version)
     update = AnalyzedUpdate(
         table_uuid=table.uuid,
         table=table.name,
         find=find,
+        recheck=recheck,
+        recheck_query=build_recheck_query(context, table, source, find, recheck.fixed) if has_query else None,
         assignments=tuple(assignments),
         defaults=stored_expressions.analyze_key_defaults(context, table),
         generated=generated,
         checks=checks,
         returning=returning,
-        expects_version=_expects_version(where[0] if where else None),
+        expects_version=expects_version,
         columns=returned_columns(returning),
     )
     key_update = analyze_key_update(context, table, update, where[0] if where else None, has_join=join is not None)
@@ -78,7 +88,7 @@ def analyze_update(
 
 
 def analyze_delete(
-    context: Context, node: statement_tree.DeleteNode, table: TableDefinition | None = None
+    context: Context, node: statement_tree.DeleteNode, table: TableDefinition | None = None, *, is_merge: bool = False
 ) -> AnalyzedDelete:
     """Analyze a DELETE from the table that it names, or from ``table`` if the caller has resolved the name."""
     table = table or context.catalog.table(node.name, "DELETE")
@@ -87,13 +97,17 @@ def analyze_delete(
     join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None
     where = analyze_where(context, scope, node.where)
     returning = returning_items(context, node.returning, source)
-    find = _build_find_query(context, table, source, join, where, None, [item.expression for item in returning])
+    expects_version = not is_merge and _expects_version(where[0] if where else None)
+    find, recheck = _build_find_query(context, table, source, join, where, [item.expression for item in returning])
+    has_query = recheck.needs_query and not (is_merge or expects_version)
     return AnalyzedDelete(
         table_uuid=table.uuid,
         table=table.name,
         find=find,
+        recheck=recheck,
+        recheck_query=build_recheck_query(context, table, source, find, recheck.fixed) if has_query else None,
         returning=returning,
-        expects_version=_expects_version(where[0] if where else None),
+        expects_version=expects_version,
         refreshes=node.is_truncate,
         columns=returned_columns(returning),
     )
@@ -104,14 +118,15 @@ def _build_find_query(
     table: TableDefinition,
     source: TableSource,
     join: RelationBuilder | None,
-    where: tuple[Expression, list[Any]] | None,
-    values: ExpressionAnalyzer | None,
+    where: tuple[Expression, list[PendingApply]] | None,
     needed: list[Expression],
-) -> AnalyzedQuery:
-    """Build the query that finds the rows to change.
+    values: Sequence[Expression] = (),
+    computed: Sequence[PendingApply] = (),
+) -> tuple[AnalyzedQuery, Recheck]:
+    """Build the query that finds the rows to change, and the recheck for those that change meanwhile.
 
-    It returns their ``_id``, ``_seq_no`` and ``_primary_term``, then the columns that the ``needed`` expressions read
-    and the results of the subqueries in ``values``, the analyzer of the SET clause. A row that joins several rows is
+    It returns their ``_id``, ``_seq_no`` and ``_primary_term``, then the columns that the ``needed`` expressions read,
+    the ``computed`` subqueries of the assigned ``values``, and what the recheck needs. A row that joins several rows is
     returned once.
     """
     context.tables.setdefault(table.uuid)
@@ -128,7 +143,11 @@ def _build_find_query(
             source.find(column.name)
     read = {scanned.id for scanned in source.used.values()}
     where_only = column_ids(where[0]) - needed_ids if where is not None else set()
+    for name in list_matched_columns(table, (match for match, _ in source.matches)):
+        source.find(name)
     relation = source.relation() if join is None else join()
+    condition, tests = where or (None, [])
+    recheck = build_recheck(table, source, relation, condition, values, [*tests, *computed])
     joined_columns = (
         [] if join is None else [column for column in output_columns(relation) if column.id in needed_ids - read]
     )
@@ -140,7 +159,6 @@ def _build_find_query(
         number = Item(context.next_id(), "row_number", row_number((row_id,)))
         numbered = WindowCalculation(relation, (number,))
         relation = Filter(numbered, equals_one(Column(number.id, number.name, number.expression.type)))
-    computed = [] if values is None else values.applies
     relation = with_applies(relation, computed, needed)
     columns: list[OutputColumn] = []
     for name in _VERSION_COLUMNS:
@@ -153,8 +171,13 @@ def _build_find_query(
     ]
     columns += [OutputColumn(apply.id, apply.name, apply.type) for apply in computed]
     columns += joined_columns
+    compared = [column for column in recheck.query_inputs if column.id not in SYSTEM_COLUMN_IDS.values()]
+    further = {column.id: column for column in (*compared, *recheck.carried, *recheck.fixed)}
+    returned = {column.id for column in columns}
+    columns += [OutputColumn(key, column.name, column.type) for key, column in further.items() if key not in returned]
     items = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns)
-    return AnalyzedQuery(relation=Project(relation, items), columns=tuple(columns), tables=tuple(context.tables))
+    find = AnalyzedQuery(relation=Project(relation, items), columns=tuple(columns), tables=tuple(context.tables))
+    return find, recheck
 
 
 def _expects_version(where: Expression | None) -> bool:

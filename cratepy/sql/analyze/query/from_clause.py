@@ -47,7 +47,7 @@ from cratepy.model.plan.relations import (
     TableFunction,
     output_columns,
 )
-from cratepy.model.plan.walk import map_items, operators, output_ids, transform
+from cratepy.model.plan.walk import map_items, operators, output_ids, reference, transform
 from cratepy.model.settings.session_settings import DUMP, RESTORE
 from cratepy.resources.work_budget import leave_event_loop
 from cratepy.sql.analyze.catalog import CatalogView
@@ -392,9 +392,10 @@ def _analyze_with_reference(context: Context, table: tree.TableName, binding: Wi
             raise UnsupportedFeature(f'WITH query "{item.name}" does not have a RETURNING clause')
         columns = tuple(OutputColumn(context.next_id(), field.name, field.type) for field in fields)
         given = TableFunction(function="_rows", arguments=(binding.rows,), columns=columns)
-        return _make_derived_source(
-            given, _rename_columns(columns, item.columns, item.name), alias, None, table.columns
-        )
+        shown = _rename_columns(columns[binding.hidden_count :], item.columns, item.name)
+        source = _make_derived_source(given, shown, alias, binding.schema, table.columns)
+        source.hidden = {column.name: reference(column) for column in columns[: binding.hidden_count]}
+        return source
     if binding.reference is not None:
         if binding.reader is not None and binding.reader is not table:
             raise InvalidRecursion(f"Recursive query '{item.name}' must not read itself more than once")

@@ -266,6 +266,9 @@ class WithBinding:
     reader: tree.TableName | None = None
     #: The rows that an earlier step of the statement returned, as an array of records.
     rows: Parameter | None = None
+    #: How many of their first columns ``*`` leaves out, and the schema by which their names may be qualified.
+    hidden_count: int = 0
+    schema: str | None = None
     readers: WithReaders | None = None
     #: The number and the columns of the query, once its first reader has decided to materialize it.
     materialized: tuple[int, tuple[OutputColumn, ...]] | None = None

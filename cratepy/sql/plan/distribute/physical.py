@@ -18,15 +18,16 @@ on CrateDB's ``ExecutionPlan`` building (``Merge.ensureOnHandler``, ``GroupHashA
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
+from functools import partial
 from typing import assert_never
 
 import msgspec
 
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column, SortKey
-from cratepy.model.plan.plans import MATERIALIZED, Phase, QueryPlan, SubPlan, TopGroups
+from cratepy.model.plan.plans import MATERIALIZED, KeyedQuery, Phase, QueryPlan, SubPlan, TopGroups
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
@@ -84,6 +85,7 @@ from cratepy.sql.plan.distribute.mixed_distinct import split_mixed_distinct
 from cratepy.sql.plan.distribute.placement import Placement, system_nodes
 from cratepy.sql.plan.distribute.series import distribute_series
 from cratepy.sql.plan.distribute.windows import distribute_window
+from cratepy.sql.plan.key_leaves import KeySplit
 from cratepy.sql.plan.optimizer import Optimized
 from cratepy.sql.plan.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.sql.plan.rules.limits import max_input_rows
@@ -100,11 +102,13 @@ def plan_query(
     estimates: Estimates,
     paths: PlanningScope,
     slots: Iterator[int] | None = None,
+    split_keys: Callable[[Relation], KeySplit | None] = lambda _: None,
+    fresh_tables: Collection[str] = (),
 ) -> QueryPlan:
     """Build the physical plan of an optimized query and of the subqueries that run before it.
 
-    With ``slots``, the first rows of tables with cold partitions get subplans under those numbers.
-    Raises ShardUnavailable.
+    With ``slots``, the first rows of tables with cold partitions get subplans under those numbers. ``split_keys`` takes
+    the reads by key out of a tree. The ``fresh_tables`` are refreshed before they are scanned. Raises ShardUnavailable.
     """
 
     has_older_nodes = not state.all_nodes_have(Capability.MEAN_REFINEMENTS)
@@ -114,7 +118,7 @@ def plan_query(
             return phase
         return msgspec.structs.replace(phase, relation=map_all_expressions(phase.relation, without_refinements))
 
-    def phases_of(relation: Relation, wanted: tuple[OutputColumn, ...]) -> QueryPlan:
+    def phases_of(relation: Relation, wanted: tuple[OutputColumn, ...], estimates: Estimates) -> QueryPlan:
         new_id = unused_ids(relation).__next__
         relation = split_mixed_distinct(relation, estimates, new_id, is_single_node=len(state.nodes) == 1)
         relation = add_size_hints(apply_eager_aggregation(relation, estimates, new_id), estimates)
@@ -127,14 +131,29 @@ def plan_query(
         phases = prune_exchange_columns(tuple(map(adapt_to_nodes, builder.phases)))
         return QueryPlan(phases=prune_phases(phases, state, paths=paths), columns=wanted)
 
-    def plan_of(relation: Relation, wanted: tuple[OutputColumn, ...]) -> QueryPlan:
+    def plan_scans(
+        relation: Relation, wanted: tuple[OutputColumn, ...], estimates: Estimates, named: Collection[str]
+    ) -> QueryPlan:
         rest, parts = (relation, {}) if slots is None else split_first_rows(relation, state, paths, slots)
         first = tuple(
-            SubPlan(slot=slot, kind=MATERIALIZED, plan=phases_of(part, output_columns(part)))
+            SubPlan(slot=slot, kind=MATERIALIZED, plan=phases_of(part, output_columns(part), estimates))
             for slot, part in parts.items()
         )
-        uncut = phases_of(relation, wanted).phases if parts else ()
-        return msgspec.structs.replace(phases_of(rest, wanted), subplans=first, uncut_phases=uncut)
+        uncut = phases_of(relation, wanted, estimates).phases if parts else ()
+        plan, refreshed = phases_of(rest, wanted, estimates), tuple(sorted({*fresh_tables, *named}))
+        return msgspec.structs.replace(plan, subplans=first, uncut_phases=uncut, tables_to_refresh=refreshed)
+
+    def plan_of(relation: Relation, wanted: tuple[OutputColumn, ...]) -> QueryPlan:
+        split = split_keys(relation)
+        plan = plan_scans(relation, wanted, estimates, split.named_tables if split else ())
+        if split is None or not split.parts:
+            return plan
+        plan_part = partial(plan_scans, estimates=split.estimates, named=split.scanned_tables)
+        inputs = tuple(
+            SubPlan(slot=slot, kind=MATERIALIZED, plan=plan_part(part, output_columns(part)))
+            for slot, part in split.parts.items()
+        )
+        return msgspec.structs.replace(plan, by_key=KeyedQuery(inputs=inputs, rest=plan_part(split.rest, wanted)))
 
     subplans = tuple(
         SubPlan(slot=s.slot, kind=s.kind, plan=plan_of(s.relation, output_columns(s.relation)), first_slot=s.first_slot)

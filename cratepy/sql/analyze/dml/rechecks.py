@@ -1,0 +1,161 @@
+"""Works out how an UPDATE or DELETE decides again on a row that has changed since its search.
+
+Each conjunct of WHERE is one of three kinds::
+
+    WHERE id IN (SELECT …) AND credit >= (SELECT fee …) AND owner IN (SELECT …)
+
+The first depends only on the key, so it stays true. The second can be tested on the new version of the row, if the
+search returns the fee with it. The third needs a query, but only if ``owner`` is among the values that have changed.
+The subqueries of SET are treated like the third kind. ``model.plan.plans.Recheck`` holds the result.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence, Set
+from typing import Final
+
+import msgspec
+
+from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
+from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.plan.expressions import Call, Column, Expression, Parameter, conjuncts
+from cratepy.model.plan.plans import Recheck
+from cratepy.model.plan.relations import (
+    ALL_ROWS,
+    NEAREST,
+    Apply,
+    Filter,
+    Item,
+    Limit,
+    Project,
+    Relation,
+    TextMatch,
+)
+from cratepy.model.plan.walk import (
+    balance_chains,
+    column_ids,
+    conjunction,
+    map_relations,
+    operators,
+    outer_columns,
+    reference,
+    referenced_column_ids,
+    referenced_columns,
+)
+from cratepy.plan_analysis.time_bounds import round_time_bounds
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.expressions import PendingApply
+from cratepy.sql.analyze.query.applies import empty_row, read_ids, with_applies
+from cratepy.sql.analyze.query.scope import TableSource
+from cratepy.sql.analyzed_statements import AnalyzedQuery
+from cratepy.types.data_types import BOOLEAN, TEXT, TypeKind, array_of
+
+#: The system columns that the writer knows for any version of a row. Only a query computes the others.
+_KNOWN_SYSTEM_COLUMNS: Final = ("_id", "_uid", "_seq_no", "_primary_term", "_version")
+#: The search does not return such a value with every row for the sake of WHERE, because it may be very large.
+_UNCARRIED_KINDS: Final = frozenset(
+    {TypeKind.ARRAY, TypeKind.RECORD, TypeKind.OBJECT, TypeKind.JSON, TypeKind.GEO_SHAPE, TypeKind.UNDEFINED}
+)
+
+
+def list_matched_columns(table: TableDefinition, matches: Iterable[TextMatch]) -> list[str]:
+    """Return the names of the columns whose values decide these MATCH predicates."""
+    oids = {int(oid) for match in matches for part in match.columns for oid in re.findall(r"^c(\d+)", part.source)}
+    indexed = {split_path(path)[0] for index in table.indexes if index.oid in oids for path in index.columns}
+    return [column.name for column in table.columns if column.oid in oids or column.name in indexed]
+
+
+def build_recheck(
+    table: TableDefinition,
+    source: TableSource,
+    rows: Relation,
+    where: Expression | None,
+    values: Sequence[Expression],
+    applies: Sequence[PendingApply],
+) -> Recheck:
+    """Return the recheck of a write, as yet without its query.
+
+    ``rows`` is the scan of its table, or the join with FROM. ``applies`` are the subqueries of ``where`` and of the
+    assigned ``values``.
+    """
+    terms = conjuncts(where)
+    scanned = {column.id: column for column in source.used.values()}
+    constant = {*table.primary_key, *table.partitioned_by, "_id", "_uid"}
+    changeable = {column.id for column in scanned.values() if column.name not in constant}
+    queried = _find_queried_values(table, source, rows, changeable, applies, [*terms, *values])
+
+    def list_inputs(ids: Iterable[int]) -> set[int]:
+        return {found for key in ids for found in queried.get(key, changeable & {key})}
+
+    used = referenced_columns(Item(0, "", expression) for expression in (*terms, *values))
+    large = {key for key, column in used.items() if key not in scanned and column.type.kind in _UNCARRIED_KINDS}
+    # The join itself refers to the table only if an item of FROM is lateral.
+    inputs = list_inputs(referenced_column_ids(rows) | outer_columns(rows).keys())
+    inputs |= list_inputs(column_ids(*values) & queried.keys())
+    tests = []
+    for term in terms:
+        ids = column_ids(term)
+        if ids & large or ids & queried.keys():
+            inputs |= list_inputs(ids)
+        elif ids & changeable:
+            tests.append(term)
+    carried = column_ids(*tests) - scanned.keys()
+    uncorrelated = {apply.id for apply in applies if apply.operand is None and not read_ids(apply)} - queried.keys()
+    fixed = uncorrelated & used.keys() - (large - column_ids(*values))
+    condition = round_time_bounds(balance_chains(conjunction(tests)))
+    recheck = Recheck(
+        condition=Item(0, "condition", condition) if tests else None,
+        carried=tuple(used[key] for key in sorted(carried)),
+        has_join=bool(carried - {apply.id for apply in applies}),
+        query_inputs=tuple(reference(scanned[key]) for key in sorted(inputs)),
+    )
+    return msgspec.structs.replace(recheck, fixed=tuple(used[key] for key in sorted(fixed) if recheck.needs_query))
+
+
+def _find_queried_values(
+    table: TableDefinition,
+    source: TableSource,
+    rows: Relation,
+    changeable: Set[int],
+    applies: Sequence[PendingApply],
+    users: Sequence[Expression],
+) -> dict[int, set[int]]:
+    """Return the ids of the values that only a query computes, each with the changeable columns that it depends on."""
+    found = {key: {key} for name, key in SYSTEM_COLUMN_IDS.items() if name not in _KNOWN_SYSTEM_COLUMNS}
+    score = found[SYSTEM_COLUMN_IDS["_score"]] = set()
+    for match, column in source.matches:
+        found[column.id] = {source.used[name].id for name in list_matched_columns(table, [match])}
+        score |= found[column.id]
+    # A subquery under a CASE has a value only for the rows that have reached it.
+    guarded = operators(with_applies(rows, applies, users)) if applies else ()
+    guards = {step.id: column_ids(step.guard) for step in guarded if isinstance(step, Apply) and step.guard is not None}
+    for apply in applies:
+        read = read_ids(apply).union(guards.get(apply.id, ()))
+        if inputs := {found_id for key in read for found_id in found.get(key, changeable & {key})}:
+            found[apply.id] = inputs
+    return found
+
+
+def build_recheck_query(
+    context: Context, table: TableDefinition, source: TableSource, find: AnalyzedQuery, fixed: Sequence[Column]
+) -> AnalyzedQuery:
+    """Return the search again, for the rows with the given ids, and with the given values of the ``fixed`` subqueries.
+
+    The planner reads those rows by key. If a MATCH needs their index, it refreshes the table instead.
+    """
+    parameters = {column.id: Parameter(index, column.type) for index, column in enumerate(fixed, -len(fixed) - 1)}
+    is_wanted = Call("op_any_=", (source.find_system("_id")[0], Parameter(-1, array_of(TEXT))), BOOLEAN)
+    is_nearest = any(match.kind == NEAREST for match, _ in source.matches)
+    scan = source.relation()
+
+    def change(step: Relation) -> Relation:
+        if isinstance(step, Apply) and step.id in parameters:
+            value = Project(empty_row(), (Item(context.next_id(), step.name, parameters[step.id]),))
+            return msgspec.structs.replace(step, kind="scalar", right=value, guard=None)
+        return Filter(step, is_wanted) if step == scan and not is_nearest else step
+
+    relation = map_relations(find.relation, change)
+    if is_nearest:  # The nearest rows are chosen among all, so a limit keeps the ids away from the scan.
+        relation = Filter(Limit(relation, ALL_ROWS), is_wanted)
+    return msgspec.structs.replace(find, relation=relation, fresh_tables=(table.uuid,) if is_nearest else ())
