@@ -29,8 +29,8 @@ from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import replace_subexpressions, subexpressions
 from cratepy.types.data_types import is_undetermined
 
-#: The id of the first column that stands for a parameter. No column of a table has such an oid.
-_FIRST_PARAMETER_ID: Final = 2 * NEW_COLUMN_IDS
+#: The id of the first column that stands for a parameter. No table column or system column has such an id.
+_FIRST_PARAMETER_ID: Final = 3 * NEW_COLUMN_IDS
 
 
 def has_update_parameters(plan: InsertPlan) -> bool:
