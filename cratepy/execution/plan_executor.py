@@ -22,6 +22,7 @@ from cratepy.execution.commands.resizes import run_resize, run_rewrite
 from cratepy.execution.commands.snapshots import SnapshotStatements
 from cratepy.execution.commands.statements import KillExecutor, find_error_if_rows, run_command
 from cratepy.execution.distributed.distributed_copy import DistributedCopy
+from cratepy.execution.distributed.freshness import Freshness
 from cratepy.execution.external.files.copy_to import CopyToExecutor
 from cratepy.execution.external.service import ExternalData
 from cratepy.execution.multi_step import RunEarly, run_multi_step
@@ -164,6 +165,7 @@ class PlanExecutor:
         outside: ExternalAccessPolicy,
         run_query: Callable[[QueryPlan, StatementContext], Awaitable[Result]],
         run_early: RunEarly,
+        freshness: Freshness,
         count: Callable[[RowCount], Awaitable[int]],
         value_of: Callable[[Expression, StatementContext], Any],
     ) -> None:
@@ -179,6 +181,7 @@ class PlanExecutor:
         self._mirrors = mirrors
         self._run_query = run_query
         self._run_early = run_early
+        self._freshness = freshness
         self._count = count
         self._value_of = value_of
         self._exporter = CopyToExecutor(cluster=cluster, run_query=run_query, outside=outside)
@@ -226,6 +229,8 @@ class PlanExecutor:
                     plan, context, cluster=self._cluster, clock=self._clock, writes=self._writes, count=self._count
                 )
             case DeletePlan():
+                if plan.drops_partitions and plan.find.tables_to_refresh:
+                    await self._freshness.refresh((plan.table_uuid,))  # Only the row count depends on this.
                 return await (self._truncate if plan.refreshes else self._writes.delete)(plan, context)
             case MultiStepPlan():
                 run_steps = partial(self._run_multi_step, plan, compiled, context)

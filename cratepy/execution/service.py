@@ -221,6 +221,7 @@ class ExecutionService:
             outside=outside,
             run_query=self.run_query,
             run_early=self._run_early,
+            freshness=self.freshness,
             count=self._queries.count,
             value_of=self._value_of,
         )

@@ -139,7 +139,8 @@ class _Splitter:
             return None
 
         def has_few_keys() -> bool:
-            return (estimate_cardinality(other, self.split.estimates) or 0) <= limits.NESTED_KEY_READS_MAX
+            rows = estimate_cardinality(other, self.split.estimates)
+            return self._is_listed(other) if rows is None else rows <= limits.NESTED_KEY_READS_MAX
 
         def read_by_key(scan: Scan, conditions: Sequence[Expression]) -> Relation | None:
             nonlocal other

@@ -31,6 +31,7 @@ from cratepy.model.plan.relations import (
     Project,
     Relation,
     TextMatch,
+    output_columns,
 )
 from cratepy.model.plan.walk import (
     balance_chains,
@@ -39,6 +40,7 @@ from cratepy.model.plan.walk import (
     map_relations,
     operators,
     outer_columns,
+    output_ids,
     reference,
     referenced_column_ids,
     referenced_columns,
@@ -137,13 +139,19 @@ def _find_queried_values(
     return found
 
 
+def list_comparable_inputs(recheck: Recheck) -> list[Column]:
+    """Return the inputs of the recheck's query for which the writer can tell whether they have changed."""
+    return [column for column in recheck.query_inputs if column.id not in SYSTEM_COLUMN_IDS.values()]
+
+
 def build_recheck_query(
-    context: Context, table: TableDefinition, source: TableSource, find: AnalyzedQuery, fixed: Sequence[Column]
+    context: Context, table: TableDefinition, source: TableSource, find: AnalyzedQuery, recheck: Recheck
 ) -> AnalyzedQuery:
-    """Return the search again, for the rows with the given ids, and with the given values of the ``fixed`` subqueries.
+    """Return the search again, for the rows with the given ids, and with the given values of the fixed subqueries.
 
     The planner reads those rows by key. If a MATCH needs their index, it refreshes the table instead.
     """
+    fixed = recheck.fixed
     parameters = {column.id: Parameter(index, column.type) for index, column in enumerate(fixed, -len(fixed) - 1)}
     is_wanted = Call("op_any_=", (source.find_system("_id")[0], Parameter(-1, array_of(TEXT))), BOOLEAN)
     is_nearest = any(match.kind == NEAREST for match, _ in source.matches)
@@ -155,7 +163,12 @@ def build_recheck_query(
             return msgspec.structs.replace(step, kind="scalar", right=value, guard=None)
         return Filter(step, is_wanted) if step == scan and not is_nearest else step
 
-    relation = map_relations(find.relation, change)
+    assert isinstance(find.relation, Project)
+    returned = output_ids(find.relation)
+    inputs = [Item(column.id, column.name, column) for column in list_comparable_inputs(recheck)]
+    items = (*find.relation.items, *(item for item in inputs if item.id not in returned))
+    relation: Relation = Project(map_relations(find.relation.child, change), items)
     if is_nearest:  # The nearest rows are chosen among all, so a limit keeps the ids away from the scan.
         relation = Filter(Limit(relation, ALL_ROWS), is_wanted)
-    return msgspec.structs.replace(find, relation=relation, fresh_tables=(table.uuid,) if is_nearest else ())
+    fresh = (table.uuid,) if is_nearest else ()
+    return AnalyzedQuery(relation=relation, columns=output_columns(relation), tables=find.tables, fresh_tables=fresh)

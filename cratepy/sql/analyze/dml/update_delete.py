@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import msgspec
 
 from cratepy.errors import SQLParseError, VersioningValidation
-from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Call, Column, Expression, strip_casts
 from cratepy.model.plan.plans import Recheck
@@ -19,7 +19,12 @@ from cratepy.model.plan.relations import Filter, Item, OutputColumn, Project, Wi
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.dml.key_updates import analyze_key_update
-from cratepy.sql.analyze.dml.rechecks import build_recheck, build_recheck_query, list_matched_columns
+from cratepy.sql.analyze.dml.rechecks import (
+    build_recheck,
+    build_recheck_query,
+    list_comparable_inputs,
+    list_matched_columns,
+)
 from cratepy.sql.analyze.dml.targets import analyze_assignment, highest_oid, returned_columns, returning_items
 from cratepy.sql.analyze.expression import stored_expressions
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply
@@ -74,7 +79,7 @@ def analyze_update(
         table=table.name,
         find=find,
         recheck=recheck,
-        recheck_query=build_recheck_query(context, table, source, find, recheck.fixed) if has_query else None,
+        recheck_query=build_recheck_query(context, table, source, find, recheck) if has_query else None,
         assignments=tuple(assignments),
         defaults=stored_expressions.analyze_key_defaults(context, table),
         generated=generated,
@@ -105,7 +110,7 @@ def analyze_delete(
         table=table.name,
         find=find,
         recheck=recheck,
-        recheck_query=build_recheck_query(context, table, source, find, recheck.fixed) if has_query else None,
+        recheck_query=build_recheck_query(context, table, source, find, recheck) if has_query else None,
         returning=returning,
         expects_version=expects_version,
         refreshes=node.is_truncate,
@@ -171,7 +176,8 @@ def _build_find_query(
     ]
     columns += [OutputColumn(apply.id, apply.name, apply.type) for apply in computed]
     columns += joined_columns
-    compared = [column for column in recheck.query_inputs if column.id not in SYSTEM_COLUMN_IDS.values()]
+    # A text that only a MATCH uses is not worth reading for every row.
+    compared = [column for column in list_comparable_inputs(recheck) if column.id in read]
     further = {column.id: column for column in (*compared, *recheck.carried, *recheck.fixed)}
     returned = {column.id for column in columns}
     columns += [OutputColumn(key, column.name, column.type) for key, column in further.items() if key not in returned]
