@@ -21,8 +21,8 @@ from benchmarks.side_by_side import Prepared, Server
 from harness.processes import Node
 from harness.shop import TICK_MS, Request, encode_requests, observe
 
-#: Release 0.4.0.
-EARLIER = os.environ.get("BENCH_COMMIT", "134a4804")
+#: Release 0.5.0.
+EARLIER = os.environ.get("BENCH_COMMIT", "b03299c8")
 TURNS = 150
 WARM_UP_TURNS = 20
 
