@@ -34,8 +34,8 @@ async def fetch_key_inputs(
             continue
         key_values: Sequence[tuple[Any, ...]] = [()]
         if leaf.key_rows is not None:
-            slot, width = leaf.key_rows
-            key_values = _list_last_values(materialized[slot].result, width)
+            slot, indexes = leaf.key_rows
+            key_values = _list_values(materialized[slot].result, indexes)
         rows = await key_reads.read_few(part.plan, context, key_values)
         if rows is None:
             return False
@@ -46,10 +46,9 @@ async def fetch_key_inputs(
     return True
 
 
-def _list_last_values(rows: FragmentInput, width: int) -> list[tuple[Any, ...]]:
-    """Return the SQL values of the last ``width`` columns of each row."""
+def _list_values(rows: FragmentInput, indexes: Sequence[int]) -> list[tuple[Any, ...]]:
+    """Return the SQL values that each row has in the columns with these indexes."""
     found: list[tuple[Any, ...]] = []
     for batch in rows.partitions[0]:
-        pairs = zip(batch.columns[-width:], rows.columns[-width:], strict=True)
-        found += zip(*(from_arrow(array, column.type) for array, column in pairs), strict=True)
+        found += zip(*(from_arrow(batch.column(index), rows.columns[index].type) for index in indexes), strict=True)
     return found

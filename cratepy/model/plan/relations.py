@@ -152,9 +152,9 @@ class KeyRead(msgspec.Struct, frozen=True, tag_field="$", tag="key", kw_only=Tru
     filter: Expression | None = None
     #: True if one of ``keys`` may find more than one row, as 0.0 finds -0.0 too.
     may_find_several: bool = False
-    #: If a join supplies the keys: the slot of its materialized rows, and how many of their last columns are values of
-    #: keys. ``keys`` are evaluated for each of those rows, and a SubqueryValue with the slot -1 reads its last column.
-    key_rows: tuple[int, int] | None = None
+    #: If a join supplies the keys: the slot of its materialized rows, and the indexes of the columns with their values.
+    #: ``keys`` are evaluated for each of those rows, and a SubqueryValue with the slot -1 reads the last of the values.
+    key_rows: tuple[int, tuple[int, ...]] | None = None
 
 
 class RowCount(msgspec.Struct, frozen=True, tag_field="$", tag="rows", kw_only=True, dict=True):

@@ -6,9 +6,8 @@ constants of the scan's filter, including the values of subqueries, or they come
     SELECT title FROM members JOIN plans ON plans.id = plan WHERE members.id = 2
 
     slot -1   KeyRead members, key 2
-    slot -2   the rows of slot -1, with their "plan" as a key
-    slot -3   KeyRead plans, with the keys of slot -2
-    rest      Join of slot -2 and slot -3
+    slot -2   KeyRead plans, with the "plan" of slot -1 as keys
+    rest      Join of slot -1 and slot -2
 
 The other side is kept and not computed twice, because a second evaluation could find other keys. Start at
 ``split_key_reads``. ``direct_reads`` finds the keys in a filter.
@@ -147,10 +146,8 @@ class _Splitter:
             narrowed = msgspec.structs.replace(scan, filter=conjunction([*conditions, *conjuncts(scan.filter)]))
             if (read := self._find_read(narrowed, has_few_keys)) is None:
                 return None
-            other = self._cut_keys(other, values)
-            return self._cut_read(
-                msgspec.structs.replace(read, filter=scan.filter, key_rows=(other.number, len(values)))
-            )
+            other, key_rows = self._keep_keys(other, values[::-1])
+            return self._cut_read(msgspec.structs.replace(read, filter=scan.filter, key_rows=key_rows))
 
         found = _replace_scan(keyed, equalities, read_by_key)
         return found and with_children(join, [found, other] if to_left else [other, found])
@@ -179,13 +176,18 @@ class _Splitter:
         scan = self._add_part(msgspec.structs.replace(read, filter=None), read, read.table, rows)
         return msgspec.structs.replace(scan, filter=read.filter)
 
-    def _cut_keys(self, rows: Relation, values: Sequence[Expression]) -> MaterializedScan:
-        """Make the side of a join a part that ends with the keys' ``values``, and return the scan of its rows."""
-        expressions = [*map(reference, output_columns(rows)), *reversed(values)]
+    def _keep_keys(self, rows: Relation, values: Sequence[Expression]) -> tuple[Relation, tuple[int, tuple[int, ...]]]:
+        """Make sure that a part has these values of a join's side. Return that side, and ``KeyRead.key_rows``."""
+        if isinstance(rows, MaterializedScan) and rows.number in self.split.parts:
+            stored: list[Expression] = list(map(reference, rows.columns))
+            if all(value in stored for value in values):
+                return rows, (rows.number, tuple(map(stored.index, values)))
+        expressions = [*map(reference, output_columns(rows)), *values]
         items = tuple(Item(next(self._ids), str(index), value) for index, value in enumerate(expressions))
         # One further row tells that there are too many.
         part = Project(Limit(rows, Literal(limits.NESTED_KEY_READS_MAX + 1, BIGINT)), items)
-        return self._add_part(part, rows, RelationName("", "keys"), self.split.estimates.rows(rows))
+        scan = self._add_part(part, rows, RelationName("", "keys"), self.split.estimates.rows(rows))
+        return scan, (scan.number, tuple(range(len(scan.columns), len(items))))
 
     def _add_part(self, part: Relation, replaced: Relation, name: RelationName, rows: int | None) -> MaterializedScan:
         assert self._slots is not None
