@@ -174,4 +174,9 @@ LOGS: Final = Table(
 EMBEDDINGS: Final = Table(
     "embeddings", f"(id bigint, embedding FLOAT_VECTOR({VECTOR_LENGTH})) CLUSTERED INTO 1 SHARDS", _generate_embeddings
 )
+COUNTERS: Final = Table(
+    "counters",
+    "(id bigint PRIMARY KEY, n bigint) CLUSTERED INTO 6 SHARDS",
+    lambda: pa.table({"id": range(1000), "n": [0] * 1000}),
+)
 WRITTEN: Final = Table("written", "(n bigint, name text, value double, tags OBJECT) CLUSTERED INTO 4 SHARDS")

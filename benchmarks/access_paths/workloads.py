@@ -14,6 +14,7 @@ import numpy as np
 from benchmarks.access_paths import tables
 from benchmarks.access_paths.clients import HTTP_CONNECTIONS, Clients
 from benchmarks.access_paths.tables import (
+    COUNTERS,
     EMBEDDINGS,
     EVENTS,
     LOGS,
@@ -320,6 +321,12 @@ WORKLOADS: Final[Mapping[AccessPath, Workload]] = {
         "An INSERT of one row",
         [WRITTEN],
         _prepared("INSERT INTO written (n, name, value) VALUES (%s, 'a', 0.5)", _draw_user),
+    ),
+    AccessPath.KEY_CHANGES: Workload(
+        "An increment of one row by its key",
+        [COUNTERS],
+        _prepared("UPDATE counters SET n = n + 1 WHERE id = %s", lambda chance: [chance.randrange(1000)]),
+        node_count=3,
     ),
     AccessPath.KNOWN_OBJECTS: Workload("A bulk insert of 1,000 objects with ten keys", [WRITTEN], _insert_objects),
     AccessPath.SERIES_ROWS: Workload("A remote write of 2,000 known series", [], _write_samples),

@@ -42,6 +42,8 @@ class BulkItem:
 
     rowcount: int
     error: CrateError | None = None
+    #: The rows of RETURNING.
+    batches: tuple[pa.RecordBatch, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,7 @@ Elasticsearch 7 ("optimistic concurrency control"). A new row starts at version 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Literal
+from typing import Final, Literal
 
 import pyarrow as pa
 
@@ -20,6 +20,9 @@ from cratepy.support.records import dataclass
 #: the ``expected`` (seq_no, primary_term). "missing": a ``delete`` or an ``expected`` version for a row that does not
 #: exist.
 Refusal = Literal["duplicate", "conflict", "missing"]
+#: The ``expected`` version of a row that may replace only what an earlier row of its batch has written. No stored row
+#: has this primary term.
+EARLIER_IN_BATCH: Final = (0, -1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -47,6 +50,8 @@ class WriteBatch:
     has_new_ids: bool = False
     #: The copy's last seq_no before its ids were found to be new. They need no second lookup while it is the same.
     checked_at: int | None = None
+    #: The id under which the writer has reserved rows, if any. Storage does not look at it.
+    holder: str = ""
 
     def __post_init__(self) -> None:
         assert len(self.ids) > 0, "an empty batch is the caller's to skip"

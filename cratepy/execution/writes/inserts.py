@@ -13,8 +13,10 @@ are converted and validated as a *block* of Arrow columns. Start at ``InsertExec
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
+from dataclasses import replace
 from functools import partial
 from typing import Any, Final
 
@@ -40,6 +42,7 @@ from cratepy.execution.writes.bulk_upserts import bind_update_parameters, can_up
 from cratepy.execution.writes.combining import FinishBulk, InsertCombiner, can_combine, may_join
 from cratepy.execution.writes.few_rows import FewRowsWriter, StartedRows
 from cratepy.execution.writes.in_order import skip_rows_after_failure
+from cratepy.execution.writes.refused_rows import has_refusing_partition
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.routing.pending import InDoubt, PendingWrite, try_single_row_write
 from cratepy.execution.writes.routing.router import WriteRouter
@@ -52,6 +55,7 @@ from cratepy.execution.writes.rows.program import WriteProgram, insert_program
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
+from cratepy.execution.writes.sent_changes import ChangeSender
 from cratepy.execution.writes.single_changes import MUST_WAIT, NEEDS_COLUMNS, SingleRowChanges, count_unless_refused
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Cast, Expression, Literal
@@ -80,6 +84,7 @@ class InsertExecutor:
         run_query: RunQuery,
         reader: RowReader,
         changes: SingleRowChanges,
+        sender: ChangeSender,
         few_rows: FewRowsWriter,
         primary: PrimaryWriter,
         objects: ObjectCache,
@@ -94,6 +99,7 @@ class InsertExecutor:
         self._few_rows = few_rows
         self._primary = primary
         self._changes = changes
+        self._sender = sender
         self._objects = objects
         self._combiner = InsertCombiner()
 
@@ -167,7 +173,11 @@ class InsertExecutor:
         if invalid := block.invalid:
             restart_if_widened(first_error(invalid), plan.table_columns, block.layout)
             raise first_error(invalid)
-        outcome = await self._blocks.write(program, block, context, wants_rows=bool(plan.returning), started=started)
+        if plan.conflict is not None and started is None and (sent := await self._sender.upsert(plan, block, context)):
+            outcome = BlockOutcome(1, block.layout, skipped=set() if sent.written else {0}, pieces=sent.pieces)
+        else:
+            wants_rows = bool(plan.returning)
+            outcome = await self._blocks.write(program, block, context, wants_rows=wants_rows, started=started)
         if outcome.errors:
             if not outcome.written:
                 restart_if_widened(first_error(outcome.errors), plan.table_columns, self._layout(plan))
@@ -296,7 +306,12 @@ class InsertExecutor:
         after the first error are meaningless or omitted. Without it, an unconvertible value or a NULL primary key in a
         one-pass write raises an error before anything is written.
         """
-        if plan.query is not None or plan.computed or (plan.conflict is not None and plan.conflict.query is not None):
+        has_query = plan.query is not None or (plan.conflict is not None and plan.conflict.query is not None)
+        # Only the write finds that a partition refuses an item, and by then the later ones have been sent too.
+        may_be_refused = plan.returning and has_refusing_partition(
+            self._cluster.state, self._layout(plan).definition.uuid
+        )
+        if has_query or plan.computed or may_be_refused:
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
         layout = self._layout(plan)
         if len(parameter_rows) == 1:
@@ -370,7 +385,13 @@ class InsertExecutor:
                 raise block.errors[row]
 
         async def finish() -> list[BulkItem]:
-            return _list_bulk_items(await self._blocks.write(program, block, context, started=started), width)
+            wants_rows = bool(plan.returning)
+            outcome = await self._blocks.write(program, block, context, wants_rows=wants_rows, started=started)
+            items = _list_bulk_items(outcome, width)
+            if not outcome.pieces:
+                return items
+            result = await trio.to_thread.run_sync(self._returning, plan, outcome.pieces, outcome.layout, context)
+            return _add_returned_rows(items, pa.concat_batches(await _receive_all(result)), outcome, width)
 
         return finish
 
@@ -507,6 +528,25 @@ def _list_bulk_items(outcome: BlockOutcome, width: int) -> list[BulkItem]:
     return items
 
 
+def _add_returned_rows(
+    items: list[BulkItem], rows: pa.RecordBatch, outcome: BlockOutcome, width: int
+) -> list[BulkItem]:
+    """Give each item its share of the rows of RETURNING, which are in the order of the items."""
+    counts = Counter(position // width for piece in outcome.pieces for position in piece.positions)
+    start = 0
+    for index, count in sorted(counts.items()):
+        items[index] = replace(items[index], batches=(rows.slice(start, count),))
+        start += count
+    return items
+
+
+async def _receive_all(result: Result) -> tuple[pa.RecordBatch, ...]:
+    batches = []
+    while (batch := await result.receive()) is not None:
+        batches.append(batch)
+    return tuple(batches)
+
+
 def _to_bulk_item(outcome: BlockOutcome, rows: range) -> BulkItem:
     """Return the bulk item for a range of rows: their first error, or the number written."""
     for row in rows:
@@ -552,5 +592,5 @@ async def execute_one_by_one(
             if stops_at_error:
                 break
         else:
-            items.append(BulkItem(max(result.rowcount, 0)))
+            items.append(BulkItem(max(result.rowcount, 0), batches=await _receive_all(result)))
     return items

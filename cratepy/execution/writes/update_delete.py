@@ -5,8 +5,8 @@ The write is conditional on the row's version, and the statement decides again i
 ``DELETE … WHERE n = 1`` finds a row that another writer has since set to 2, the row is read again, no longer matches,
 and stays.
 
-Bulk requests that address rows by key and assign constants run in a single pass. Other bulk requests run one item at a
-time.
+Bulk requests that address rows by key and assign constants run in a single pass. Other updates by key run in groups
+(``batched_changes``), and the rest one item at a time.
 """
 
 from __future__ import annotations
@@ -35,6 +35,7 @@ from cratepy.execution.results import UNKNOWN_ROWS, BulkItem, Result, RunQuery
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.scan.table_counts import TableCounts
+from cratepy.execution.writes.batched_changes import BatchedChanges
 from cratepy.execution.writes.block_writer import first_error
 from cratepy.execution.writes.bulk_rows import bulk_values
 from cratepy.execution.writes.found_rows import (
@@ -55,6 +56,7 @@ from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import update_changes
 from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
 from cratepy.execution.writes.schema_evolution import definition_of
+from cratepy.execution.writes.sent_changes import ChangeSender
 from cratepy.execution.writes.single_changes import SingleRowChanges, is_by_one_key
 from cratepy.execution.writes.updater import Candidates, Decision, ReadRows, UpdateOutcome, Updater
 from cratepy.model.catalog.schema import TableDefinition
@@ -93,6 +95,8 @@ class UpdateDeleteExecutor:
         run_query: RunQuery,
         counts: TableCounts,
         singles: SingleRowChanges,
+        sender: ChangeSender,
+        batched: BatchedChanges,
     ) -> None:
         self._cluster = cluster
         self._engine = engine
@@ -104,6 +108,8 @@ class UpdateDeleteExecutor:
         self._run_query = run_query
         self._counts = counts
         self._singles = singles
+        self._sender = sender
+        self._batched = batched
 
     # --- statements --------------------------------------------------------------------------------------------------
 
@@ -117,6 +123,8 @@ class UpdateDeleteExecutor:
             return Result(rowcount=single)
         if has_widened(plan.table_columns, self._layout(plan)):  # An earlier row of a bulk request can cause that.
             raise StaleRouting("A column has been widened since the statement was compiled")
+        if (sent := await self._sender.update(plan, self._layout(plan), context)) is not None:
+            return await self._make_result(plan, sent.written, sent.pieces, context)
         changes = update_changes(plan)
         pieces: list[WrittenRows] = []
         changed = read = 0
@@ -142,12 +150,16 @@ class UpdateDeleteExecutor:
                 await self._write_until_decided(plan.recheck, found, context, change, lambda: changed)
         if not changed and self._lost_version_to_resize(plan, before):
             return await self.update(plan, context)
-        if plan.returning:
-            layout = self._layout(plan)
-            return await compute_inline_or_in_thread(
-                context, returning_result, plan.returning, pieces, layout, self._engine, context
-            )
-        return Result(rowcount=changed)
+        return await self._make_result(plan, changed, pieces, context)
+
+    async def _make_result(
+        self, plan: UpdatePlan, count: int, pieces: Sequence[WrittenRows], context: StatementContext
+    ) -> Result:
+        if not plan.returning:
+            return Result(rowcount=count)
+        return await compute_inline_or_in_thread(
+            context, returning_result, plan.returning, pieces, self._layout(plan), self._engine, context
+        )
 
     async def count_matches(self, plan: UpdatePlan, context: StatementContext) -> int:
         """Return the number of rows that an UPDATE would change."""
@@ -451,7 +463,9 @@ class UpdateDeleteExecutor:
         if not is_by_one_key(plan) or not all(
             is_constant(value) and not is_undetermined(value.type) for value in values
         ):
-            items = await execute_one_by_one(self.update, plan, context, parameter_rows, stops_at_error=stops_at_error)
+            items = await self._batched.update(
+                self.update, plan, context, parameter_rows, stops_at_error=stops_at_error
+            )
             return _mark_missing_keys(plan, items, context, parameter_rows)
         ids, candidates = self._bulk_candidates(plan, context, parameter_rows)
         are_raw = [is_raw_target(item.name, self._layout(plan)) for item in plan.assignments]

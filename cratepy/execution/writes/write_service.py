@@ -3,6 +3,7 @@
 A statement returns a Result, or one BulkItem per parameter row, and every row reported as written is durable. This
 module wires the components together. A write passes through these layers:
 - `InsertExecutor` and `UpdateDeleteExecutor` interpret the statement and decide what to do with failed rows.
+- `ChangeSender` and `BatchedChanges` save round trips for changes by key.
 - `BlockWriter` and `Updater` complete the rows with the write program, and run the optimistic update loop.
 - `WriteRouter` and `RetryingWrite` send rows to the primaries of their shards, and retry on stale routing.
 - `PrimaryWriter` and `RemoteWrites` write to the shard with group commit, applying each remote request at most once.
@@ -33,15 +34,19 @@ from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.row_reader import RowReader
 from cratepy.execution.scan.table_counts import TableCounts
 from cratepy.execution.sequences import Sequences
+from cratepy.execution.writes.batched_changes import BatchedChanges
 from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.execution.writes.few_rows import FewRowsWriter
 from cratepy.execution.writes.inserts import InsertExecutor
 from cratepy.execution.writes.object_conflicts import ConflictCounts
+from cratepy.execution.writes.received_changes import ChangeReceiver
 from cratepy.execution.writes.routing.pending import PendingWrite
+from cratepy.execution.writes.routing.reserving import RowReserver
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.layout import LayoutCache
 from cratepy.execution.writes.rows.object_cache import ObjectCache
 from cratepy.execution.writes.schema_evolution import SchemaEvolution
+from cratepy.execution.writes.sent_changes import ChangeSender
 from cratepy.execution.writes.single_changes import SingleRowChanges
 from cratepy.execution.writes.update_delete import UpdateDeleteExecutor
 from cratepy.execution.writes.updater import Updater
@@ -116,6 +121,11 @@ class WriteService:
         self._primary = PrimaryWriter(store=store, durability=durability)
         self._remote = RemoteWrites(cluster=cluster, store=store, primary=self._primary, clock=clock)
         router = WriteRouter(cluster=cluster, primary=self._primary, clock=clock)
+        self.reserver = RowReserver(cluster=cluster, clock=clock, local=self._primary.reservations)
+        sender = ChangeSender(cluster=cluster, router=router, key_reads=key_reads)
+        self._receiver = ChangeReceiver(
+            cluster=cluster, store=store, engine=engine, remote=self._remote, layouts=layouts
+        )
         self._growth = SchemaEvolution(cluster=cluster, store=store, transport=self._transport)
         self.conflicts = ConflictCounts(cluster, clock)
         updater = Updater(
@@ -155,6 +165,7 @@ class WriteService:
             run_query=run_query,
             reader=reader,
             changes=self._singles,
+            sender=sender,
             few_rows=self.few_rows,
             primary=self._primary,
             objects=self.objects,
@@ -170,6 +181,16 @@ class WriteService:
             run_query=run_query,
             counts=TableCounts(cluster=cluster, store=store),
             singles=self._singles,
+            sender=sender,
+            batched=BatchedChanges(
+                cluster=cluster,
+                engine=engine,
+                router=router,
+                reader=reader,
+                key_reads=key_reads,
+                layouts=layouts,
+                reserver=self.reserver,
+            ),
         )
         #: COPY FROM and Arrow batches write their rows through this.
         self.blocks = blocks
@@ -183,6 +204,8 @@ class WriteService:
         self._transport.register(
             WRITE_BATCHES, NodeWrite, lambda _, request: self._remote.write_batches(request), is_batched=True
         )
+        self._receiver.register()
+        self.reserver.register()
         self._transport.register(REFRESH, ShardsOf, self._on_refresh)
         self._transport.register(OPTIMIZE, OptimizeShards, self._on_optimize)
         self._transport.register(LARGE_INTEGERS, LargeIntegers, self._growth.on_large_integers)

@@ -270,6 +270,12 @@ class AccessPath(StrEnum):
         "INSERT of a few rows, and UPDATE and DELETE of one row by its key",
         "The rows are processed in Arrow columns.",
     )
+    KEY_CHANGES = (
+        "key_changes", _WRITES, "execution.writes.sent_changes, execution.writes.batched_changes",
+        "An UPDATE by key or an upsert of one row, which its primary on another node computes, and a batch of UPDATEs "
+        "by key, whose items share their round trips",
+        "The handler node fetches each row, and sends it back.",
+    )
     KNOWN_OBJECTS = (
         "known_objects", _WRITES, "execution.writes.rows.known_objects",
         "Written objects that have no new key and whose values already have the right types",

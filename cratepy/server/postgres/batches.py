@@ -29,11 +29,13 @@ from cratepy.protocols.postgres.messages import Bind
 from cratepy.protocols.postgres.repeated_binds import RepeatedBinds, RepeatedColumn, concat_binds
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.server.postgres.portals import PreparedStatement, count_parameter_bytes, decode_parameters
-from cratepy.server.postgres.results import write_notices
+from cratepy.server.postgres.results import send_all, write_notices
 from cratepy.statements.session.session import Session, command_tag
 
 #: Bind/Execute pairs of one statement that are combined into one bulk write before a Sync.
 PG_BATCH_EXECUTES_MAX: Final = 10_000
+#: The same for a statement with RETURNING, whose rows are all held until the batch has been written.
+PG_BATCH_RETURNING_MAX: Final = 256
 #: Parameter bytes of the Bind/Execute pairs that are combined into one bulk write.
 PG_BATCH_BYTES_MAX: Final = 16 * limits.MIB
 #: Parameter values of pipelined Bind messages that are decoded on the event loop while the client sends more.
@@ -47,6 +49,7 @@ class ExecuteBatch:
         self.statement = statement
         self.compiled = compiled
         self.bind = bind
+        self.returns_rows = compiled.columns is not None
         #: The items in order, in groups that either arrived as decoded messages or were taken from the buffer in bulk.
         self._groups: list[list[list[bytes | None]] | RepeatedBinds] = [[bind.parameters]]
         #: The decoded columns of the leading groups, which were decoded while later items were still arriving.
@@ -64,7 +67,16 @@ class ExecuteBatch:
         """Return True if this Bind differs from the batch's first only in its values, and the previous item is
         complete.
         """
-        return not self.is_open and bind.head == self.bind.head and bind.tail == self.bind.tail
+        if self.is_open or bind.head != self.bind.head or bind.tail != self.bind.tail:
+            return False
+        return not self.returns_rows or self._has_planned_types(bind)
+
+    def _has_planned_types(self, bind: Bind) -> bool:
+        try:
+            self.statement.check_bind(bind)
+            return self.statement.for_other_types(bind) is None
+        except CrateError:
+            return False  # The earlier items have to run before this one fails.
 
     def add(self, bind: Bind) -> None:
         """Add the parameters of a Bind as a new item, which stays open until its Execute arrives."""
@@ -92,7 +104,8 @@ class ExecuteBatch:
     @property
     def is_full(self) -> bool:
         """Return True if the batch has reached its limit of items or of bytes."""
-        return self.count >= PG_BATCH_EXECUTES_MAX or self.size_bytes >= PG_BATCH_BYTES_MAX
+        count_max = PG_BATCH_RETURNING_MAX if self.returns_rows else PG_BATCH_EXECUTES_MAX
+        return self.count >= count_max or self.size_bytes >= PG_BATCH_BYTES_MAX
 
     def record_execute(self, decoder: FrontendDecoder) -> None:
         """Record the Execute of the last Bind, and move the repetitions that follow in the decoder into the batch.
@@ -101,6 +114,8 @@ class ExecuteBatch:
         items. Nothing is run yet.
         """
         self.is_open = False
+        if self.returns_rows:
+            return  # `accepts` has to see each Bind.
         portal = self.bind.portal.encode() + b"\0"
         after = b"E" + struct.pack(">i", len(portal) + 8) + portal + b"\0\0\0\0"
         if self.is_described:
@@ -157,7 +172,7 @@ class ExecuteBatch:
                 values = await trio.to_thread.run_sync(self._decode)
         except CrateError:
             values, failure = self._decode_until_error()
-        if len(values) == 1:
+        if len(values) == 1 and not self.returns_rows:
             try:
                 result = await session.execute(self.compiled, values[0])
             except CrateError:
@@ -176,7 +191,10 @@ class ExecuteBatch:
             assert len(items) == len(values) or items[-1].error is not None, "a bulk write answered too few items"
         else:
             items = []
-        self._reply(items, session, client)
+        if self.returns_rows:
+            await self._reply_with_rows(items, session, client)
+        else:
+            self._reply(items, session, client)
         if failure is not None:
             raise failure
 
@@ -250,6 +268,23 @@ class ExecuteBatch:
     def _reply_prefix(self) -> bytes:
         """The messages that precede each item's result: BindComplete, and NoData if the portal was described."""
         return encoder.BIND_COMPLETE + (encoder.NO_DATA if self.is_described else b"")
+
+    async def _reply_with_rows(self, items: list[BulkItem], session: Session, client: ClientSocket) -> None:
+        """Do what `_reply` does for a statement with RETURNING."""
+        columns, formats = self.compiled.columns, self.bind.result_formats
+        assert columns is not None
+        before = encoder.BIND_COMPLETE
+        if self.is_described:
+            before += encoder.row_description(columns, formats, session.settings.styles)
+        rows = self.statement.get_encoder(columns, formats, session.settings.encoding)
+        client.may_refuse_reply = False  # The rows have been written.
+        for item in items:
+            client.write(before)
+            if item.error is not None:
+                raise item.error
+            count = await send_all(client, Result(columns=columns, batches=item.batches), rows)
+            client.write(encoder.command_complete(command_tag(self.compiled, count, session.transaction_status)))
+            await trio.lowlevel.checkpoint()
 
     def _reply(self, items: list[BulkItem], session: Session, client: ClientSocket) -> None:
         """Write the reply to each item in order, and raise the error of the first item that failed.

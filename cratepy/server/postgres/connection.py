@@ -73,6 +73,7 @@ from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.postgres.batches import ExecuteBatch
 from cratepy.server.postgres.copy_streams import copy_from_client, copy_to_client
+from cratepy.server.postgres.extended_queries import peek_execution_frames
 from cratepy.server.postgres.fast_path import ExtendedFastPath
 from cratepy.server.postgres.portals import Portal, PreparedStatement, check_result_formats, count_parameter_bytes
 from cratepy.server.postgres.replies import encode_error, format_command_tag
@@ -478,13 +479,17 @@ class PostgresConnection:
         if statement.text:
             compiled = await statement.prepare(self.session)
             statement.check_bind(message)
-            if not message.portal and can_combine(compiled) and not message.result_formats[1:]:
+            may_batch = not message.portal and can_combine(compiled)
+            if may_batch and compiled.columns is None and not message.result_formats[1:]:
                 self._batch = ExecuteBatch(statement, compiled, message)
                 return
             if (variant := statement.for_other_types(message)) is not None:
                 statement.forget_declined()
                 statement, compiled = variant, await statement.prepare_variant(variant, self.session)
             check_result_formats(message.result_formats, self.session.get_result_columns(compiled))
+            if may_batch and variant is None and peek_execution_frames(self._decoder) is None:
+                self._batch = ExecuteBatch(statement, compiled, message)
+                return
         await self._make_portal(message, statement, compiled)
 
     async def _make_portal(
@@ -521,7 +526,7 @@ class PostgresConnection:
     def _try_describe_batch_item(self, message: Describe) -> bool:
         """Return True, and record the Describe in the batch, if it targets the batch's open item.
 
-        Its NoData reply is sent with the batch's replies.
+        Its reply is sent with the batch's replies.
         """
         batch = self._batch
         if batch is None or message.kind != "P" or not batch.is_open or message.name != batch.bind.portal:
@@ -626,7 +631,11 @@ class PostgresConnection:
         self._batch = None
         unfinished = batch.pop_open_item()
         try:
-            await batch.run(self.session, self._client)
+            if batch.returns_rows and batch.count == 1:  # The client may go on to use its portal.
+                await self._make_item_portal(batch, batch.bind, is_described=batch.is_described)
+                await self._execute(Execute(batch.bind.portal, 0))
+            else:
+                await batch.run(self.session, self._client)
         except Exception:
             # The failure belongs to an item of the batch, so the message that ended the batch is skipped.
             self._skips_until_sync = True
@@ -634,9 +643,13 @@ class PostgresConnection:
         finally:
             batch.statement.forget_declined()
         if unfinished is not None:
-            await self._make_portal(unfinished, batch.statement, batch.compiled)
-            if batch.is_item_described:
-                self._client.write(encoder.NO_DATA)
+            await self._make_item_portal(batch, unfinished, is_described=batch.is_item_described)
+
+    async def _make_item_portal(self, batch: ExecuteBatch, bind: Bind, *, is_described: bool) -> None:
+        """Reply to the Bind and the Describe of an item that does not run as a part of its batch."""
+        await self._make_portal(bind, batch.statement, batch.compiled)
+        if is_described:
+            await self._describe(Describe("P", bind.portal))
 
     async def _close(self, message: Close) -> None:
         """Handle a Close message: drop the named prepared statement, portal or cursor."""

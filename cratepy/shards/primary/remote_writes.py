@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import logging
 from collections import OrderedDict
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final, Literal, TypeVar, cast
 
@@ -42,7 +42,7 @@ from cratepy.shards.primary.write_requests import (
 from cratepy.shards.primary.writer import PrimaryWriter, as_outcome_unknown
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.io.schema_cache import SchemaCache
-from cratepy.storage.operations import WriteBatch, WriteResult
+from cratepy.storage.operations import Refusal, WriteBatch, WriteResult
 from cratepy.storage.rows.tuple_rows import TupleRow, decode_tuple_row
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
@@ -56,6 +56,8 @@ WRITE_REMOTE_INLINE_ROWS: Final = 250
 #: The most batches in such a message. Each takes about 0.2 ms, however few rows it has.
 WRITE_REMOTE_INLINE_BATCHES: Final = 16
 
+#: Reads a row from its primary, and returns the write that changes it or the reason why there is none.
+Decide = Callable[[Shard], Awaitable[WriteBatch | Refusal]]
 _Reply = TypeVar("_Reply")
 #: A batch of references to series takes as long as this many ordinary rows, and one more for so many references.
 _BATCH_ROWS, _REFERENCES_PER_ROW = 50, 16
@@ -115,6 +117,44 @@ class RemoteWrites:
         reply = _collect_replies(outcomes)
         return self._write_in_task(writes, reply) if writes else reply
 
+    async def decide_and_write(self, request: ShardWrite, decide: Decide) -> ShardWritten:
+        """Do what `write` does for one row, with the batch that ``decide`` makes when it is that row's turn.
+
+        A refusal by ``decide`` is remembered like one by the shard, so a late first attempt cannot overturn it.
+        """
+        outcome = self._operations.get(request.op_id)
+        if outcome is None:
+            outcome = self._remember(request.op_id)
+            with trio.CancelScope(shield=True):
+                try:
+                    copy = await self._wait_ready(request)
+                    result = copy.replication.find_result(request.op_id)
+                    if result is None and self._may_have_forgotten(request, copy):
+                        outcome.complete(ShardWritten(status="unknown"))
+                    else:
+                        result = result or await self._decide_in_turn(request, copy, decide)
+                        self._complete_when_durable(request, outcome, copy, result)
+                except (CrateError, StaleRouting) as error:
+                    self._fail(request, outcome, error)
+                except Exception:  # A bug must not leave the retries of this write waiting for an outcome.
+                    logger.exception("a change from another node failed")
+                    outcome.fail(OutcomeUnknown("The change failed on its primary and may have been applied"))
+        return await outcome.wait()
+
+    async def _decide_in_turn(self, request: ShardWrite, copy: Shard, decide: Decide) -> WriteResult:
+        async with self._primary.reservations.take_turn([(copy.definition.name, request.ids)]):
+            # The successor of a sealed copy may have newer rows, which only a write would notice.
+            if await self._started_copy(request) is not copy or copy.is_sealed:
+                raise StaleRouting(f"{copy} has been replaced")
+            decision = await decide(copy)
+            if not isinstance(decision, WriteBatch):
+                # The refusal may depend on a row that is not durable yet, so the reply waits for that too.
+                return WriteResult(copy.position, [(0, decision)], 0, [0], request.primary_term)
+            (result,) = await self._primary.write_in_turn([(copy, decision)])
+        if not isinstance(result, WriteResult):
+            raise result
+        return result
+
     def _decode(
         self, request: ShardWrite, id_array: bytes | None = None, shared_schema: bytes | None = None
     ) -> WriteBatch:
@@ -168,22 +208,24 @@ class RemoteWrites:
         try:
             result = self._primary.write_nowait(copy, write.batch)
         except (CrateError, StaleRouting) as error:
-            self._fail(write, error)
+            self._fail(write.request, write.outcome, error)
             return True
         if result is None:
             return False
-        self._complete_when_durable(write, copy, result)
+        self._complete_when_durable(write.request, write.outcome, copy, result)
         return True
 
-    def _complete_when_durable(self, write: _Write, copy: Shard, result: WriteResult) -> None:
+    def _complete_when_durable(
+        self, request: ShardWrite, outcome: Future[ShardWritten], copy: Shard, result: WriteResult
+    ) -> None:
         """Complete the outcome of a logged write once it is durable, or once the wait for that has failed."""
 
         def on_durable(failure: BaseException | None) -> None:
             if failure is None:
-                write.outcome.complete(make_done_reply(result))
+                outcome.complete(make_done_reply(result))
             else:
                 assert isinstance(failure, CrateError), "a failed sync or replication is reported as a CrateError"
-                self._fail(write, as_outcome_unknown(failure))
+                self._fail(request, outcome, as_outcome_unknown(failure))
 
         try:
             self._primary.when_durable(copy, result.position, on_durable)
@@ -225,9 +267,9 @@ class RemoteWrites:
             return
         for (copy, write), result in zip(writes, results, strict=True):
             if isinstance(result, WriteResult):
-                self._complete_when_durable(write, copy, result)
+                self._complete_when_durable(write.request, write.outcome, copy, result)
             else:
-                self._fail(write, result)
+                self._fail(write.request, write.outcome, result)
 
     async def _write_when_ready(self, write: _Write) -> None:
         """Wait for a write's primary and its table definition, and then apply the write.
@@ -236,31 +278,42 @@ class RemoteWrites:
         """
         request = write.request
         try:
-            copy = await self._started_copy(request)
-            if copy.definition.version < request.definition_version:
-                await self._wait_for_definition(request)
-                copy = await self._started_copy(request)
+            copy = await self._wait_ready(request)
         except (CrateError, StaleRouting) as error:
-            self._fail(write, error)
+            self._fail(write.request, write.outcome, error)
             return
-        since = self._clock.monotonic() - request.sent_ms_ago / 1000
-        if request.sent_ms_ago and copy.replication.may_have_forgotten(request.op_id, since=since):
+        if self._may_have_forgotten(request, copy):
             write.outcome.complete(ShardWritten(status="unknown"))
+        elif (result := copy.replication.find_result(request.op_id)) is not None and write.batch.kind != "insert":
+            # The copy might forget the request while the retry waited for reserved rows.
+            self._complete_when_durable(request, write.outcome, copy, result)
         else:
             await self._write_together([(copy, write)])
 
-    def _fail(self, write: _Write, error: CrateError | StaleRouting) -> None:
+    def _fail(self, request: ShardWrite, outcome: Future[ShardWritten], error: CrateError | StaleRouting) -> None:
         """Complete a write's outcome after an error: with a status that asks for a retry, or with the error."""
         if isinstance(error, StaleRouting):
             # Nothing was executed, so a retry may try again.
-            self._operations.pop(write.request.op_id, None)
-            write.outcome.complete(ShardWritten(status="labels" if isinstance(error, UnknownSeries) else "stale"))
+            self._operations.pop(request.op_id, None)
+            outcome.complete(ShardWritten(status="labels" if isinstance(error, UnknownSeries) else "stale"))
         elif isinstance(error, OutcomeUnknown):
             # The write is in the local translog but another copy is now the primary. That copy knows whether it
             # survived.
-            write.outcome.complete(ShardWritten(status="moved"))
+            outcome.complete(ShardWritten(status="moved"))
         else:
-            write.outcome.fail(error)
+            outcome.fail(error)
+
+    def _may_have_forgotten(self, request: ShardWrite, copy: Shard) -> bool:
+        since = self._clock.monotonic() - request.sent_ms_ago / 1000
+        return bool(request.sent_ms_ago) and copy.replication.may_have_forgotten(request.op_id, since=since)
+
+    async def _wait_ready(self, request: ShardWrite) -> Shard:
+        """Return a write's primary once it has started and has the sender's definition. Raises StaleRouting."""
+        copy = await self._started_copy(request)
+        if copy.definition.version >= request.definition_version:
+            return copy
+        await self._wait_for_definition(request)
+        return await self._started_copy(request)
 
     async def _started_copy(self, request: ShardWrite) -> Shard:
         """Return the local primary that the write is addressed to, waiting briefly if it is about to start.
@@ -320,6 +373,7 @@ def _make_batch(
         primary_term=request.primary_term,
         expected=request.expected,
         operation=request.op_id,
+        holder=request.holder,
     )
 
 

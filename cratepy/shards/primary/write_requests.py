@@ -61,6 +61,7 @@ class ShardWrite(msgspec.Struct, frozen=True, kw_only=True):
     references_schema: bytes | None = None
     #: The schema of Arrow ``rows`` in a `NodeWrite`, if it is not that of the message.
     batch_schema: bytes | None = None
+    holder: str = ""
 
 
 class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,6 +72,8 @@ class ShardWritten(msgspec.Struct, frozen=True, kw_only=True):
     first_seq_no: int = 0
     primary_term: int = 0
     versions: list[int] = []
+    #: The row that the primary has computed, from `encode_rows`, if the sender of a change has asked for it.
+    row: bytes | None = None
 
 
 class NodeWrite(msgspec.Struct, frozen=True, kw_only=True):

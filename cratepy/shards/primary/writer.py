@@ -33,6 +33,7 @@ from cratepy.resources.work_budget import run_if_warm
 from cratepy.runtime.future import OnDone
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.primary.durability import Durability
+from cratepy.shards.primary.reservations import RowReservations
 from cratepy.storage.operations import WriteBatch, WriteResult
 from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.storage.shard import Shard
@@ -41,6 +42,8 @@ from cratepy.storage.store import ShardStore
 #: How long a write waits for the write buffer to shrink, and how often it checks.
 WRITE_BUFFER_WAIT_S: Final = 10.0
 WRITE_BUFFER_POLL_S: Final = 0.02
+#: A change of more rows takes a ticket only if one of them is reserved, because hashing its ids holds the event loop.
+TICKET_ROWS_MAX: Final = 1_024
 #: The number of small writes, or of their bytes, between two checks of the write buffer's size.
 _CHECK_EVERY_WRITES: Final = 64
 _CHECK_EVERY_BYTES: Final = 4 * limits.MIB
@@ -62,6 +65,7 @@ class PrimaryWriter:
         self._build_limiter = limit_threads(f"{name} builds", 1)
         #: The allocation ids of the shard copies of which a small write is building a segment.
         self._building: set[str] = set()
+        self.reservations = RowReservations()
 
     def local_shard(self, table_uuid: str, shard: int, allocation_id: str) -> Shard:
         """Return the open shard copy with this allocation id. Raises StaleRouting if it is not on this node."""
@@ -81,11 +85,20 @@ class PrimaryWriter:
         """Write a small batch inline, without waiting for durability.
 
         Return None, writing nothing, if the shard is idle or over its quota, the node's write buffer is found to be
-        full, or looking up the ids takes long.
+        full, another statement has reserved a row, or looking up the ids takes long.
         """
-        if copy.is_over_quota or copy.is_idle or self._looks_full(is_small=True):
+        if copy.is_over_quota or copy.is_idle or self._looks_full(is_small=True) or self._must_queue(copy, batch):
             return None
-        return self._write_row(copy, batch)
+        result = self._write_row(copy, batch)
+        if batch.holder and result is not None:
+            self.reservations.record_write(batch.holder, copy.definition.name, batch.ids)
+        return result
+
+    def _must_queue(self, copy: Shard, batch: WriteBatch) -> bool:
+        """Return True if a batch would change a row that another statement has reserved."""
+        if batch.kind == "insert" or batch.holder:
+            return False
+        return self.reservations.is_reserved(copy.definition.name, batch.ids)
 
     def insert_nowait(
         self, copy: Shard, id: str, row: TupleRow, *, primary_term: int, operation: str = ""
@@ -144,6 +157,25 @@ class PrimaryWriter:
         self, batches: Sequence[tuple[Shard, WriteBatch]]
     ) -> list[WriteResult | CrateError | StaleRouting]:
         """Write batches to several local primaries, and return a result or an error for each.
+
+        This first waits for reserved rows, and then does what `write_in_turn` does.
+        """
+        if all(batch.kind == "insert" for _, batch in batches):
+            return await self.write_in_turn(batches)
+        # The ticket also makes a later reservation wait while the rows are written on a thread.
+        rows = [(copy.definition.name, batch.ids) for copy, batch in batches if not batch.holder]
+        is_few = sum(len(ids) for _, ids in rows) <= TICKET_ROWS_MAX
+        needs_ticket = is_few or any(self._must_queue(copy, batch) for copy, batch in batches)
+        async with self.reservations.take_turn(rows if needs_ticket else ()):
+            results = await self.write_in_turn(batches)
+        for copy, batch in batches:
+            self.reservations.record_write(batch.holder, copy.definition.name, batch.ids)
+        return results
+
+    async def write_in_turn(
+        self, batches: Sequence[tuple[Shard, WriteBatch]]
+    ) -> list[WriteResult | CrateError | StaleRouting]:
+        """Write batches whatever rows are reserved, and return a result or an error for each.
 
         This first waits for buffer capacity, and raises TooManyRequests if that takes too long. It does not wait for
         durability. Small writes run on the event loop and others on a worker thread.

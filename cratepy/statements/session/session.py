@@ -1063,8 +1063,10 @@ class Session:
 
 def can_combine(compiled: CompiledStatement) -> bool:
     """Return True if the executions of a statement with different parameters can be combined into one write."""
-    is_direct = bind_statement(compiled.plan).kind is StatementKind.DIRECT_WRITE
-    return is_direct and compiled.columns is None and not compiled.search_parameters
+    bound = bind_statement(compiled.plan)
+    if bound.kind is not StatementKind.DIRECT_WRITE or compiled.search_parameters:
+        return False
+    return compiled.columns is None or bound.can_return_together
 
 
 def _summarize_items(items: Sequence[BulkItem]) -> int | CrateError:

@@ -39,7 +39,7 @@ class _RequestOutcome:
 class RequestDeduplicator:
     """The deduplication table of a shard copy, keyed by request id.
 
-    All methods but ``may_have_forgotten`` need the write lock.
+    All methods but ``find`` and ``may_have_forgotten`` need the write lock.
     """
 
     def __init__(self, clock: Clock) -> None:

@@ -7,15 +7,19 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import pyarrow as pa
+
 from cratepy.errors import StaleRouting
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.manifest import Manifest
+from cratepy.storage.operations import WriteResult
 from cratepy.storage.replica.follower import PrimaryHistory, ShardFollower
+from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.storage.term_history import TermHistory
-from cratepy.storage.translog.log_batches import LogBatch, LogFeed
-from cratepy.storage.translog.log_reader import LogReader
+from cratepy.storage.translog.log_batches import HistoryTrimmed, LogBatch, LogBatchDecoder, LogFeed
+from cratepy.storage.translog.log_reader import LogCursor, LogReader
 
 
 class ShardReplication:
@@ -168,6 +172,28 @@ class ShardReplication:
     def unpin_files(self) -> None:
         """Release the files that :meth:`pin_files` pinned. Call on a worker thread. Raises OSError."""
         self._maintainer.unpin_files()
+
+    def find_result(self, operation: str) -> WriteResult | None:
+        """Return the original result of a write request that this copy has applied and still remembers."""
+        return self._core.deduplicator.find(operation, position=self._core.log.position)
+
+    def read_logged_rows(self, first_seq_no: int, operation: str) -> pa.RecordBatch | TupleRow | None:
+        """Return the rows that a request has written, or None if the translog no longer has them.
+
+        Call on a worker thread, because this reads the translog from its start.
+        """
+        core = self._core
+        try:
+            cursor = LogCursor(core.files, core.directory, core.log, after=first_seq_no - 1)
+            if (frame := cursor.read(1)) is None:
+                core.log.sync()  # A cursor sees only what is synced, which ASYNC durability does not wait for.
+                frame = cursor.read(1)
+        except (HistoryTrimmed, OSError):
+            return None
+        if frame is None:
+            return None
+        logged = LogBatchDecoder().parse(frame)[0]
+        return logged.decode()[1] if logged.header.operation == operation else None
 
     def may_have_forgotten(self, operation: str, *, since: float) -> bool:
         """Return True if a write request first sent at ``since`` may have been applied but is no longer in the

@@ -13,7 +13,7 @@ from typing import Final
 
 import numpy as np
 
-from cratepy.storage.operations import Refusal, WriteBatch
+from cratepy.storage.operations import EARLIER_IN_BATCH, Refusal, WriteBatch
 from cratepy.storage.read.lookup import RowHolder, RowLocation, RowLocations, row_version_info, seq_nos_of, versions_of
 from cratepy.support.records import dataclass
 
@@ -155,6 +155,8 @@ def _refusal_reason(batch: WriteBatch, row: int, current: _CurrentVersion | None
     expected = None if batch.expected is None else batch.expected[row]
     if current is None:
         return "missing" if batch.kind == "delete" or expected is not None else None
+    if expected == EARLIER_IN_BATCH and isinstance(current.location, int):
+        return None
     if expected is not None and expected != (current.seq_no, current.primary_term):
         return "conflict"
     return "duplicate" if batch.kind == "insert" else None

@@ -189,6 +189,10 @@ class FakeTransport:
     def message_version(self, node_id: str) -> int:
         return PROTOCOL_LEVEL
 
+    def notify(self, node_id: str, action: str, request: Any) -> None:
+        if node_id in self.network:
+            self.network[node_id].handlers[action][1](self.node_id, request)
+
     def request_nowait(self, node_id: str, action: str, request: Any, *, reply_type: Any) -> Future[Any]:
         """Send a request from a background task, and return its pending reply."""
         reply: Future[Any] = Future()

@@ -401,6 +401,14 @@ def _write_a_scrape(client: Client, _directory: Path) -> str:
     return client.run("SELECT stmt FROM sys.jobs_log WHERE stmt LIKE 'INSERT%scraped%' ORDER BY ended DESC")[0][0]
 
 
+def _increment_in_a_batch(client: Client, _directory: Path) -> str:
+    client.run("CREATE TABLE counters (id INT PRIMARY KEY, n INT)")
+    client.run("INSERT INTO counters VALUES (1, 0)")
+    client.connection.cursor().executemany("UPDATE counters SET n = n + 1 WHERE id = %s", [(1,)] * 3)
+    assert client.run("SELECT n FROM counters WHERE id = 1") == [(3,)]
+    return "UPDATE counters SET n = n + 1 WHERE id = $1"
+
+
 #: Each function runs a statement that should take the path, checks its effect, and returns its text.
 SCENARIOS: dict[AccessPath, Callable[[Client, Path], str]] = {
     AccessPath.VECTOR_INDEX: _search_vectors,
@@ -412,6 +420,7 @@ SCENARIOS: dict[AccessPath, Callable[[Client, Path], str]] = {
     AccessPath.TIME_SLICES: _aggregate_a_short_period,
     AccessPath.COMBINED_INSERTS: _insert_together,
     AccessPath.SERIES_ROWS: _write_a_scrape,
+    AccessPath.KEY_CHANGES: _increment_in_a_batch,
 }
 
 

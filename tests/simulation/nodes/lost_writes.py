@@ -65,6 +65,7 @@ async def change_a_row_after_a_lost_write(
     """Let a statement read a write after so many other reads, and kill the primary before it has replicated that."""
     shards = Shards(world)
     await shards.create()
+    await shards.handler.sql("SET closed_access_paths = 'key_changes'")  # The handler node has to read the row itself.
     read, reads = RowReader.read, []
 
     async def read_the_lost_write(*arguments: Any, for_change: bool = False, **options: Any) -> Any:

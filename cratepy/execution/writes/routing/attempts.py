@@ -8,6 +8,7 @@ whichever copy is the primary by then. If no copy can determine the outcome, the
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 import msgspec
@@ -30,6 +31,7 @@ from cratepy.errors import (
     StaleRouting,
     UnknownSeries,
 )
+from cratepy.execution.writes.routing.reserving import get_holder
 from cratepy.execution.writes.routing.shard_batches import ShardBatch, encode_series, expand_series, lacks_encoding
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import unknown_partition_error
@@ -53,6 +55,8 @@ WRITE_REPEAT_MARGIN_S: Final = 1.0
 WAIT_FOR_ACTIVE: Final = "write.wait_for_active_shards"
 #: The errors with which one attempt can end.
 ATTEMPT_ERRORS: Final = (StaleRouting, PeerUnavailable, RequestTimeout, CrateError)
+#: Takes one attempt of a write to the node with the given id, as a part of another message.
+Deliver = Callable[[str, ShardWrite], Awaitable[ShardWritten]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,6 +158,7 @@ def make_shard_write(
         expected=None if writes.expected is None else list(writes.expected),
         sent_ms_ago=sent_ms_ago,
         schema=schema,
+        holder=get_holder(),
     )
 
 
@@ -170,6 +175,7 @@ class RetryingWrite:
         requests: WriteRequestBuilder,
         op_id: str = "",
         sent_at: float | None = None,
+        deliver: Deliver | None = None,
     ) -> None:
         """Prepare the write. Pass ``op_id`` and ``sent_at`` if it was already sent at that time and may have been
         applied.
@@ -178,6 +184,7 @@ class RetryingWrite:
         self._primary = primary
         self._clock = clock
         self._requests = requests
+        self._deliver = deliver
         self._shard_batch = shard_batch
         self._op_id = op_id or clock.new_id()
         self._deadline = clock.monotonic() + limits.WRITE_RETRY_TIMEOUT_S
@@ -254,7 +261,7 @@ class RetryingWrite:
 
     async def _attempt(self, target: PrimaryTarget) -> ShardWritten:
         """Send the shard batch to the primary once, or write it directly if it is local and was never sent."""
-        if target.node_id == self._cluster.node_id and self._first_sent is None:
+        if target.node_id == self._cluster.node_id and self._first_sent is None and self._deliver is None:
             return await self._write_locally(target)
         if lacks_encoding(self._shard_batch):
             self._shard_batch = await trio.to_thread.run_sync(encode_series, self._shard_batch)
@@ -268,9 +275,12 @@ class RetryingWrite:
         )
         if isinstance(self._shard_batch.writes.rows, pa.RecordBatch):
             self._encoded = request.rows
-        reply: ShardWritten = await self._cluster.transport.request(
-            target.node_id, WRITE, request, reply_type=ShardWritten, timeout_s=limits.REQUEST_TIMEOUT_S
-        )
+        if self._deliver is not None:
+            reply = await self._deliver(target.node_id, request)
+        else:
+            reply = await self._cluster.transport.request(
+                target.node_id, WRITE, request, reply_type=ShardWritten, timeout_s=limits.REQUEST_TIMEOUT_S
+            )
         return check_write_reply(reply, self._shard_batch, target.node_id)
 
     async def _write_locally(self, target: PrimaryTarget) -> ShardWritten:

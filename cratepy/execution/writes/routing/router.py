@@ -22,6 +22,7 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, OutcomeUnknown, PartitionUnknown, RelationUnknown, StaleRouting
 from cratepy.execution.writes.routing.attempts import (
+    Deliver,
     FailedAttempt,
     RetryingWrite,
     WriteRequestBuilder,
@@ -331,8 +332,12 @@ class WriteRouter:
         done = await self._make_retrying_write(shard_batch, op_id, sent_at).run()
         return outcome_of(bool(done.failures))
 
+    async def deliver_with_retries(self, shard_batch: ShardBatch, deliver: Deliver) -> ShardWritten:
+        """Send a shard batch through ``deliver`` until its outcome is known. See `RetryingWrite.run`."""
+        return await self._make_retrying_write(shard_batch, deliver=deliver).run()
+
     def _make_retrying_write(
-        self, shard_batch: ShardBatch, op_id: str = "", sent_at: float | None = None
+        self, shard_batch: ShardBatch, op_id: str = "", sent_at: float | None = None, deliver: Deliver | None = None
     ) -> RetryingWrite:
         return RetryingWrite(
             shard_batch,
@@ -342,6 +347,7 @@ class WriteRouter:
             requests=self._requests,
             op_id=op_id,
             sent_at=sent_at,
+            deliver=deliver,
         )
 
     async def _finish_local(self, started: Sequence[StartedBatches]) -> None:

@@ -12,6 +12,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.execution.writes.routing.reserving import get_holder
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.partitions import resolve_shard_key
 from cratepy.model.cluster.routing import possible_shards, shards_of
@@ -74,6 +75,7 @@ class ShardBatch:
             operation=operation,
             has_new_ids=has_new_ids,
             checked_at=checked_at,
+            holder=get_holder(),
         )
 
 

@@ -306,7 +306,8 @@ def test_an_update_with_an_unknown_outcome_is_not_reported_as_a_failed_read(
             await fill(cluster, 3)
             _leave_after(cluster, 3)  # the row is found, read and written
             plan = update(by_key(1), ("a", literal("new", TEXT)), expects_version=expects_version)
-            assert isinstance(await error_of(cluster.first.writes.update(plan, context())), OutcomeUnknown)
+            general = msgspec.structs.replace(context(), settings={"closed_access_paths": "key_changes"})
+            assert isinstance(await error_of(cluster.first.writes.update(plan, general)), OutcomeUnknown)
             assert [action for _, action, _ in cluster.first.transport.requests][-1] == WRITE
             assert (1, "new", 1) in cluster.rows()
 

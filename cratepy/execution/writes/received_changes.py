@@ -1,0 +1,123 @@
+"""Applies the changes by key that other nodes send to this node's primaries.
+
+The row is read, changed and written in its turn (:mod:`cratepy.shards.primary.reservations`). What reaches the translog
+and the replicas is an ordinary row with the change's request id, so a resent change is recognized like any other write.
+The sender is :mod:`cratepy.execution.writes.sent_changes`.
+"""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final
+
+import msgspec
+
+from cratepy.cluster.service import ClusterService
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.writes.rows.key_change import BoundChange, KeyChange, NewRow, as_batch
+from cratepy.execution.writes.rows.layout import LayoutCache
+from cratepy.model.plan.derived import derive
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.settings.access_paths import Declined
+from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
+from cratepy.runtime.tasks import run_in_thread
+from cratepy.shards.primary.remote_writes import RemoteWrites
+from cratepy.shards.primary.write_requests import ShardWrite, ShardWritten, decode_rows, encode_rows
+from cratepy.storage.operations import Refusal, WriteBatch
+from cratepy.storage.shard import Shard
+from cratepy.storage.store import ShardStore
+from cratepy.support.decoders import make_msgpack_decoder
+
+CHANGE: Final = "shard/change"
+CHANGE_DECODER: Final = make_msgpack_decoder(KeyChange)
+#: The refusal that says that the row is absent or fails the condition. After any other, the general path has to decide.
+NO_MATCH: Final[Refusal] = "missing"
+_UNDECIDED: Final[Refusal] = "conflict"
+
+#: The changes that a node keeps in compiled form. An application has a few for each of its tables.
+RECEIVED_CHANGES_KEPT: Final = 256
+
+
+class ChangeRow(msgspec.Struct, frozen=True, kw_only=True):
+    """A request to change one row. The reply is a `ShardWritten`.
+
+    ``write`` names the row, its primary and the request id. For an upsert, it also has the row to insert.
+    """
+
+    write: ShardWrite
+    #: An encoded `KeyChange`.
+    change: bytes
+    context: StatementContext
+    wants_row: bool
+
+
+class ChangeReceiver:
+    """The handler of `ChangeRow`."""
+
+    def __init__(
+        self, *, cluster: ClusterService, store: ShardStore, engine: Engine, remote: RemoteWrites, layouts: LayoutCache
+    ) -> None:
+        self._cluster = cluster
+        self._store = store
+        self._engine = engine
+        self._remote = remote
+        self._layouts = layouts
+        self._decode = lru_cache(RECEIVED_CHANGES_KEPT)(CHANGE_DECODER.decode)
+
+    def register(self) -> None:
+        """Register the handler with the transport."""
+        self._cluster.transport.register(CHANGE, ChangeRow, self._on_change)
+
+    async def _on_change(self, _source: str, request: ChangeRow) -> ShardWritten:
+        row: NewRow | None = None
+
+        async def decide(copy: Shard) -> WriteBatch | Refusal:
+            nonlocal row
+            decision = await self._decide(request, copy)
+            row = decision.rows if isinstance(decision, WriteBatch) else None
+            return decision
+
+        reply = await self._remote.decide_and_write(request.write, decide)
+        if not request.wants_row or reply.status != "done" or reply.failures:
+            return reply
+        # The row of an earlier attempt may have been changed again since, but the translog still has it.
+        if row is None and (copy := self._store.shard(request.write.table_uuid, request.write.shard)) is not None:
+            row = await run_in_thread(copy.replication.read_logged_rows, reply.first_seq_no, request.write.op_id)
+        return reply if row is None else msgspec.structs.replace(reply, row=encode_rows(as_batch(row)))
+
+    async def _decide(self, request: ChangeRow, copy: Shard) -> WriteBatch | Refusal:
+        """Read the row, and return the write that replaces this version of it."""
+        write = request.write
+        if (change := self._bind(request, copy)) is None:
+            return _UNDECIDED
+        found = copy.get_nowait(write.ids, change.sources)
+        (stored,) = found or await run_in_thread(copy.get, write.ids, change.sources)
+        if copy.definition.version != write.definition_version:
+            return _UNDECIDED  # The row may have a column that was not read.
+        row = None if write.rows is None else decode_rows(write.rows)
+        if stored is not None:
+            proposed = () if row is None else change.list_values(row)
+            try:
+                row = WorkBudget().run(change.apply, stored, proposed, self._engine, request.context)
+            except NeedsWorkerThread:
+                return _UNDECIDED  # Long work belongs to the statement's job, which can be killed.
+        if row is None or isinstance(row, Declined):
+            return NO_MATCH if row is None else _UNDECIDED
+        return WriteBatch(
+            kind="insert" if stored is None else "index",
+            ids=write.ids,
+            rows=row,
+            primary_term=write.primary_term,
+            expected=None if stored is None else [(stored[-2], stored[-1])],
+            operation=write.op_id,
+        )
+
+    def _bind(self, request: ChangeRow, copy: Shard) -> BoundChange | None:
+        """Return the compiled change, or None if the table is not at the version that the sender has checked."""
+        change = self._decode(request.change)
+        table = self._cluster.state.tables.get(change.table_uuid)
+        if table is None or table.definition.version != change.table_version:
+            return None
+        if copy.definition.version != request.write.definition_version:
+            return None
+        return derive(change, BoundChange, self._layouts.of(table.definition))

@@ -1,0 +1,167 @@
+"""Computes what an UPDATE by key or an upsert makes of one stored row, on any node.
+
+A `KeyChange` holds all that this needs of a plan. It uses the steps of the write program, and like their form for
+tuples it never reports an error: a row that fails, warns or needs a new column is declined, and its statement then runs
+on the general path.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Final, TypeAlias
+
+import msgspec
+import pyarrow as pa
+
+from cratepy.errors import CrateError
+from cratepy.execution.column_values import column_of_values
+from cratepy.execution.engine.engine import Engine
+from cratepy.execution.writes.rows.assignments import apply_changes
+from cratepy.execution.writes.rows.column_changes import has_widened
+from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.program import Changes, compile_row_change, insert_program, update_changes
+from cratepy.functions.evaluate import evaluate_expression
+from cratepy.model.plan.expressions import Expression, SubqueryValue
+from cratepy.model.plan.plans import InsertPlan, StatementContext, UpdatePlan, key_read
+from cratepy.model.plan.relations import Item, Project
+from cratepy.model.plan.walk import column_ids, subexpressions
+from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed
+from cratepy.plan_analysis.volatility import is_volatile
+from cratepy.resources.work_budget import spend_work
+from cratepy.storage.rows.tuple_rows import TupleRow
+from cratepy.types.arrow import from_arrow
+from cratepy.types.value_sizes import value_bytes
+
+NEEDS_GENERAL_PATH: Final = Declined("an expression, a value or an error needs the general path")
+
+#: Roughly how long a row takes as a tuple, and what Arrow adds for the row, for each column and for each byte.
+_TUPLE_NS, _ARROW_NS, _COLUMN_NS, _BYTE_NS = 30_000, 200_000, 15_000, 10
+
+#: A complete row in either form of the write program.
+NewRow: TypeAlias = TupleRow | pa.RecordBatch
+
+
+class KeyChange(msgspec.Struct, frozen=True, kw_only=True, dict=True):
+    """The change of one row, for one version of a table. The items are those of `Changes`."""
+
+    table_uuid: str
+    table_version: int
+    assignments: tuple[Item, ...]
+    generated: tuple[Item, ...]
+    checks: tuple[Item, ...]
+    defaults: tuple[Item, ...]
+    #: What remains of WHERE beside the key, or the WHERE of DO UPDATE.
+    condition: Expression | None
+    #: The names in storage of the columns that the condition reads, by id. Negative ids are those of ``excluded``.
+    condition_sources: dict[int, str]
+
+
+def find_key_change(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> KeyChange | None:
+    """Return the change of a plan, or None unless it depends only on one row and may be computed more than once."""
+    if isinstance(plan, UpdatePlan):
+        read = key_read(plan.find)
+        if read is None or plan.find.subplans or len(read.keys) != 1 or read.may_find_several or read.is_by_id:
+            return None
+        relation = plan.find.phases[0].relation
+        while isinstance(relation, Project):
+            relation = relation.child
+        if relation is not read or any(map(is_volatile, read.keys[0])):
+            return None
+        changes, condition = update_changes(plan), read.filter
+        sources = {column.id: column.source for column in read.columns}
+    else:
+        conflict = insert_program(plan).conflict
+        if conflict is None or not conflict.assignments or conflict.query is not None or plan.new_columns:
+            return None
+        changes, condition = conflict, None if conflict.condition is None else conflict.condition.expression
+        sources = dict(zip(layout.by_oid, layout.schema.names, strict=True))
+    if changes.find_conflict(layout) is not None or has_widened(changes.table_columns, layout):
+        return None
+    items = (*changes.assignments, *changes.generated, *changes.checks)
+    # Any other column is a system column or the value of a subquery, which only the statement's query has.
+    planned = {column.oid for column in changes.table_columns or layout.columns} & layout.by_oid.keys()
+    if any(abs(key) not in planned for item in items for key in column_ids(item.expression)):
+        return None
+    tested = () if condition is None else sorted(column_ids(condition))
+    if any(abs(key) not in sources for key in tested) or layout.has_costly_analyzers:
+        return None
+    if not all(map(_is_repeatable, filter(None, (condition, *(item.expression for item in items))))):
+        return None
+    return KeyChange(
+        table_uuid=layout.definition.uuid,
+        table_version=layout.definition.version,
+        assignments=changes.assignments,
+        generated=changes.generated,
+        checks=changes.checks,
+        defaults=changes.defaults,
+        condition=condition,
+        condition_sources={key: sources[abs(key)] for key in tested},
+    )
+
+
+def _is_repeatable(expression: Expression) -> bool:
+    return not is_volatile(expression) and not any(type(part) is SubqueryValue for part in subexpressions(expression))
+
+
+class BoundChange:
+    """A `KeyChange` that is compiled for its table. It has no state, so any thread may use it."""
+
+    def __init__(self, change: KeyChange, layout: TableLayout) -> None:
+        self.layout = layout
+        self._changes = Changes(change.assignments, change.generated, change.checks, defaults=change.defaults)
+        self._on_tuples = compile_row_change(self._changes, layout)
+        self._condition = change.condition
+        needed = list(dict.fromkeys((*layout.schema.names, *change.condition_sources.values())))
+        self._tested = [(key, needed.index(source)) for key, source in change.condition_sources.items()]
+        #: What to read of a row: the table's columns, anything else that the condition needs, and last its version.
+        self.sources = (*needed, "_seq_no", "_primary_term")
+        #: True if `apply` can take its own result, because the condition needs no sub-column or system column.
+        self.needs_only_columns = len(needed) == len(layout.columns)
+
+    def apply(
+        self, stored: Sequence[Any], proposed: Sequence[Any], engine: Engine, context: StatementContext
+    ) -> NewRow | Declined | None:
+        """Return the new row, or None if the stored one does not meet the condition. Raises NeedsWorkerThread.
+
+        ``stored`` has the values of `sources`. ``proposed`` has those of ``excluded``, and is empty for an UPDATE.
+        """
+        spend_work(_TUPLE_NS)
+        before = stored[: len(self.layout.columns)]
+        try:
+            if self._condition is not None:
+                tested = {key: (proposed if key < 0 else stored)[position] for key, position in self._tested}
+                if evaluate_expression(self._condition, tested, context) is not True:
+                    return None
+            if self._on_tuples is not None and not is_closed(AccessPath.SINGLE_WRITES, context):
+                if (row := self._on_tuples.apply(context, before, proposed or None)) is not None:
+                    return row
+            return self._apply_to_columns(before, proposed, engine, context)
+        except CrateError:
+            return NEEDS_GENERAL_PATH
+
+    def _apply_to_columns(
+        self, before: Sequence[Any], proposed: Sequence[Any], engine: Engine, context: StatementContext
+    ) -> pa.RecordBatch | Declined:
+        values = (*before, *proposed)
+        spend_work(_ARROW_NS + _COLUMN_NS * len(values) + _BYTE_NS * sum(map(value_bytes, values)))
+        excluded = {-oid: array for oid, array in self._make_columns(proposed).items()} if proposed else None
+        context = msgspec.structs.replace(context, warnings={})
+        image = self._make_columns(before)
+        block, grown = apply_changes(self.layout, image, 1, self._changes, engine, context, excluded)
+        return NEEDS_GENERAL_PATH if grown or block.errors or block.conflicts or context.warnings else block.batch()
+
+    def _make_columns(self, values: Sequence[Any]) -> dict[int, pa.Array]:
+        pairs = zip(self.layout.columns, values, strict=True)
+        return {column.oid: column_of_values([value], column.type) for column, value in pairs}
+
+    def list_values(self, row: NewRow) -> Sequence[Any]:
+        """Return the SQL values of a row, as a read of it would."""
+        if isinstance(row, TupleRow):
+            return row.values
+        pairs = zip(self.layout.columns, row.columns, strict=True)
+        return [from_arrow(array, column.type)[0] for column, array in pairs]
+
+
+def as_batch(row: NewRow) -> pa.RecordBatch:
+    """Return a row as Arrow columns."""
+    return row.batch() if isinstance(row, TupleRow) else row
