@@ -321,6 +321,8 @@ WRITE_RETRY_MAX_S: Final = 1.0
 WRITE_OPERATIONS_REMEMBERED: Final = 10_000
 #: Rounds of an optimistic update in which no row made progress.
 WRITE_CONFLICT_ROUNDS_MAX: Final = 50
+#: How long rows stay reserved, unless their holder asks for more. A holder whose node dies stalls them this long.
+RESERVATION_S: Final = 2.0
 #: Rounds of adding columns for new keys of dynamic objects, for one batch.
 DYNAMIC_ROUNDS_MAX: Final = 10
 #: Nesting of objects in a value; CrateDB's ``mapping.depth.limit``.

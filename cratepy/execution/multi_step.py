@@ -24,6 +24,7 @@ from cratepy.errors import (
 from cratepy.execution.later_queries import find_source_query
 from cratepy.execution.results import Result
 from cratepy.execution.rows.executor import rows_of_batch
+from cratepy.execution.writes.routing.reserving import LostRounds, RowReserver
 from cratepy.model.plan.plans import (
     DeletePlan,
     InsertPlan,
@@ -48,7 +49,9 @@ RunEarly = Callable[[QueryPlan, StatementContext], Awaitable[None]]
 _Rows = list[tuple[Any, ...]]
 
 
-async def run_multi_step(plan: MultiStepPlan, context: StatementContext, run: RunStep, run_early: RunEarly) -> Result:
+async def run_multi_step(
+    plan: MultiStepPlan, context: StatementContext, run: RunStep, run_early: RunEarly, reserver: RowReserver
+) -> Result:
     """Run the steps in order, passing the rows of each step to later steps as an extra parameter.
 
     Return the result of the last step or, for a MERGE, the number of changed rows. If a step fails, earlier changes are
@@ -65,7 +68,9 @@ async def run_multi_step(plan: MultiStepPlan, context: StatementContext, run: Ru
             context = _with_rows(context, rows, result.columns or ())
         if plan.merge is not None:
             changed_before = steps.changed
-            await _run_merge(plan, context, steps, run_early)
+            last = plan.steps[-1]  # It is the join if every branch does nothing.
+            with reserver.count_lost_rounds("" if isinstance(last, QueryPlan) else last.table_uuid) as lost:
+                await _run_merge(plan, context, steps, run_early, lost)
             return Result(rowcount=steps.changed - changed_before, warnings=steps.warnings)
     except (CrateError, StaleRouting) as error:
         if not steps.changed:
@@ -94,7 +99,9 @@ class _Steps:
         return result, rows
 
 
-async def _run_merge(plan: MultiStepPlan, context: StatementContext, steps: _Steps, run_early: RunEarly) -> None:
+async def _run_merge(
+    plan: MultiStepPlan, context: StatementContext, steps: _Steps, run_early: RunEarly, lost: LostRounds
+) -> None:
     """Join a MERGE's source to its target and run its branches, again for the rows that other writers have changed."""
     match, *branches = plan.steps[plan.merge :]
     assert isinstance(match, QueryPlan)
@@ -115,6 +122,7 @@ async def _run_merge(plan: MultiStepPlan, context: StatementContext, steps: _Ste
             return
         if plan.rematch is None:
             break
+        await lost.record([row[0] for row in rows])
         _, rows = await steps.run(plan.rematch, _with_rows(context, rows, match.columns))
     if rows:
         raise VersionConflict(f"Other writers have changed {len(rows)} rows before the MERGE could write them")

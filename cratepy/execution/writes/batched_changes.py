@@ -134,7 +134,7 @@ class BatchedChanges:
                 shard_of = dict(zip(ids, shards, strict=True))
                 if self._bind(plan) is not change:
                     return NEEDS_GENERAL_PATH  # The shards may be those of a resized table.
-                await reservation.reserve(definition.uuid, list(shard_of))
+                await reservation.reserve(definition.uuid, list(shard_of), duration_s=limits.RESERVATION_S)
                 # These versions are durable, so an item that changes nothing needs no second look.
                 found = await self.reader.read(
                     definition, list(shard_of), list(shard_of.values()), change.sources, waits_for_definition=True

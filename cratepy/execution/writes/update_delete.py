@@ -48,6 +48,7 @@ from cratepy.execution.writes.inserts import execute_one_by_one
 from cratepy.execution.writes.recheck import bind_recheck_query
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.routing.pending import try_single_row_write
+from cratepy.execution.writes.routing.reserving import RowReserver
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.assignments import is_constant, is_raw_target
@@ -71,7 +72,7 @@ from cratepy.model.cluster.partitions import (
 )
 from cratepy.model.cluster.routing import key_text, shards_of
 from cratepy.model.cluster.state import ClusterState
-from cratepy.model.plan.plans import DeletePlan, QueryPlan, Recheck, StatementContext, UpdatePlan, key_read
+from cratepy.model.plan.plans import DeletePlan, QueryPlan, StatementContext, UpdatePlan, key_read
 from cratepy.model.plan.relations import RowCount, Scan
 from cratepy.plan_analysis.partition_pruning import whole_partitions
 from cratepy.storage.segment.shredding import shred
@@ -90,6 +91,7 @@ class UpdateDeleteExecutor:
         router: WriteRouter,
         updater: Updater,
         reader: RowReader,
+        reserver: RowReserver,
         key_reads: KeyReads,
         layouts: LayoutCache,
         run_query: RunQuery,
@@ -103,6 +105,7 @@ class UpdateDeleteExecutor:
         self._router = router
         self._updater = updater
         self._reader = reader
+        self._reserver = reserver
         self._key_reads = key_reads
         self._layouts = layouts
         self._run_query = run_query
@@ -147,7 +150,7 @@ class UpdateDeleteExecutor:
 
         async for block in self._find_rows(plan.find, context):
             for found in sizer.split(block):
-                await self._write_until_decided(plan.recheck, found, context, change, lambda: changed)
+                await self._write_until_decided(plan, found, context, change, lambda: changed)
         if not changed and self._lost_version_to_resize(plan, before):
             return await self.update(plan, context)
         return await self._make_result(plan, changed, pieces, context)
@@ -197,7 +200,7 @@ class UpdateDeleteExecutor:
             return outcome
 
         async for found in self._find_rows(plan.find, context):
-            await self._write_until_decided(plan.recheck, found, context, remove, lambda: deleted)
+            await self._write_until_decided(plan, found, context, remove, lambda: deleted)
         if not deleted and self._lost_version_to_resize(plan, before):
             return await self.delete(plan, context)
         if plan.returning:
@@ -208,29 +211,31 @@ class UpdateDeleteExecutor:
 
     async def _write_until_decided(
         self,
-        recheck: Recheck,
+        plan: UpdatePlan | DeletePlan,
         found: FoundRows,
         context: StatementContext,
         write: Callable[[FoundRows], Awaitable[UpdateOutcome]],
         count_changed: Callable[[], int],
     ) -> None:
         """Write the found rows, and search again for those whose subqueries or joins another writer has outdated."""
-        batches = [found]
-        for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
-            ids: list[str] = []
-            for batch in batches:
-                ids += [batch.ids[position] for position in sorted((await write(batch)).undecided)]
-            if not ids or recheck.query is None:
-                return
-            try:
-                bound = bind_recheck_query(recheck, found.columns, ids, context)
-                batches = [batch async for batch in self._find_rows(recheck.query, bound)]
-            except (CrateError, StaleRouting) as raised:
-                if not count_changed():
-                    raise
-                # StaleRouting would make the statement start again.
-                error = raised if isinstance(raised, CrateError) else ShardUnavailable(str(raised))
-                raise _error_with_row_count({0: error}, changed=count_changed()) from raised
+        batches, recheck = [found], plan.recheck
+        with self._reserver.count_lost_rounds(plan.table_uuid) as lost:
+            for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
+                ids: list[str] = []
+                for batch in batches:
+                    ids += [batch.ids[position] for position in sorted((await write(batch)).undecided)]
+                if not ids or recheck.query is None:
+                    return
+                await lost.record(ids)
+                try:
+                    bound = bind_recheck_query(recheck, found.columns, ids, context)
+                    batches = [batch async for batch in self._find_rows(recheck.query, bound)]
+                except (CrateError, StaleRouting) as raised:
+                    if not count_changed():
+                        raise
+                    # StaleRouting would make the statement start again.
+                    error = raised if isinstance(raised, CrateError) else ShardUnavailable(str(raised))
+                    raise _error_with_row_count({0: error}, changed=count_changed()) from raised
         error = VersionConflict(f"Rows changed by other writers in each of {limits.WRITE_CONFLICT_ROUNDS_MAX} attempts")
         raise _error_with_row_count({0: error}, changed=count_changed())
 
@@ -297,40 +302,42 @@ class UpdateDeleteExecutor:
         async def recheck(found: ReadRows) -> Decision:
             return await compute_inline_or_in_thread(context, self._updater.recheck, candidates, found, context)
 
-        for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
-            report = await self._router.write(
-                RowWrites(
-                    definition=candidates.definition,
-                    kind="delete",
-                    ids=[candidates.ids[i] for i in pending],
-                    shards=np.asarray([candidates.shards[i] for i in pending], dtype=np.int64),
-                    rows=None,
-                    expected=[expected.get(i) for i in pending] if expected else None,
+        with self._reserver.count_lost_rounds(candidates.definition.uuid) as lost:
+            for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
+                report = await self._router.write(
+                    RowWrites(
+                        definition=candidates.definition,
+                        kind="delete",
+                        ids=[candidates.ids[i] for i in pending],
+                        shards=np.asarray([candidates.shards[i] for i in pending], dtype=np.int64),
+                        rows=None,
+                        expected=[expected.get(i) for i in pending] if expected else None,
+                    )
                 )
-            )
-            for row, error in report.errors.items():
-                outcome.errors[pending[row]] = error
-            conflicts = []
-            done = []
-            for row, position in enumerate(pending):
-                match report.refused.get(row):
-                    case None:
-                        if row not in report.errors:
-                            outcome.written.add(position)
-                            done.append(row)
-                    case "missing":
-                        outcome.missing.add(position)
-                    case _:
-                        conflicts.append(position)
-            if newer is not None and done:
-                outcome.pieces.append(returning_rows_from_reread(newer.take(done), candidates.ids))
-            if not conflicts or candidates.is_pinned:
-                return outcome
-            newer = (await self._updater.read_and_decide(candidates, conflicts, outcome, recheck)).rows
-            pending = newer.positions
-            if not pending:
-                return outcome
-            expected.update(zip(pending, newer.versions, strict=True))
+                for row, error in report.errors.items():
+                    outcome.errors[pending[row]] = error
+                conflicts = []
+                done = []
+                for row, position in enumerate(pending):
+                    match report.refused.get(row):
+                        case None:
+                            if row not in report.errors:
+                                outcome.written.add(position)
+                                done.append(row)
+                        case "missing":
+                            outcome.missing.add(position)
+                        case _:
+                            conflicts.append(position)
+                if newer is not None and done:
+                    outcome.pieces.append(returning_rows_from_reread(newer.take(done), candidates.ids))
+                if not conflicts or candidates.is_pinned:
+                    return outcome
+                await lost.record([candidates.ids[position] for position in conflicts])
+                newer = (await self._updater.read_and_decide(candidates, conflicts, outcome, recheck)).rows
+                pending = newer.positions
+                if not pending:
+                    return outcome
+                expected.update(zip(pending, newer.versions, strict=True))
         raise VersionConflict(f"Rows changed by other writers in each of {limits.WRITE_CONFLICT_ROUNDS_MAX} attempts")
 
     # --- finding -----------------------------------------------------------------------------------------------------

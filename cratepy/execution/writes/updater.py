@@ -43,6 +43,7 @@ from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.recheck import recheck_rows
 from cratepy.execution.writes.refused_rows import find_refused_updates
 from cratepy.execution.writes.returning import WrittenRows
+from cratepy.execution.writes.routing.reserving import RowReserver
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites
 from cratepy.execution.writes.rows.assignments import apply_changes
@@ -164,6 +165,7 @@ class Updater:
         engine: Engine,
         router: WriteRouter,
         reader: RowReader,
+        reserver: RowReserver,
         layouts: LayoutCache,
         growth: SchemaEvolution,
         conflicts: ConflictCounts,
@@ -174,6 +176,7 @@ class Updater:
         self._engine = engine
         self._router = router
         self._reader = reader
+        self._reserver = reserver
         self._layouts = layouts
         self._growth = growth
         self._conflict_counts = conflicts
@@ -210,40 +213,45 @@ class Updater:
             return replace(await compute(matching.rows), undecided=matching.undecided)
 
         stuck_rounds = 0
-        while pending:
-            if stops_at_error and outcome.errors:
-                first_error = min(outcome.errors)
-                pending = [position for position in pending if position < first_error]
-            now, pending = _split_first_occurrences(pending, candidates.ids, keeps_order=stops_at_error)
-            decision = await self.read_and_decide(candidates, now, outcome, decide)
-            found, block = decision.rows, decision.block
-            if decision.column_conflict is not None:
-                outcome.errors.update(dict.fromkeys((*found.positions, *pending), decision.column_conflict))
-                break
-            if block is None or not found.positions:
-                continue
-            if decision.grown:
-                definition = found.layout.definition
-                shards = {position: candidates.shards[position] for position in found.positions}
-                if blocked := find_refused_updates(self._cluster.state, definition, shards):
-                    outcome.errors |= blocked
-                else:
-                    await self._growth.evolve(definition, decision.grown, block.large_integers, author=context.author)
-                pending = [position for position in now if position not in blocked] + pending
-                stuck_rounds = _count_retry(stuck_rounds, limits.DYNAMIC_ROUNDS_MAX)
-                continue
-            batch, keep = block.batch(), decision.block_rows
-            if len(keep) < block.count:
-                batch = batch.take(pa.array(keep))
-            conflicts = await self._write(candidates, found, batch, outcome, wants_rows=wants_rows)
-            if block.conflicts:
-                written = {row for row, at in zip(keep, found.positions, strict=True) if at in outcome.written}
-                self._conflict_counts.add(block, set(range(block.count)) - written)
-            stuck_rounds = (
-                0 if len(conflicts) < len(keep) else _count_retry(stuck_rounds, limits.WRITE_CONFLICT_ROUNDS_MAX)
-            )
-            if not candidates.is_pinned:
-                pending = sorted(conflicts + pending)
+        with self._reserver.count_lost_rounds(candidates.definition.uuid) as lost:
+            while pending:
+                if stops_at_error and outcome.errors:
+                    first_error = min(outcome.errors)
+                    pending = [position for position in pending if position < first_error]
+                now, pending = _split_first_occurrences(pending, candidates.ids, keeps_order=stops_at_error)
+                decision = await self.read_and_decide(candidates, now, outcome, decide)
+                found, block = decision.rows, decision.block
+                if decision.column_conflict is not None:
+                    outcome.errors.update(dict.fromkeys((*found.positions, *pending), decision.column_conflict))
+                    break
+                if block is None or not found.positions:
+                    continue
+                if decision.grown:
+                    definition = found.layout.definition
+                    shards = {position: candidates.shards[position] for position in found.positions}
+                    if blocked := find_refused_updates(self._cluster.state, definition, shards):
+                        outcome.errors |= blocked
+                    else:
+                        await self._growth.evolve(
+                            definition, decision.grown, block.large_integers, author=context.author
+                        )
+                    pending = [position for position in now if position not in blocked] + pending
+                    stuck_rounds = _count_retry(stuck_rounds, limits.DYNAMIC_ROUNDS_MAX)
+                    continue
+                batch, keep = block.batch(), decision.block_rows
+                if len(keep) < block.count:
+                    batch = batch.take(pa.array(keep))
+                conflicts = await self._write(candidates, found, batch, outcome, wants_rows=wants_rows)
+                if block.conflicts:
+                    written = {row for row, at in zip(keep, found.positions, strict=True) if at in outcome.written}
+                    self._conflict_counts.add(block, set(range(block.count)) - written)
+                stuck_rounds = (
+                    0 if len(conflicts) < len(keep) else _count_retry(stuck_rounds, limits.WRITE_CONFLICT_ROUNDS_MAX)
+                )
+                if not candidates.is_pinned:
+                    pending = sorted(conflicts + pending)
+                    if pending:
+                        await lost.record([candidates.ids[position] for position in conflicts])
         return outcome
 
     async def find_first_failure(

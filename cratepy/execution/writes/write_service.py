@@ -129,6 +129,7 @@ class WriteService:
         self._growth = SchemaEvolution(cluster=cluster, store=store, transport=self._transport)
         self.conflicts = ConflictCounts(cluster, clock)
         updater = Updater(
+            reserver=self.reserver,
             run_query=run_query,
             cluster=cluster,
             engine=engine,
@@ -181,6 +182,7 @@ class WriteService:
             run_query=run_query,
             counts=TableCounts(cluster=cluster, store=store),
             singles=self._singles,
+            reserver=self.reserver,
             sender=sender,
             batched=BatchedChanges(
                 cluster=cluster,

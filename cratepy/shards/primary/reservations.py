@@ -18,14 +18,13 @@ from typing import Final
 import msgspec
 import trio
 
+from cratepy import limits
 from cratepy.model.catalog.names import RelationName
 from cratepy.support.records import dataclass
 
 RESERVE: Final = "shard/reserve"
 RELEASE: Final = "shard/release"
 
-#: How long a granted ticket lasts, unless its holder asks for more. A holder whose node dies stalls its rows this long.
-RESERVATION_S: Final = 2.0
 #: After this time a ticket stops waiting for earlier ones. It is well below the timeout of the request that waits.
 RESERVATION_WAIT_S: Final = 15.0
 #: The tickets of a node, each of which a change is compared with. Any further ones wait, but make nobody else wait.
@@ -100,7 +99,7 @@ class RowReservations:
     async def take_turn(self, rows: RowIds) -> AsyncIterator[None]:
         """Wait for the earlier tickets for these rows, and hold one during the block."""
         holder = object()
-        await self._wait_granted(holder, *self._enqueue(holder, rows, RESERVATION_S))
+        await self._wait_granted(holder, *self._enqueue(holder, rows, limits.RESERVATION_S))
         try:
             yield
         finally:

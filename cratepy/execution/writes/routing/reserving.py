@@ -13,6 +13,7 @@ from typing import Final
 
 import trio
 
+from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, PartitionUnknown, PeerUnavailable, RequestTimeout
 from cratepy.model.catalog.schema import TableDefinition
@@ -21,7 +22,6 @@ from cratepy.model.cluster.routing import routing_column, shards_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.clock import Clock
-from cratepy.shards.primary import reservations
 from cratepy.shards.primary.reservations import (
     RELEASE,
     RESERVE,
@@ -67,7 +67,7 @@ class RowReserver:
 
         A loop within another shares that one's reservation, for which it might otherwise wait.
         """
-        if (reservation := _CURRENT.get()) is not None:
+        if (reservation := _CURRENT.get()) is not None and reservation.task is trio.lowlevel.current_task():
             yield reservation
             return
         token = _CURRENT.set(reservation := Reservation(self))
@@ -77,26 +77,45 @@ class RowReserver:
             _CURRENT.reset(token)
             reservation.release()
 
+    @contextmanager
+    def count_lost_rounds(self, table_uuid: str) -> Iterator[LostRounds]:
+        """Yield the counter for one optimistic loop over rows of a table. What it reserves lasts as in `open`."""
+        with self.open() as reservation:
+            yield LostRounds(reservation, table_uuid)
+
+
+class LostRounds:
+    """Counts the rounds that an optimistic loop loses to other writers, and reserves its rows after a few."""
+
+    def __init__(self, reservation: Reservation, table_uuid: str) -> None:
+        self._reservation = reservation
+        self._table_uuid = table_uuid
+        self._count = 0
+        self._duration_s = limits.RESERVATION_S
+
+    async def record(self, ids: Sequence[str]) -> None:
+        """Note the rows that the last round has lost, before the next one reads them. There may be none."""
+        if not ids:
+            self._reservation.release()  # Later writes would otherwise pass the reservations of others.
+            return
+        self._count += 1
+        if self._count >= RESERVE_AFTER_LOST_ROUNDS:
+            await self._reservation.reserve(self._table_uuid, ids, duration_s=self._duration_s)
+            self._duration_s = min(2 * self._duration_s, RESERVATION_MAX_S)
+
 
 class Reservation:
-    """The rows that a statement has reserved, and the rounds that it has lost."""
+    """The rows that a statement has reserved."""
 
     def __init__(self, reserver: RowReserver) -> None:
         self._reserver = reserver
         self._cluster = reserver.cluster
+        #: The task that releases it. One that merely inherits its context may outlive the statement.
+        self.task = trio.lowlevel.current_task()
         self.holder = ""
         self._node_ids: list[str] = []
-        self._lost_rounds = 0
-        self._duration_s = reservations.RESERVATION_S
 
-    async def record_lost_round(self, table_uuid: str, ids: Sequence[str]) -> None:
-        """Note that other writers have changed these rows first, and reserve them if that keeps happening."""
-        self._lost_rounds += 1
-        if self._lost_rounds >= RESERVE_AFTER_LOST_ROUNDS:
-            await self.reserve(table_uuid, ids)
-            self._duration_s = min(2 * self._duration_s, RESERVATION_MAX_S)
-
-    async def reserve(self, table_uuid: str, ids: Sequence[str]) -> None:
+    async def reserve(self, table_uuid: str, ids: Sequence[str], *, duration_s: float) -> None:
         """Wait until these rows are reserved in place of any earlier ones.
 
         Rows are left out if their primary cannot be asked. The read that follows waits for it, or reports the error.
@@ -113,7 +132,7 @@ class Reservation:
                 holder=self.holder,
                 table=table.definition.name,
                 ids=by_node[node_id],
-                duration_s=self._duration_s,
+                duration_s=duration_s,
                 may_wait=may_wait,
             )
             with suppress(PeerUnavailable, RequestTimeout, CrateError):
