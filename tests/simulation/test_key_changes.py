@@ -56,6 +56,8 @@ def test_a_change_by_key_is_one_request(layout: str) -> None:
             (f"{_CONFLICT} RETURNING twice", [(10,)]),
             (f"{_CONFLICT} WHERE t.n < excluded.n", 0),
             (_CONFLICT.replace("'x'", "'y'") + " RETURNING b, n, _version", [("y", 5, 1)]),
+            *[(_CONFLICT.replace("'x'", "'z'"), 1)] * 2,
+            ("UPDATE t SET n = 0 WHERE a = 1 AND b = 'z' AND twice = 20", 1),
         ):
             with record_row_requests(node) as requests:
                 answer = await (fetch(node, statement) if "RETURNING" in statement else node.sql(statement))

@@ -161,6 +161,11 @@ class InsertExecutor:
 
         A failed write, such as a duplicate key, does not undo the other rows; the error says how many were written.
         """
+        layout, may_send = self._layout(plan), plan.conflict is not None
+        if may_send and (writes := self._sender.build_tuple(plan, layout, context)) is not None:
+            if sent := await self._sender.send(plan, layout, writes, context):
+                return Result(rowcount=sent.written)
+            may_send = False
         evaluate = partial(_evaluate_values_list, plan, self._layout(plan), context)
         columns, count = await (
             trio.to_thread.run_sync(evaluate) if plan.computed else compute_inline_or_in_thread(context, evaluate)
@@ -173,7 +178,7 @@ class InsertExecutor:
         if invalid := block.invalid:
             restart_if_widened(first_error(invalid), plan.table_columns, block.layout)
             raise first_error(invalid)
-        if plan.conflict is not None and started is None and (sent := await self._sender.upsert(plan, block, context)):
+        if may_send and started is None and (sent := await self._sender.upsert(plan, block, context)):
             outcome = BlockOutcome(1, block.layout, skipped=set() if sent.written else {0}, pieces=sent.pieces)
         else:
             wants_rows = bool(plan.returning)

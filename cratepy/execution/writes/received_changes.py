@@ -24,6 +24,7 @@ from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.primary.remote_writes import RemoteWrites
 from cratepy.shards.primary.write_requests import ShardWrite, ShardWritten, decode_rows, encode_rows
 from cratepy.storage.operations import Refusal, WriteBatch
+from cratepy.storage.rows.tuple_rows import decode_tuple_row
 from cratepy.storage.shard import Shard
 from cratepy.storage.store import ShardStore
 from cratepy.support.decoders import make_msgpack_decoder
@@ -66,7 +67,7 @@ class ChangeReceiver:
 
     def register(self) -> None:
         """Register the handler with the transport."""
-        self._cluster.transport.register(CHANGE, ChangeRow, self._on_change)
+        self._cluster.transport.register(CHANGE, ChangeRow, self._on_change, is_batched=True)
 
     async def _on_change(self, _source: str, request: ChangeRow) -> ShardWritten:
         row: NewRow | None = None
@@ -94,7 +95,11 @@ class ChangeReceiver:
         (stored,) = found or await run_in_thread(copy.get, write.ids, change.sources)
         if copy.definition.version != write.definition_version:
             return _UNDECIDED  # The row may have a column that was not read.
-        row = None if write.rows is None else decode_rows(write.rows)
+        row: NewRow | Declined | None = None
+        if write.rows is not None:
+            row = (
+                decode_rows(write.rows) if write.schema is None else decode_tuple_row(write.rows, change.layout.schema)
+            )
         if stored is not None:
             proposed = () if row is None else change.list_values(row)
             try:

@@ -24,15 +24,17 @@ from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.routing.shard_batches import RowWrites, ShardBatch, resolve_partition
 from cratepy.execution.writes.rows.key_change import NEEDS_GENERAL_PATH, find_key_change
 from cratepy.execution.writes.rows.layout import TableLayout
+from cratepy.execution.writes.rows.program import compile_row_insert
 from cratepy.execution.writes.rows.row_block import RowBlock
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import InsertPlan, StatementContext, UpdatePlan
-from cratepy.model.settings.access_paths import AccessPath, Declined, run_path_async
+from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed, run_path_async
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.primary.write_requests import ShardWrite, ShardWritten, decode_rows
 from cratepy.support.decoders import make_msgpack_decoder
 from cratepy.support.records import dataclass
+from cratepy.types.value_sizes import value_bytes
 
 #: The size of a change, of its parameters and of its proposed row. The primary decodes each on its event loop.
 SENT_CHANGE_BYTES_MAX: Final = 64 * limits.KIB
@@ -69,7 +71,7 @@ class ChangeSender:
         if not ids[0]:
             return None  # The empty id also stands for a key that matches nothing.
         writes = RowWrites(definition=layout.definition, kind="index", ids=ids, shards=shards, rows=None)
-        return await run_path_async(AccessPath.KEY_CHANGES, context, self._send, plan, layout, writes, context)
+        return await self.send(plan, layout, writes, context)
 
     async def upsert(self, plan: InsertPlan, block: RowBlock, context: StatementContext) -> ChangeOutcome | None:
         """Have the primary insert the only row of a block, or else apply DO UPDATE. Raises CrateError."""
@@ -79,7 +81,28 @@ class ChangeSender:
         if (row := block.batch()).nbytes > SENT_CHANGE_BYTES_MAX:
             return None
         writes = RowWrites(definition=layout.definition, kind="insert", ids=block.ids, shards=block.shards, rows=row)
-        return await run_path_async(AccessPath.KEY_CHANGES, context, self._send, plan, layout, writes, context)
+        return await self.send(plan, layout, writes, context)
+
+    def build_tuple(self, plan: InsertPlan, layout: TableLayout, context: StatementContext) -> RowWrites | None:
+        """Return the only row of an upsert for `send`, if it needs no block. That spares both nodes Arrow."""
+        if len(plan.rows or ()) != 1 or not self._applies_to(plan, layout):
+            return None
+        insert = derive(plan, compile_row_insert, layout)
+        if insert is None or insert.id_of is None or is_closed(AccessPath.SINGLE_WRITES, context):
+            return None
+        if (rows := insert.build_rows(context, (context.parameters,), lambda _: [])) is None:
+            return None
+        row_id, row = rows.at(0)
+        if sum(map(value_bytes, row.values)) > SENT_CHANGE_BYTES_MAX:
+            return None
+        shard_key = insert.shard_key_of(self._cluster.state, row_id, row)
+        return RowWrites(definition=layout.definition, kind="insert", ids=(row_id,), shards=(shard_key,), rows=row)
+
+    async def send(
+        self, plan: UpdatePlan | InsertPlan, layout: TableLayout, writes: RowWrites, context: StatementContext
+    ) -> ChangeOutcome | None:
+        """Have the primary apply the plan's change to the one row that ``writes`` names. Raises CrateError."""
+        return await run_path_async(AccessPath.KEY_CHANGES, context, self._try_send, plan, layout, writes, context)
 
     def _applies_to(self, plan: UpdatePlan | InsertPlan, layout: TableLayout) -> bool:
         # A sent change would wait for its own statement's reservation.
@@ -87,7 +110,7 @@ class ChangeSender:
             return False
         return derive(plan, find_key_change, layout) is not None
 
-    async def _send(
+    async def _try_send(
         self, plan: UpdatePlan | InsertPlan, layout: TableLayout, writes: RowWrites, context: StatementContext
     ) -> ChangeOutcome | Declined | None:
         if (shard_batch := self._route(writes)) is None:

@@ -404,9 +404,10 @@ def _write_a_scrape(client: Client, _directory: Path) -> str:
 def _increment_in_a_batch(client: Client, _directory: Path) -> str:
     client.run("CREATE TABLE counters (id INT PRIMARY KEY, n INT)")
     client.run("INSERT INTO counters VALUES (1, 0)")
-    client.connection.cursor().executemany("UPDATE counters SET n = n + 1 WHERE id = %s", [(1,)] * 3)
+    with psycopg.connect(client.node.dsn, autocommit=True) as preparing:
+        preparing.cursor().executemany("UPDATE paths.counters SET n = n + 1 WHERE id = %s", [(1,)] * 3)
     assert client.run("SELECT n FROM counters WHERE id = 1") == [(3,)]
-    return "UPDATE counters SET n = n + 1 WHERE id = $1"
+    return "UPDATE paths.counters SET n = n + 1 WHERE id = $1"
 
 
 #: Each function runs a statement that should take the path, checks its effect, and returns its text.
