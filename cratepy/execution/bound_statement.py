@@ -76,7 +76,7 @@ class BoundStatement:
         #: True if a read-only session has to refuse the statement.
         self.is_change = bool(self.writes) or isinstance(plan, _OTHER_CHANGES)
         #: True if the statement stores what it reads, so that no later refresh makes up for a row that it misses.
-        self.stores_result = bool(self.writes) or isinstance(plan, plans.CopyToPlan)
+        self.stores_result = bool(self.writes) or isinstance(plan, plans.CopyToPlan) or _sets_sequence(plan)
         setters = _find_nodes_that_set(plan) if type(plan) is QueryPlan else set()
         #: True for a query that calls ``set_config``.
         self.changes_settings = bool(setters)
@@ -127,6 +127,10 @@ def _classify(plan: Plan) -> StatementKind:
             return StatementKind.QUERY_WRITE
         case _:
             return StatementKind.OTHER
+
+
+def _sets_sequence(plan: Plan) -> bool:
+    return isinstance(plan, plans.SessionCallsPlan) and any(name == "setval" for _, name in plan.calls)
 
 
 def _list_writes(plan: Plan) -> tuple[RowWrite, ...]:

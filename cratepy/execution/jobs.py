@@ -77,6 +77,7 @@ class Job:
         "started_ms",
         "statement",
         "statement_state",
+        "subquery_values",
         "writes_since",
         "written_tables",
     )
@@ -109,6 +110,8 @@ class Job:
         self.is_bulk = False
         #: The rows of WITH queries that several steps of the statement read, keyed by query number.
         self.materialized: dict[int, MaterializedRows] = {}
+        #: The values of a write's uncorrelated subqueries, which stay the same when it searches again.
+        self.subquery_values: dict[int, object] = {}
         #: The queries that have run before their turn, each with its rows.
         self.early_results: list[tuple[QueryPlan, MaterializedRows]] = []
         #: Warnings for the client about the files that the statement has read, or None if it has read none.

@@ -109,6 +109,11 @@ async def _run_merge(
     ids = [row[0] for row in rows if row[0] is not None]
     if len(set(ids)) < len(ids):
         raise CardinalityViolation("MERGE command cannot affect row a second time")
+    numbers = {row[1] for row in rows}
+    for number, query in enumerate(map(find_source_query, branches)):
+        # A changed row may take this branch later, so its subqueries get their values before anything is written.
+        if ids and number not in numbers and query is not None and query.subplans:
+            await steps.run(query, _with_rows(context, [], match.columns))
     for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
         given = _with_rows(context, rows, match.columns)
         taken = [branches[number] for number in sorted({row[1] for row in rows})]

@@ -679,7 +679,9 @@ class ExecutionService:
         """Start a query plan, or execute any other plan within the job's cancel scope."""
         plan = compiled.plan
         if not isinstance(plan, QueryPlan):
-            job.early_results.clear()  # An earlier attempt or item may have failed before it read them.
+            # These may be left from an earlier attempt, or from an earlier item of a batch.
+            job.early_results.clear()
+            job.subquery_values.clear()
             with job.scope():
                 await self._admission.admit(job, compiled)
                 return await self._plans.execute(plan, compiled, context)

@@ -11,7 +11,8 @@ is treated in the same way on every machine and in the simulator. See docs/decis
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final, ParamSpec, TypeVar
 
@@ -130,6 +131,17 @@ def leave_event_loop() -> None:
 def is_on_event_loop() -> bool:
     """Return True if the current work has a limited budget, and so may be holding the event loop."""
     return (budget := _BUDGET.get()) is not None and budget.left_ns < math.inf
+
+
+@contextmanager
+def count_steps_apart() -> Iterator[None]:
+    """Give the block a ``steps_max`` of its own, because it compiles a variant of what has been counted already."""
+    budget = _BUDGET.get() or WorkBudget()
+    before, budget.steps = budget.steps, 0
+    try:
+        yield
+    finally:
+        budget.steps = before
 
 
 def spend_steps(steps: int) -> None:

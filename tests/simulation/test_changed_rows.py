@@ -42,6 +42,9 @@ CASES = [
     ("UPDATE t SET n = length(_raw) - length(replace(_raw, '7', ''))", "n = 777", 1, 3),
     ("UPDATE t SET n = 0 WHERE shop IN (SELECT id FROM shops)", DELETED, 0, DELETED),
     ("WITH u AS (UPDATE t SET n = (SELECT n * 2) RETURNING n) INSERT INTO seen SELECT n FROM u", "n = 4", 1, 8),
+    ("DELETE FROM t WHERE n <= (SELECT [n] FROM t WHERE id = 1)[1]", "n = 11", 0, 11),
+    ("UPDATE t SET n = (SELECT t.n + (SELECT n FROM t WHERE id = 1))", "n = 20", 1, 30),
+    (MERGE + "WHEN MATCHED AND n = (SELECT n FROM t WHERE id = 1) THEN DELETE", "n = 11", 0, 11),
     (TAKE, "n = 6", 0, 6),
     (TAKE, "n = 8", 1, 1),
     (TAKE + "WHEN MATCHED THEN DELETE", "n = 6", 1, DELETED),
@@ -125,6 +128,32 @@ def test_a_branch_of_a_merge_does_not_see_what_another_has_written() -> None:
             "WHEN NOT MATCHED THEN INSERT (id, n) VALUES (s.id, (SELECT n FROM t WHERE id = 1))"
         )
         assert await fetch(node, "SELECT n FROM t WHERE id IN (1, 2) ORDER BY id") == [(0,), (10,)]
+
+    run_script(script)
+
+
+def test_a_row_that_moves_to_another_branch_gets_the_first_value_of_its_subquery() -> None:
+    async def script(node) -> None:
+        await create_tables(node, TABLES["key"])
+        await node.sql("INSERT INTO t (id, shop, n) VALUES (1, 1, 0), (2, 1, 0)")
+        action = "THEN UPDATE SET n = (SELECT n + 1 FROM t WHERE id = 1)"
+        with changing_once(node, "UPDATE t SET shop = 2 WHERE id = 2"):
+            await node.sql(
+                f"MERGE INTO t USING shops s ON t.id = s.id WHEN MATCHED AND shop = 1 {action} WHEN MATCHED {action}"
+            )
+        assert await fetch(node, "SELECT n FROM t WHERE id IN (1, 2)") == [(1,), (1,)]
+
+    run_script(script)
+
+
+def test_a_merge_can_have_many_branches() -> None:
+    async def script(node) -> None:
+        await create_tables(node, TABLES["key"])
+        await node.sql("INSERT INTO t (id, shop, n) VALUES (1, 1, 10)")
+        for count, test in ((40, "true"), (12, "EXISTS (SELECT 1 FROM shops s WHERE s.id = shop)")):
+            branches = (f"WHEN MATCHED AND n = {n} AND {test} THEN UPDATE SET n = {n + 1}" for n in range(count))
+            assert await node.sql(MERGE + " ".join(branches)) == 1
+        assert await fetch(node, "SELECT n FROM t WHERE id = 1") == [(12,)]
 
     run_script(script)
 

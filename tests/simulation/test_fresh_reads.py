@@ -45,6 +45,12 @@ SCANS_FOR_KEYS = [
     "SELECT count(*) FROM t WHERE id IN (SELECT generate_series({k}, 5000))",
     "SELECT count(*) FROM t WHERE id = ANY(ARRAY(SELECT generate_series({k}, 5000)))",
     "SELECT count(*) FROM t WHERE id::text = '{k}'",
+    "SELECT n FROM (SELECT * FROM t UNION ALL SELECT n - 2, n FROM one) u WHERE id IN (SELECT n * {k} FROM one)",
+    "SELECT c FROM (SELECT id, count(*) AS c FROM t GROUP BY id) g WHERE id IN (SELECT n * {k} FROM one)",
+    "SELECT count(*) FROM pairs WHERE id IN (SELECT n * {k} FROM one) AND n IN (SELECT n FROM one)",
+    "SELECT (SELECT n FROM t WHERE id = k) FROM unnest([{k}]) u (k)",
+    "SELECT (SELECT count(*) FROM pairs p WHERE p.id = t.id AND p.n = t.n) FROM t WHERE id = {k}",
+    "SELECT n FROM unnest([{k}]) u (k) LEFT JOIN LATERAL (SELECT n FROM t WHERE id = k LIMIT 1) l ON true",
     "SELECT count(_docid) FROM t WHERE id = {k}",
 ]
 STORING = [
@@ -112,6 +118,30 @@ def test_a_statement_that_stores_its_result_refreshes_unless_the_user_does(refre
             assert await run(open_session(second), text.format(k=key)) == (count, []), text
 
     run_script(script, nodes=3)
+
+
+def test_a_closed_partition_is_skipped_however_its_rows_are_named() -> None:
+    async def script(node) -> None:
+        await create_tables(node, refresh_ms=0)
+        await node.sql("INSERT INTO pairs VALUES (1, 1), (1, 2)")
+        await node.sql("ALTER TABLE pairs PARTITION (n = 1) CLOSE")
+        assert await fetch(node, "SELECT sum(n) FROM pairs WHERE id = 1 AND n IN (1, 2, 3)") == [(2,)]
+        assert await node.sql("DELETE FROM pairs USING (VALUES (1, 1), (1, 2)) v (a, b) WHERE id = a AND n = b") == 1
+
+    run_script(script)
+
+
+def test_an_upsert_and_setval_store_fresh_values() -> None:
+    async def script(node) -> None:
+        await create_tables(node, refresh_ms=0)
+        await run(open_session(node), "INSERT INTO t VALUES (1, 1), (2, 20)")
+        text = "INSERT INTO t VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET n = (SELECT n FROM t WHERE id = 2)"
+        assert await fetch(node, text + " RETURNING n") == [(20,)]
+        await node.sql("ALTER TABLE t SET (refresh_interval = 600000)")
+        await node.sql("CREATE SEQUENCE s")
+        assert await run(open_session(node), "SELECT setval('s', (SELECT max(id) FROM t))") == ([(2,)], [])
+
+    run_script(script)
 
 
 @pytest.mark.parametrize("delay_s", [0, 12])

@@ -241,7 +241,7 @@ class QueryRunner:
             materialized[subplan.slot] = kept[subplan.slot]
 
         try:
-            context = await evaluate_subqueries(plan, context, execute, keep_rows)
+            context = await evaluate_subqueries(plan, context, execute, keep_rows, job.subquery_values)
         except CrateError as error:
             if plan.subplans[-1].kind != UNSHARED or isinstance(error, NOT_CAUSED_BY_SHARING):
                 raise

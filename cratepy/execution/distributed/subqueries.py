@@ -44,10 +44,13 @@ async def materialize(result: Result, buffer: BatchBuffer) -> MaterializedRows:
 
 
 async def evaluate_subqueries(
-    plan: QueryPlan, context: StatementContext, run_query: RunQuery, keep_rows: _KeepRows
+    plan: QueryPlan, context: StatementContext, run_query: RunQuery, keep_rows: _KeepRows, known: dict[int, Any]
 ) -> StatementContext:
-    """Pass the plan's materialized relations to ``keep_rows``, and return a context with its subqueries' values."""
-    slots = _Slots(plan, context, run_query)
+    """Pass the plan's materialized relations to ``keep_rows``, and return a context with its subqueries' values.
+
+    ``known`` has the values that the statement has computed so far, by ``SubPlan.origin``, and gets the new ones.
+    """
+    slots = _Slots(plan, context, run_query, known)
     for subplan in plan.subplans:
         if subplan.is_materialized and not subplan.is_cut_out:
             await slots.materialize(subplan, keep_rows)
@@ -58,7 +61,8 @@ async def evaluate_subqueries(
 class _Slots:
     """The values of one plan's subqueries, as far as they have run."""
 
-    def __init__(self, plan: QueryPlan, context: StatementContext, run_query: RunQuery) -> None:
+    def __init__(self, plan: QueryPlan, context: StatementContext, run_query: RunQuery, known: dict[int, Any]) -> None:
+        self._known = known
         self._context = context
         self._run_query = run_query
         subplans = [subplan for subplan in plan.subplans if not subplan.is_materialized and subplan.kind != UNSHARED]
@@ -109,8 +113,13 @@ class _Slots:
         return True
 
     async def _evaluate(self, subplan: SubPlan) -> Any:
+        if subplan.origin in self._known:
+            return self._known[subplan.origin]
         async with aclosing(await self._run_query(subplan.plan, self.make_context(subplan.plan))) as result:
-            return await _subquery_value(subplan, result)
+            value = await _subquery_value(subplan, result)
+        if subplan.origin:
+            self._known[subplan.origin] = value
+        return value
 
 
 async def _subquery_value(subplan: SubPlan, result: Result) -> Any:

@@ -10,13 +10,14 @@ from __future__ import annotations
 import itertools
 import math
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, RelationUnknown, StaleRouting, UnsupportedFeature
+from cratepy.errors import CrateError, PartitionUnknown, RelationUnknown, StaleRouting, UnsupportedFeature
 from cratepy.execution.column_values import all_exact, evaluate_constants
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.local_operators import run_operators
@@ -198,7 +199,16 @@ class KeyReads:
         keys = evaluate() if is_quick else await run_in_thread(evaluate)
         if keys is None or len(keys.ids) > limits.PRIMARY_KEY_GETS_MAX:  # An id may have to be sought in every shard.
             return None
-        return await self._fetch_rows(prepared, keys, for_change=False)
+        return await self._fetch_rows(prepared, self._skip_closed(prepared.definition, keys), for_change=False)
+
+    def _skip_closed(self, table: TableDefinition, keys: _Keys) -> _Keys:
+        """Leave out the keys of closed partitions, as a scan does."""
+        closed = set()
+        for shard in set(keys.shards) if table.partitioned_by else ():
+            with suppress(PartitionUnknown):
+                if resolve_shard_key(self._cluster.state, table, shard)[0].is_closed:
+                    closed.add(shard)
+        return keys.select([shard not in closed for shard in keys.shards]) if closed else keys
 
     async def read_for_update(self, plan: QueryPlan, context: StatementContext) -> list[Row]:
         """Read rows by key for an UPDATE or DELETE.

@@ -60,14 +60,6 @@ def recheck_rows(
     return matching, sorted(rows.keys() - (matching if recheck.has_join else same))
 
 
-def bind_recheck_query(
-    recheck: Recheck, searched: Mapping[int, pa.Array], ids: list[str], context: StatementContext
-) -> StatementContext:
-    """Return the context in which the recheck's query decides on the rows with these ids."""
-    fixed = [from_arrow(searched[column.id].slice(0, 1), column.type)[0] for column in recheck.fixed]
-    return context.with_parameters((*context.parameters, *fixed, ids))
-
-
 def _take(array: pa.Array, indexes: Sequence[int]) -> pa.Array:
     return array.take(pa.array(indexes, type=pa.int64()))
 

@@ -45,7 +45,6 @@ from cratepy.execution.writes.found_rows import (
     returning_rows_from_search,
 )
 from cratepy.execution.writes.inserts import execute_one_by_one
-from cratepy.execution.writes.recheck import bind_recheck_query
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.routing.pending import try_single_row_write
 from cratepy.execution.writes.routing.reserving import RowReserver
@@ -228,7 +227,7 @@ class UpdateDeleteExecutor:
                     return
                 await lost.record(ids)
                 try:
-                    bound = bind_recheck_query(recheck, found.columns, ids, context)
+                    bound = context.with_parameters((*context.parameters, ids))
                     batches = [batch async for batch in self._find_rows(recheck.query, bound)]
                 except (CrateError, StaleRouting) as raised:
                     if not count_changed():

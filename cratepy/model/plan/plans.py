@@ -159,6 +159,8 @@ class SubPlan(msgspec.Struct, frozen=True, kw_only=True):
     first_slot: int = 0
     #: For materialized rows, the subqueries whose values restrict them. These run first, in this order.
     needed_slots: tuple[int, ...] = ()
+    #: As in Apply.
+    origin: int = 0
 
     @property
     def is_materialized(self) -> bool:
@@ -311,10 +313,8 @@ class Recheck(msgspec.Struct, frozen=True, kw_only=True):
     has_join: bool = False
     #: The table's columns on which subqueries and MATCH depend. One that the search does not return counts as changed.
     query_inputs: tuple[Column, ...] = ()
-    #: The search again, for the present versions of some rows. Its further parameters, which have negative indexes, are
-    #: the values that the uncorrelated subqueries in ``fixed`` had at first, and then the array of the rows' ids.
+    #: The search again, for the present versions of some rows. The array of their ids is appended to the parameters.
     query: QueryPlan | None = None
-    fixed: tuple[Column, ...] = ()
 
     @property
     def needs_query(self) -> bool:

@@ -334,6 +334,9 @@ class Apply(msgspec.Struct, frozen=True, tag_field="$", tag="app", kw_only=True,
     operand: Expression | None = None
     operator: str | None = None
     guard: Expression | None = None
+    #: If not 0, the number of an uncorrelated subquery in the text of a write. Wherever and however often the statement
+    #: computes that subquery in advance, it gets the first value.
+    origin: int = 0
 
 
 class Sort(msgspec.Struct, frozen=True, tag_field="$", tag="sort", dict=True):

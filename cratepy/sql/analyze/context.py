@@ -192,6 +192,10 @@ class Context:
         self.with_names: dict[str, WithBinding] = {}
         #: The WITH queries that are evaluated once for all of their readers; a query's number is its index.
         self.materialized: list[Relation] = []
+        #: True for a write that searches again after a conflict. Its subqueries then get an ``Apply.origin``, which is
+        #: kept here by the ``id`` of their syntax, together with that syntax so that the id stays unique.
+        self.may_repeat_queries = False
+        self.subquery_origins: dict[int, tuple[int, object]] = {}
         #: How often a WITH query that is declared MATERIALIZED was inlined, because it has a single reader.
         self.inlined_materialized = 0
         self._expansions = 0

@@ -14,7 +14,7 @@ subqueries by key. Modelled on CrateDB's ``EqualityExtractor``, ``DocKeys``, ``G
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping, Sequence, Set
 from typing import Final
 
 import msgspec
@@ -171,14 +171,14 @@ def _build_key_read(scan: Scan, state: ClusterState) -> KeyRead | None:
     )
 
 
-def names_whole_key(scan: Scan, state: ClusterState) -> bool:
+def names_whole_key(scan: Scan, state: ClusterState, given: Set[int] = frozenset()) -> bool:
     """Return True if a scan's filter gives values for ``_id``, or for every column of the primary key.
 
-    A read by key may still be impossible. For example, many texts equal the number 5.
+    The ``given`` columns have values anyway. A read by key may still be impossible: many texts equal the number 5.
     """
-    if not _filters_by_key(scan, state):
+    if scan.table_uuid not in state.tables or not (given or _filters_by_key(scan, state)):
         return False
-    table, fixed_ids = state.tables[scan.table_uuid].definition, _find_fixed_columns(restrictions_of(scan))
+    table, fixed_ids = state.tables[scan.table_uuid].definition, given | _find_fixed_columns(restrictions_of(scan))
     fixed = {column.source for column in scan.columns if column.id in fixed_ids}
     key = {get_key_column(table, name).source for name in table.primary_key}
     return bool(fixed & {"_id", "_uid"}) or (bool(key) and key <= fixed)

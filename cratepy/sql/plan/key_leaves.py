@@ -26,9 +26,6 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Call, Expression, Literal, SubqueryValue, conjuncts
 from cratepy.model.plan.relations import (
-    DROPS_LEFT,
-    DROPS_RIGHT,
-    Aggregation,
     Barrier,
     Filter,
     Item,
@@ -37,12 +34,10 @@ from cratepy.model.plan.relations import (
     Limit,
     MaterializedScan,
     Project,
-    RecursiveQuery,
     Relation,
     Scan,
     ScanColumn,
     SeriesEvaluation,
-    SystemScan,
     children,
     output_columns,
     with_children,
@@ -60,6 +55,7 @@ from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.direct_reads import as_key_leaf, names_whole_key
+from cratepy.sql.plan.named_keys import find_named_tables, is_bounded, passes_keys
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN
@@ -89,17 +85,19 @@ def split_key_reads(
 
     Without ``slots``, all scans stay, and only their tables are listed. The ``skipped`` tables are ignored.
     """
-    splitter = _Splitter(KeySplit(query, estimates), state, slots, skipped)
-    splitter.split.rest = splitter.visit(query)
-    return splitter.split if splitter.split.named_tables else None
+    split = KeySplit(query, estimates)
+    if slots is not None:
+        split.rest = _Splitter(split, state, slots, skipped).visit(query)
+    for tree in (split.rest, *split.parts.values()):
+        split.scanned_tables |= find_named_tables(tree, state, split.estimates).difference(skipped)
+    split.named_tables |= split.scanned_tables
+    return split if split.named_tables else None
 
 
 class _Splitter:
     """Rewrites one query from its leaves upwards, and collects the parts that it takes out."""
 
-    def __init__(
-        self, split: KeySplit, state: ClusterState, slots: Iterator[int] | None, skipped: Collection[str]
-    ) -> None:
+    def __init__(self, split: KeySplit, state: ClusterState, slots: Iterator[int], skipped: Collection[str]) -> None:
         self.split = split
         self._state = state
         self._slots = slots
@@ -117,21 +115,15 @@ class _Splitter:
             return self._pass_keys(relation, to_left=True) or self._pass_keys(relation, to_left=False) or relation
         return relation
 
-    def _find_read(self, scan: Scan, has_few_keys: Callable[[], bool] = lambda: True) -> KeyRead | None:
-        """Return the read by key that can replace a scan, and record its table if the filter names keys."""
+    def _find_read(self, scan: Scan) -> KeyRead | None:
         if scan.table_uuid in self._skipped or not names_whole_key(scan, self._state):
             return None
-        self.split.named_tables.add(scan.table_uuid)
-        read = as_key_leaf(scan, self._state) if self._slots is not None and has_few_keys() else None
-        if read is None:
-            self.split.scanned_tables.add(scan.table_uuid)
-        return read
+        return as_key_leaf(scan, self._state)
 
     def _pass_keys(self, join: Join, *, to_left: bool) -> Relation | None:
         """Read a table on one side of a join by the keys that the other side has. Return None if that is impossible."""
         keyed, other = (join.left, join.right) if to_left else (join.right, join.left)
-        is_subquery = to_left and join.kind == "semi"
-        if join.kind not in (DROPS_LEFT if to_left else DROPS_RIGHT) or not (is_subquery or self._is_listed(other)):
+        if not passes_keys(join, self.split.estimates, to_left=to_left):
             return None
         equalities, values = _list_equalities(join, output_ids(keyed), output_ids(other))
         if not equalities or not is_self_contained(other):
@@ -139,12 +131,12 @@ class _Splitter:
 
         def has_few_keys() -> bool:
             rows = estimate_cardinality(other, self.split.estimates)
-            return self._is_listed(other) if rows is None else rows <= limits.NESTED_KEY_READS_MAX
+            return is_bounded(other, self.split.estimates) if rows is None else rows <= limits.NESTED_KEY_READS_MAX
 
         def read_by_key(scan: Scan, conditions: Sequence[Expression]) -> Relation | None:
             nonlocal other
             narrowed = msgspec.structs.replace(scan, filter=conjunction([*conditions, *conjuncts(scan.filter)]))
-            if (read := self._find_read(narrowed, has_few_keys)) is None:
+            if (read := self._find_read(narrowed)) is None or not has_few_keys():
                 return None
             other, key_rows = self._keep_keys(other, values[::-1])
             return self._cut_read(msgspec.structs.replace(read, filter=scan.filter, key_rows=key_rows))
@@ -152,24 +144,9 @@ class _Splitter:
         found = _replace_scan(keyed, equalities, read_by_key)
         return found and with_children(join, [found, other] if to_left else [other, found])
 
-    def _is_listed(self, relation: Relation) -> bool:
-        """Return True if the statement itself bounds the rows of a relation, however large the tables are."""
-        match relation:
-            case Aggregation(keys=()):
-                return True
-            case Limit(count=Literal(value=int(count))) if count <= limits.NESTED_KEY_READS_MAX:
-                return True
-            case Limit(count=given) if given is not None and not isinstance(given, Literal):
-                return True
-            case MaterializedScan():
-                return (self.split.estimates.rows(relation) or 0) <= limits.NESTED_KEY_READS_MAX
-            case Scan() | SystemScan() | RecursiveQuery():
-                return False
-            case _:
-                return all(map(self._is_listed, children(relation)))
-
     def _cut_read(self, read: KeyRead) -> MaterializedScan:
         """Make a read by key a part, and return the scan of its rows, which applies its filter."""
+        self.split.named_tables.add(read.table_uuid)
         rows = len(read.keys) if read.key_list is None else None
         if read.key_rows is not None:
             rows = self.split.estimates.materialized_rows[read.key_rows[0]]
@@ -190,7 +167,6 @@ class _Splitter:
         return scan, (scan.number, tuple(range(len(scan.columns), len(items))))
 
     def _add_part(self, part: Relation, replaced: Relation, name: RelationName, rows: int | None) -> MaterializedScan:
-        assert self._slots is not None
         split, slot = self.split, next(self._slots)
         split.parts[slot] = part
         rows = limits.NESTED_KEY_READS_MAX if rows is None else min(rows, limits.NESTED_KEY_READS_MAX)

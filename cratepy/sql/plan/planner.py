@@ -52,6 +52,7 @@ from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try, run_path
 from cratepy.plan_analysis.partition_pruning import filters_whole_partitions
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.resources.work_budget import count_steps_apart
 from cratepy.sql.analyzed_statements import (
     SEQ_NO_USAGE,
     SESSION_CALLS,
@@ -359,7 +360,9 @@ def _plan_insert(statement: AnalyzedInsert, context: PlannerContext) -> InsertPl
     """Return the INSERT's plan, with its source query and the subqueries of ON CONFLICT planned."""
     plan = statement.plan
     if plan.conflict is not None and statement.conflict_query is not None:
-        subqueries = msgspec.structs.replace(statement.conflict_query, written_tables=(plan.table_uuid,))
+        rows = plan.columns_data[0] if plan.columns_data else plan.rows
+        written = () if rows is not None and len(rows) == 1 else (plan.table_uuid,)
+        subqueries = msgspec.structs.replace(statement.conflict_query, written_tables=written)
         query = plan_analyzed_query(subqueries, context, may_be_direct=False).plan
         plan = msgspec.structs.replace(plan, conflict=msgspec.structs.replace(plan.conflict, query=query))
     if statement.query is None:
@@ -389,8 +392,11 @@ def _plan_recheck(statement: AnalyzedUpdate | AnalyzedDelete, context: PlannerCo
 
 def _plan_retry(query: AnalyzedQuery | None, context: PlannerContext) -> QueryPlan | None:
     """Plan a query that runs only after a conflict with another writer, and so leaves no notes of its access paths."""
+    if query is None:
+        return None
     context = replace(context, paths=PlanningScope(context.paths.settings, {}))
-    return None if query is None else plan_analyzed_query(query, context, is_for_change=True).plan
+    with count_steps_apart():
+        return plan_analyzed_query(query, context, is_for_change=True).plan
 
 
 def _plan_update(statement: AnalyzedUpdate, context: PlannerContext) -> UpdatePlan:

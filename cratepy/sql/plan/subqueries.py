@@ -98,6 +98,7 @@ class Subquery:
     kind: str
     relation: Relation
     first_slot: int = 0
+    origin: int = 0
 
 
 @dataclass(slots=True)
@@ -113,10 +114,10 @@ class Subqueries:
     def next_slot(self) -> int:
         return self.first_slot + len(self.found)
 
-    def add(self, kind: str, relation: Relation) -> int:
+    def add(self, kind: str, relation: Relation, origin: int = 0) -> int:
         """Register a subquery to run first, and return the slot of its value."""
         slot = self.next_slot
-        self.found.append(Subquery(slot, kind, relation))
+        self.found.append(Subquery(slot, kind, relation, origin=origin))
         return slot
 
     def precompute(self, value: Expression) -> Expression:
@@ -412,16 +413,16 @@ def _precompute_value(apply: Apply, subqueries: Subqueries) -> Expression | None
     """
     if apply.kind == "exists":
         row = Project(Limit(apply.right, Literal(1, BIGINT)), (Item(subqueries.new_id(), "exists", TRUE),))
-        return SubqueryValue(subqueries.add("exists", row), apply.type)
+        return SubqueryValue(subqueries.add("exists", row, apply.origin), apply.type)
     if apply.kind == "scalar":
         # Two rows are enough to know that there are too many.
-        return SubqueryValue(subqueries.add("scalar", Limit(apply.right, Literal(2, BIGINT))), apply.type)
+        return SubqueryValue(subqueries.add("scalar", Limit(apply.right, Literal(2, BIGINT)), apply.origin), apply.type)
     if apply.kind == TypeKind.ARRAY:
-        return SubqueryValue(subqueries.add("array", apply.right), apply.type)
+        return SubqueryValue(subqueries.add("array", apply.right, apply.origin), apply.type)
     if apply.operator not in _ARRAY_OPERATORS or apply.operand is None:
         return None
     element = output_columns(apply.right)[0].type
-    values = SubqueryValue(subqueries.add("array", apply.right), array_of(element))
+    values = SubqueryValue(subqueries.add("array", apply.right, apply.origin), array_of(element))
     return Call(apply.operator.replace("op_", f"op_{apply.kind}_"), (apply.operand, values), BOOLEAN)
 
 

@@ -109,7 +109,7 @@ class _Unifier:
             case (Filter() | Join() | Sort() | Limit(), _):
                 self._match_operators(first, second)
             case Apply(), Apply():
-                self._match_operators(first, replace(second, id=first.id, name=first.name))
+                self._match_operators(first, replace(second, id=first.id, name=first.name, origin=first.origin))
                 self.ids[second.id] = first.id
             case (
                 Values() | TableFunction() | SetOperation() | RecursiveQuery() | RecursiveReference(),

@@ -4,8 +4,8 @@ A MERGE with ``WHEN MATCHED THEN UPDATE`` and ``WHEN NOT MATCHED THEN INSERT`` h
 source to the target, and gives each row the number of its branch. An UPDATE then reads the rows with number 0, and an
 INSERT those with number 1.
 
-A branch writes a row only if that is unchanged, or if ON and the WHEN clauses still lead it to this branch. The other
-rows are joined again, and may then take another branch.
+A branch writes only the version of a row that the join has seen. The other rows are joined again, and may then take
+another branch.
 """
 
 from __future__ import annotations
@@ -49,15 +49,10 @@ def build_rematch_query(context: Context, node: MergeNode) -> tree.Query:
     return build_match_query(context, replace(node, source=tree.TableName((MATCHES,), _source_name(node)), on=on))
 
 
-def build_branch_statements(context: Context, node: MergeNode, *, rechecks: bool) -> list[statement_tree.ChangeNode]:
-    """Build the statement of each WHEN clause that does something. Without ``rechecks``, they skip any changed row."""
-    same = (tree.Binary("=", _target_column(node, column), tree.Name((name,))) for name, column in _VERSION.items())
-    applies: tree.Node = tree.Logic("and", tuple(same))
-    if rechecks:
-        is_same_branch = tree.Binary("=", _choose_branch(node), tree.Name((_BRANCH,)))
-        applies = tree.Logic("or", (applies, tree.Logic("and", (node.on, is_same_branch))))
+def build_branch_statements(context: Context, node: MergeNode) -> list[statement_tree.ChangeNode]:
+    """Build the statement of each WHEN clause that does something."""
     branches = [branch for branch in node.branches if branch.action != "nothing"]
-    return [_build_branch_statement(context, node, branch, number, applies) for number, branch in enumerate(branches)]
+    return [_build_branch_statement(context, node, branch, number) for number, branch in enumerate(branches)]
 
 
 def find_source_schema(node: MergeNode) -> str | None:
@@ -99,12 +94,13 @@ def _choose_branch(node: MergeNode) -> tree.Node:
 
 
 def _build_branch_statement(
-    context: Context, node: MergeNode, branch: MergeBranch, number: int, applies: tree.Node
+    context: Context, node: MergeNode, branch: MergeBranch, number: int
 ) -> statement_tree.ChangeNode:
     """Build the INSERT, UPDATE or DELETE that applies one WHEN clause to its rows."""
     tables = (tree.TableName((MATCHES,), _source_name(node)),)
     is_chosen = tree.Binary("=", tree.Name((_BRANCH,)), tree.NumberLiteral(str(number)))
-    where = tree.Logic("and", (is_chosen, _is_own_target(node), applies))
+    same = (tree.Binary("=", _target_column(node, column), tree.Name((name,))) for name, column in _VERSION.items())
+    where = tree.Logic("and", (is_chosen, _is_own_target(node), *same))
     returning = (tree.SelectItem(_target_column(node, "_id")),)
     if branch.action == "delete":
         return DeleteNode(name=node.name, alias=node.alias, tables=tables, where=where, returning=returning)

@@ -10,6 +10,7 @@ from typing import Final
 
 from cratepy.errors import ColumnUnknown, RelationUnknown, SQLParseError, UnsupportedFeature
 from cratepy.model.plan.expressions import Parameter
+from cratepy.resources.work_budget import count_steps_apart
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.dml import inserts, merge_steps, update_delete
 from cratepy.sql.analyze.query.materialization import WithReaders
@@ -69,22 +70,20 @@ def analyze_multi_step(context: Context, node: WithNode | MergeNode, parameters:
 
 def _add_merge(context: Context, builder: _StepBuilder, node: MergeNode) -> AnalyzedQuery | None:
     """Add the steps of a MERGE, and return the query that matches changed rows again, if there can be one."""
-    match_query = merge_steps.build_match_query(context, node)
+    context.may_repeat_queries = True
     # A target row that the join does not see would be inserted again.
     builder.merged = (context.catalog.table(node.name, "UPDATE").uuid,)
-    builder.add(match_query)
+    builder.add(merge_steps.build_match_query(context, node))
     hidden_count, schema = len(merge_steps.MATCH_COLUMNS), merge_steps.find_source_schema(node)
     builder.name_rows(merge_steps.MATCHES, (), hidden_count=hidden_count, schema=schema)
+    for statement in merge_steps.build_branch_statements(context, node):
+        builder.add(statement)
     if any(branch.is_matched and branch.action != "nothing" for branch in node.branches):
         # This fails if a condition needs more of the source than its columns, such as its index for a MATCH.
-        with suppress(ColumnUnknown, RelationUnknown, SQLParseError, UnsupportedFeature):
+        with suppress(ColumnUnknown, RelationUnknown, SQLParseError, UnsupportedFeature), count_steps_apart():
             rematch = builder.analyze(merge_steps.build_rematch_query(context, node))
             assert isinstance(rematch, AnalyzedQuery)
-            builder.steps += list(
-                map(builder.analyze, merge_steps.build_branch_statements(context, node, rechecks=True))
-            )
             return rematch
-    builder.steps += list(map(builder.analyze, merge_steps.build_branch_statements(context, node, rechecks=False)))
     return None
 
 

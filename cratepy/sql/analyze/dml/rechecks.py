@@ -15,8 +15,6 @@ import re
 from collections.abc import Iterable, Sequence, Set
 from typing import Final
 
-import msgspec
-
 from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.plan.expressions import Call, Column, Expression, Parameter, conjuncts
@@ -46,9 +44,8 @@ from cratepy.model.plan.walk import (
     referenced_columns,
 )
 from cratepy.plan_analysis.time_bounds import round_time_bounds
-from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.expressions import PendingApply
-from cratepy.sql.analyze.query.applies import empty_row, read_ids, with_applies
+from cratepy.sql.analyze.query.applies import read_ids, with_applies
 from cratepy.sql.analyze.query.scope import TableSource
 from cratepy.sql.analyzed_statements import AnalyzedQuery
 from cratepy.types.data_types import BOOLEAN, TEXT, TypeKind, array_of
@@ -57,7 +54,16 @@ from cratepy.types.data_types import BOOLEAN, TEXT, TypeKind, array_of
 _KNOWN_SYSTEM_COLUMNS: Final = ("_id", "_uid", "_seq_no", "_primary_term", "_version")
 #: The search does not return such a value with every row for the sake of WHERE, because it may be very large.
 _UNCARRIED_KINDS: Final = frozenset(
-    {TypeKind.ARRAY, TypeKind.RECORD, TypeKind.OBJECT, TypeKind.JSON, TypeKind.GEO_SHAPE, TypeKind.UNDEFINED}
+    {
+        TypeKind.TEXT,
+        TypeKind.BYTEA,
+        TypeKind.ARRAY,
+        TypeKind.RECORD,
+        TypeKind.OBJECT,
+        TypeKind.JSON,
+        TypeKind.GEO_SHAPE,
+        TypeKind.UNDEFINED,
+    }
 )
 
 
@@ -90,7 +96,7 @@ def build_recheck(
     def list_inputs(ids: Iterable[int]) -> set[int]:
         return {found for key in ids for found in queried.get(key, changeable & {key})}
 
-    used = referenced_columns(Item(0, "", expression) for expression in (*terms, *values))
+    used = referenced_columns(Item(0, "", expression) for expression in terms)
     large = {key for key, column in used.items() if key not in scanned and column.type.kind in _UNCARRIED_KINDS}
     # The join itself refers to the table only if an item of FROM is lateral.
     inputs = list_inputs(referenced_column_ids(rows) | outer_columns(rows).keys())
@@ -103,16 +109,13 @@ def build_recheck(
         elif ids & changeable:
             tests.append(term)
     carried = column_ids(*tests) - scanned.keys()
-    uncorrelated = {apply.id for apply in applies if apply.operand is None and not read_ids(apply)} - queried.keys()
-    fixed = uncorrelated & used.keys() - (large - column_ids(*values))
     condition = round_time_bounds(balance_chains(conjunction(tests)))
-    recheck = Recheck(
+    return Recheck(
         condition=Item(0, "condition", condition) if tests else None,
         carried=tuple(used[key] for key in sorted(carried)),
         has_join=bool(carried - {apply.id for apply in applies}),
         query_inputs=tuple(reference(scanned[key]) for key in sorted(inputs)),
     )
-    return msgspec.structs.replace(recheck, fixed=tuple(used[key] for key in sorted(fixed) if recheck.needs_query))
 
 
 def _find_queried_values(
@@ -145,22 +148,17 @@ def list_comparable_inputs(recheck: Recheck) -> list[Column]:
 
 
 def build_recheck_query(
-    context: Context, table: TableDefinition, source: TableSource, find: AnalyzedQuery, recheck: Recheck
+    table: TableDefinition, source: TableSource, find: AnalyzedQuery, recheck: Recheck
 ) -> AnalyzedQuery:
-    """Return the search again, for the rows with the given ids, and with the given values of the fixed subqueries.
+    """Return the search again, for the rows with the given ids.
 
     The planner reads those rows by key. If a MATCH needs their index, it refreshes the table instead.
     """
-    fixed = recheck.fixed
-    parameters = {column.id: Parameter(index, column.type) for index, column in enumerate(fixed, -len(fixed) - 1)}
     is_wanted = Call("op_any_=", (source.find_system("_id")[0], Parameter(-1, array_of(TEXT))), BOOLEAN)
     is_nearest = any(match.kind == NEAREST for match, _ in source.matches)
     scan = source.relation()
 
     def change(step: Relation) -> Relation:
-        if isinstance(step, Apply) and step.id in parameters:
-            value = Project(empty_row(), (Item(context.next_id(), step.name, parameters[step.id]),))
-            return msgspec.structs.replace(step, kind="scalar", right=value, guard=None)
         return Filter(step, is_wanted) if step == scan and not is_nearest else step
 
     assert isinstance(find.relation, Project)

@@ -50,6 +50,7 @@ def analyze_update(
     """
     table = context.catalog.table(node.name, "UPDATE")
     context.start_ids_above(highest_oid(table))
+    context.may_repeat_queries = True
     scope, source = stored_expressions.table_scope(context, table, node.alias)
     join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None
     assignments: list[Item] = []
@@ -79,7 +80,7 @@ def analyze_update(
         table=table.name,
         find=find,
         recheck=recheck,
-        recheck_query=build_recheck_query(context, table, source, find, recheck) if has_query else None,
+        recheck_query=build_recheck_query(table, source, find, recheck) if has_query else None,
         assignments=tuple(assignments),
         defaults=stored_expressions.analyze_key_defaults(context, table),
         generated=generated,
@@ -98,6 +99,7 @@ def analyze_delete(
     """Analyze a DELETE from the table that it names, or from ``table`` if the caller has resolved the name."""
     table = table or context.catalog.table(node.name, "DELETE")
     context.start_ids_above(highest_oid(table))
+    context.may_repeat_queries = True
     scope, source = stored_expressions.table_scope(context, table, node.alias)
     join = cross_join_tables(context, source.relation, node.tables, scope) if node.tables else None
     where = analyze_where(context, scope, node.where)
@@ -110,7 +112,7 @@ def analyze_delete(
         table=table.name,
         find=find,
         recheck=recheck,
-        recheck_query=build_recheck_query(context, table, source, find, recheck) if has_query else None,
+        recheck_query=build_recheck_query(table, source, find, recheck) if has_query else None,
         returning=returning,
         expects_version=expects_version,
         refreshes=node.is_truncate,
@@ -178,7 +180,7 @@ def _build_find_query(
     columns += joined_columns
     # A text that only a MATCH uses is not worth reading for every row.
     compared = [column for column in list_comparable_inputs(recheck) if column.id in read]
-    further = {column.id: column for column in (*compared, *recheck.carried, *recheck.fixed)}
+    further = {column.id: column for column in (*compared, *recheck.carried)}
     returned = {column.id for column in columns}
     columns += [OutputColumn(key, column.name, column.type) for key, column in further.items() if key not in returned]
     items = tuple(Item(c.id, c.name, Column(c.id, c.name, c.type)) for c in columns)

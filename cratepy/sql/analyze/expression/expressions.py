@@ -132,6 +132,7 @@ class PendingApply:
     type: DataType
     operand: Expression | None = None
     operator: str | None = None
+    origin: int = 0
 
 
 class ExpressionAnalyzer:

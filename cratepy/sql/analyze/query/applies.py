@@ -101,6 +101,7 @@ def _add_applies(
             operand=apply.operand,
             operator=apply.operator,
             guard=guard,
+            origin=apply.origin,
         )
     return relation
 

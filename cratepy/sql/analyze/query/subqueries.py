@@ -5,7 +5,7 @@ from __future__ import annotations
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.model.plan.expressions import FALSE, TRUE, Aggregate, Branch, Call, Case, Column, Expression, Literal
 from cratepy.model.plan.relations import Aggregation, Item, OutputColumn, Project, Relation, output_columns
-from cratepy.model.plan.walk import reference
+from cratepy.model.plan.walk import outer_references, reference
 from cratepy.plan_analysis.volatility import is_constant
 from cratepy.sql.analyze.expression.compound import build_row
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, negate_if
@@ -32,7 +32,7 @@ def analyze_subquery(
     match node:
         case tree.ScalarSubquery():
             relation, column = _single_column(a, node.query)
-            value = _add_pending_apply(a, "scalar", relation, output_name(node), column.type)
+            value = _add_pending_apply(a, "scalar", relation, output_name(node), column.type, syntax=node)
             note_milliseconds(a.context, value.id, Column(column.id, column.name, column.type))
             return value
         case tree.SubqueryColumn():
@@ -41,10 +41,10 @@ def analyze_subquery(
             return build_attribute_access(a.subquery_rows[id(node.subquery)], node.index)
         case tree.ArraySubquery():
             relation, column = _single_column(a, node.query)
-            return _add_pending_apply(a, "array", relation, output_name(node), array_of(column.type))
+            return _add_pending_apply(a, "array", relation, output_name(node), array_of(column.type), syntax=node)
         case tree.ExistsNode():
             relation, _ = _analyze_inner_query(a, node.query)
-            return _add_pending_apply(a, "exists", relation, output_name(node), BOOLEAN)
+            return _add_pending_apply(a, "exists", relation, output_name(node), BOOLEAN, syntax=node)
         case tree.InSubquery():
             found = _compare_with_subquery(a, "any", "=", node.operand, node.query, format_syntax_node(node))
             return negate_if(found, node.is_negated)
@@ -56,7 +56,7 @@ def _analyze_row_subquery(a: ExpressionAnalyzer, node: tree.ScalarSubquery, coun
     relation, columns = _analyze_inner_query(a, node.query)
     _check_column_count(columns, count)
     row = Item(a.context.next_id(), "row", build_row(a, [reference(column) for column in columns]))
-    return _add_pending_apply(a, "scalar", Project(relation, (row,)), row.name, row.expression.type)
+    return _add_pending_apply(a, "scalar", Project(relation, (row,)), row.name, row.expression.type, syntax=node)
 
 
 def _check_column_count(columns: tuple[OutputColumn, ...], count: int) -> None:
@@ -85,7 +85,9 @@ def _compare_with_subquery(
     operand, value = cast_to_common_type(a.context, aligned, is_comparison=True)
     if value != reference(column):
         relation = Project(relation, (Item(a.context.next_id(), column.name, value),))
-    return _add_pending_apply(a, kind, relation, name, BOOLEAN, operand=operand, operator=f"op_{operator}")
+    return _add_pending_apply(
+        a, kind, relation, name, BOOLEAN, operand=operand, operator=f"op_{operator}", syntax=query
+    )
 
 
 def _compare_row_with_subquery(
@@ -175,11 +177,15 @@ def _add_pending_apply(
     *,
     operand: Expression | None = None,
     operator: str | None = None,
+    syntax: object = None,
 ) -> Column:
     """Add a subquery to the analyzer's pending Apply operators, and return the column for its result."""
     column_id = a.context.next_id()
     if has_derived_scale(result):
         note_scales(a.context, relation)
         a.context.column_scales[column_id] = find_scales(a.context, reference(output_columns(relation)[0]))
-    a.applies.append(PendingApply(kind, relation, column_id, name, result, operand, operator))
+    origin, origins = 0, a.context.subquery_origins
+    if syntax is not None and a.context.may_repeat_queries and not outer_references(relation):
+        origin, _ = origins.setdefault(id(syntax), (len(origins) + 1, syntax))
+    a.applies.append(PendingApply(kind, relation, column_id, name, result, operand, operator, origin))
     return Column(column_id, name, result)

@@ -156,7 +156,13 @@ def plan_query(
         return msgspec.structs.replace(plan, by_key=KeyedQuery(inputs=inputs, rest=plan_part(split.rest, wanted)))
 
     subplans = tuple(
-        SubPlan(slot=s.slot, kind=s.kind, plan=plan_of(s.relation, output_columns(s.relation)), first_slot=s.first_slot)
+        SubPlan(
+            slot=s.slot,
+            kind=s.kind,
+            plan=plan_of(s.relation, output_columns(s.relation)),
+            first_slot=s.first_slot,
+            origin=s.origin,
+        )
         for s in optimized.subqueries
     )
     plan = plan_of(optimized.relation, columns)
