@@ -16,7 +16,7 @@ The other side is kept and not computed twice, because a second evaluation could
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from dataclasses import field, replace
+from dataclasses import replace
 from typing import Final
 
 import msgspec
@@ -55,27 +55,13 @@ from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.direct_reads import as_key_leaf, names_whole_key
+from cratepy.sql.plan.distribute.physical import KeySplit
 from cratepy.sql.plan.named_keys import find_named_tables, is_bounded, passes_keys
 from cratepy.sql.plan.subqueries import is_self_contained
-from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN
 
 #: The joins whose result has the same rows with a given key if one side is first reduced to that key.
 _PLAIN_JOINS: Final = frozenset({"inner", "cross", "left", "right", "semi", "anti"})
-
-
-@dataclass(slots=True)
-class KeySplit:
-    """A query whose reads by key have been taken out."""
-
-    rest: Relation
-    #: These cover the scans of ``parts`` too.
-    estimates: Estimates
-    #: The reads by key and the sources of their keys by slot, in the order in which they have to run.
-    parts: dict[int, Relation] = field(default_factory=dict)
-    #: The uuids of the tables whose rows the query names by key, and of those among them that it still scans for that.
-    named_tables: set[str] = field(default_factory=set)
-    scanned_tables: set[str] = field(default_factory=set)
 
 
 def split_key_reads(

@@ -12,7 +12,7 @@ import trio
 from cratepy.errors import CheckViolation, NotNullViolation, SQLParseError
 from cratepy.model.catalog.schema import CheckConstraint
 from cratepy.model.plan.expressions import Column, Parameter
-from cratepy.model.plan.plans import Phase, QueryPlan, ShardSource
+from cratepy.model.plan.plans import Phase, QueryPlan, Recheck, ShardSource
 from cratepy.model.plan.relations import Filter, Item, OutputColumn, Scan, ScanColumn
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT, Field, array_of, object_of
 from tests.execution.writes.changing import IDENTITY, IDENTITY_SOURCES, by_key, delete, fill, update
@@ -131,11 +131,12 @@ def test_a_row_that_no_longer_satisfies_the_search_is_left_alone(tmp_path: Path)
             await fill(cluster)
             found(cluster, "2", "3")
             await cluster.first.writes.update(update(by_key(2), ("n", literal(0, BIGINT))), context())
-            plan = update(by_search(1), ("a", literal("hit", TEXT)))
+            recheck = Recheck(condition=Item(0, "condition", greater(N, 1)))
+            plan = update(by_search(1), ("a", literal("hit", TEXT)), recheck=recheck)
             assert (await cluster.first.writes.update(plan, context())).rowcount == 1
             found(cluster, "3")
             await cluster.first.writes.update(update(by_key(3), ("n", literal(0, BIGINT))), context())
-            assert (await cluster.first.writes.delete(delete(by_search(1)), context())).rowcount == 0
+            assert (await cluster.first.writes.delete(delete(by_search(1), recheck=recheck), context())).rowcount == 0
             assert cluster.rows() == [(0, "v0", 0), (1, "v1", 1), (2, "v2", 0), (3, "hit", 0)]
 
     trio.run(main)

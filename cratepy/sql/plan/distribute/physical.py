@@ -19,7 +19,7 @@ on CrateDB's ``ExecutionPlan`` building (``Merge.ensureOnHandler``, ``GroupHashA
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import replace
+from dataclasses import field, replace
 from functools import partial
 from typing import assert_never
 
@@ -85,11 +85,25 @@ from cratepy.sql.plan.distribute.mixed_distinct import split_mixed_distinct
 from cratepy.sql.plan.distribute.placement import Placement, system_nodes
 from cratepy.sql.plan.distribute.series import distribute_series
 from cratepy.sql.plan.distribute.windows import distribute_window
-from cratepy.sql.plan.key_leaves import KeySplit
 from cratepy.sql.plan.optimizer import Optimized
 from cratepy.sql.plan.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.sql.plan.subqueries import is_self_contained
+from cratepy.support.records import dataclass
+
+
+@dataclass(slots=True)
+class KeySplit:
+    """A query whose reads by key have been taken out by ``sql.plan.key_leaves``."""
+
+    rest: Relation
+    #: These cover the scans of ``parts`` too.
+    estimates: Estimates
+    #: The reads by key and the sources of their keys by slot, in the order in which they have to run.
+    parts: dict[int, Relation] = field(default_factory=dict)
+    #: The uuids of the tables whose rows the query names by key, and of those among them that it still scans for that.
+    named_tables: set[str] = field(default_factory=set)
+    scanned_tables: set[str] = field(default_factory=set)
 
 
 def plan_query(
