@@ -31,9 +31,10 @@ from tests.processes.web import request
 from tests.promql.long_ranges import has_summaries
 
 FIRST_FORMAT, WITH_REPLICAS = "790f2d3", "c5023aa"
-FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, LATEST_RELEASE = "d204bc2", "006f5d27", "013ce313", "134a4804"
-#: The format of the segments that the last three releases write.
-SEGMENT_FORMATS = {SECOND_RELEASE: 3, THIRD_RELEASE: 5, LATEST_RELEASE: 5}
+FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE = "d204bc2", "006f5d27", "013ce313", "134a4804"
+LATEST_RELEASE = "b03299c8"
+#: The format of the segments that these releases write.
+SEGMENT_FORMATS = {SECOND_RELEASE: 3, THIRD_RELEASE: 5, FOURTH_RELEASE: 5}
 #: A version from before segments of format 3 and the limits of users.
 BEFORE_FORMAT_3 = "08eecb55"
 #: Queries that old and new nodes run together, with their answers. Each release alone answers them correctly.
@@ -268,7 +269,7 @@ def test_the_data_snapshots_and_programs_of_a_release_keep_working(tmp_path, com
         if commit == THIRD_RELEASE:
             # This release knows the format of the segments, so only a new feature stops it after an override.
             last.sql("""ALTER TABLE otel.logs SET ("retention.column" = 'time', "retention.max_size" = '50gb')""")
-        elif commit == LATEST_RELEASE:
+        elif commit == FOURTH_RELEASE:
             last.sql("CREATE TABLE squares (side int, o object AS (area AS side * side))")
         assert "uses features of a later version" in _downgrade(last, release)
         last.prefix = ()
@@ -291,7 +292,9 @@ def test_a_rolling_upgrade_keeps_all_rows(tmp_path):
                 assert len(asked.sql("SELECT s, _id, _seq_no FROM wide ORDER BY s LIMIT 2000")["rows"]) == 2_000
 
 
-@pytest.mark.parametrize("release", [FIRST_RELEASE, BEFORE_FORMAT_3, SECOND_RELEASE, THIRD_RELEASE, LATEST_RELEASE])
+@pytest.mark.parametrize(
+    "release", [FIRST_RELEASE, BEFORE_FORMAT_3, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, LATEST_RELEASE]
+)
 def test_a_rolling_upgrade_from_a_release_keeps_queries_and_ddl_working(tmp_path, release):
     with written_cluster(release, tmp_path) as (cluster, goes_on):
         first = cluster.nodes[0]
@@ -305,6 +308,29 @@ def test_a_rolling_upgrade_from_a_release_keeps_queries_and_ddl_working(tmp_path
             for number, asked in enumerate(cluster.nodes):
                 assert {sql: asked.sql(sql)["rows"][0][0] for sql in MIXED_QUERIES} == MIXED_QUERIES
                 _changes_a_table(asked, f"made_{step}_{number}")
+
+
+def test_upgraded_nodes_keep_conditions_and_fresh_keys_beside_older_ones(tmp_path):
+    increments = (
+        "UPDATE counts SET n = n + 1 WHERE id = ?",
+        "UPDATE counts SET n = (SELECT n + 1) WHERE id + 0 = ?",
+        "INSERT INTO counts VALUES (?, 1) ON CONFLICT (id) DO UPDATE SET n = counts.n + 1",
+        "MERGE INTO counts USING (SELECT ?::int AS k) s ON id = k WHEN MATCHED THEN UPDATE SET n = n + 1",
+    )
+    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on), ThreadPoolExecutor(4) as threads:
+        last = cluster.nodes[-1]
+        last.sql("CREATE TABLE counts (id int PRIMARY KEY, n int) WITH (refresh_interval = 600000)")
+        wait_for(last, "green")
+        for step, node in enumerate(cluster.nodes):
+            upgrade(cluster, [node])
+            goes_on()
+            keys = [[key] for key in range(10 * step, 10 * step + 10)]
+            last.sql("INSERT INTO counts VALUES (?, 0)", bulk_args=keys)
+            list(threads.map(node.sql, increments * len(keys), [key for key in keys for _ in increments]))
+            for sender in (node, last):
+                sender.sql(increments[0], bulk_args=keys)
+            query = "SELECT sum(n) FROM counts, (SELECT count(*) FROM t) c WHERE id = ?"
+            assert [node.sql(query, key)["rows"] for key in keys] == [[[len(increments) + 2]]] * len(keys)
 
 
 def test_users_keep_their_sessions_views_and_tokens_through_a_rolling_upgrade(tmp_path):
@@ -422,7 +448,7 @@ def test_older_nodes_read_segments_with_summaries_and_share_long_ranges(tmp_path
 
     cluster = Cluster(tmp_path, size=2)
     new, old = cluster.nodes
-    new.prefix = old.prefix = checked_out(LATEST_RELEASE, tmp_path / "old")
+    new.prefix = old.prefix = checked_out(FOURTH_RELEASE, tmp_path / "old")
     with cluster:
         write_samples(old, "spread", *series)
         old.sql("ALTER TABLE spread.samples SET (number_of_replicas = 0)")
@@ -604,7 +630,7 @@ def test_cold_partitions_work_through_a_rolling_upgrade_and_their_repository_get
 def test_an_older_subscriber_can_restore_the_definition_of_an_agents_table(tmp_path):
     subscribers = Cluster(tmp_path / "subscriber", size=1)
     (subscriber,) = subscribers.nodes
-    subscriber.prefix = checked_out(LATEST_RELEASE, tmp_path / "old")
+    subscriber.prefix = checked_out(FOURTH_RELEASE, tmp_path / "old")
     with Cluster(tmp_path / "publisher", size=1) as publishers, subscribers:
         (publisher,) = publishers.nodes
         assert send(publisher, "otlp", "shipped", [(FINE_NS, "a line")])[0] == 200
@@ -621,7 +647,7 @@ def test_tables_of_agents_grow_only_once_all_nodes_are_upgraded(tmp_path):
         assert send(node, "otlp", schema, lines)[0] == 200
 
     numbers = "SELECT table_schema, number_of_shards FROM information_schema.table_partitions ORDER BY 1"
-    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
+    with written_cluster(FOURTH_RELEASE, tmp_path) as (cluster, goes_on):
         first, second, last = cluster.nodes
         wait_for(first, "green")
         for node in (first, second):
@@ -650,7 +676,7 @@ def test_tables_of_agents_grow_only_once_all_nodes_are_upgraded(tmp_path):
 
 def test_a_fraction_is_kept_while_the_master_would_not_widen_its_key(tmp_path):
     """The previous release takes the keys ``id``, ``d`` and ``w`` for used, because they occur in ``width``."""
-    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, _):
+    with written_cluster(FOURTH_RELEASE, tmp_path) as (cluster, _):
         first = cluster.nodes[0]
         first.sql(
             "CREATE TABLE boxes (n int PRIMARY KEY, o object AS (width int), CHECK (o['width'] > 0)) "

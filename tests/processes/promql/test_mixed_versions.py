@@ -8,7 +8,7 @@ from benchmarks.live import queries  # noqa: TID251 - its senders and panels cov
 from benchmarks.live.client import Client  # noqa: TID251
 from benchmarks.live.senders import SCRAPE_S, Scraper, Services, Telegrafs, name_host  # noqa: TID251
 from harness.processes import Cluster, checked_out
-from tests.packages.upgrades import LATEST_RELEASE, upgrade, wait_for
+from tests.packages.upgrades import FOURTH_RELEASE, upgrade, wait_for
 from tests.processes.agents import test_traces
 from tests.processes.clients.test_console_logins import Browser
 from tests.processes.promql.test_otlp_rates import CUMULATIVE, DELTA, SHOP, check_rates, send
@@ -33,7 +33,7 @@ def _ask(node):
 
 def test_old_and_new_nodes_give_the_answers_of_the_old_cluster(tmp_path):
     cluster = Cluster(tmp_path)
-    prefix = checked_out(LATEST_RELEASE, tmp_path / "old")
+    prefix = checked_out(FOURTH_RELEASE, tmp_path / "old")
     for node in cluster.nodes:
         node.prefix = prefix
     scraper = Scraper(hosts=3, pods=2)
@@ -76,7 +76,7 @@ def test_old_and_new_nodes_give_the_answers_of_the_old_cluster(tmp_path):
 def test_the_points_that_the_old_version_stored_get_their_rates(tmp_path):
     cluster = Cluster(tmp_path, size=1)
     node = cluster.nodes[0]
-    node.prefix = checked_out(LATEST_RELEASE, tmp_path / "old")
+    node.prefix = checked_out(FOURTH_RELEASE, tmp_path / "old")
     with cluster:
         for host, temporality in enumerate((DELTA, CUMULATIVE, CUMULATIVE)):
             send(node, "otel", SHOP | {"host.name": host}, range(host, 600, 10), temporality=temporality)
