@@ -26,6 +26,10 @@ class Postgres:
         return f"host=127.0.0.1 port={self.port} user=postgres dbname=postgres"
 
 
+def is_postgres_installed() -> bool:
+    return bool(glob.glob("/usr/lib/postgresql/*/bin/initdb"))
+
+
 @contextlib.contextmanager
 def postgres_server() -> Iterator[Postgres]:
     """Run PostgreSQL from Debian's package with its data in a temporary directory, as the user postgres

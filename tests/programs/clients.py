@@ -61,7 +61,7 @@ def run_loop(port, program):
         for step in program.steps:
             outcomes.append(outcome := Outcome())
             for item in step.items:
-                arguments = (_fill_in(step.text, item),) if program.seed % 2 else (step.text, item)
+                arguments = (fill_in(step.text, item),) if program.seed % 2 else (step.text, item)
                 try:
                     _add_result(outcome, step, connection.execute(*arguments))
                 except psycopg.Error as error:
@@ -71,8 +71,9 @@ def run_loop(port, program):
     return outcomes
 
 
-def _fill_in(text, item):
-    return re.sub(r"\$(\d)", lambda number: repr(item[int(number[1]) - 1]), text)
+def fill_in(text, item):
+    """Return the text with the item's values in place of its parameters."""
+    return re.sub(r"\$(\d+)", lambda number: repr(item[int(number[1]) - 1]), text)
 
 
 def run_batches(port, program, *, reconnects=False, prepare_threshold=5):

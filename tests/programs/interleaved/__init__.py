@@ -1,0 +1,1 @@
+"""Programs in which several sessions take turns on the same rows."""
