@@ -5,7 +5,7 @@ Meanwhile, columns are added and tables are resized, snapshotted and restored (:
 materialized views follow the tables (:mod:`tests.chaos.views`). Other tables are rewritten and expire, a policy saves
 tables in an object store that fails, and another cluster subscribes to them. Every snapshot is restored into a fresh
 cluster (:mod:`tests.chaos.drills`). Partitions move to that store and back (:mod:`tests.chaos.cold`), and an agent
-sends samples (:mod:`tests.chaos.samples`).
+sends samples (:mod:`tests.chaos.samples`). Workers compete for jobs, stock and counters (:mod:`tests.chaos.workers`).
 
 Every reply is recorded. Rows are checked two epochs after they were used and again at the end, and then all shard
 copies are compared. A failure prints the seed and the fault plan, and keeps the history and the logs. Requires root,
@@ -46,6 +46,8 @@ from tests.chaos.samples import Samples
 from tests.chaos.sessions import Activity, Session
 from tests.chaos.subscriber import Subscriber
 from tests.chaos.views import create_views, find_wrong_views
+from tests.chaos.workers import CHECKS as WORKER_CHECKS
+from tests.chaos.workers import Workers
 from tests.netns.network import HARNESS_ADDRESS, Network, stop_on_signals, unavailable
 from tests.nightly.progress import report_progress
 
@@ -65,6 +67,8 @@ WRITE_PAUSE_S: Final = 0.4
 WATCH_PAUSE_S: Final = 0.5
 #: The mean pause between two moves of a partition.
 MOVE_PAUSE_S: Final = 2.0
+#: The mean pause between two tasks of a worker, which is short enough for their statements to overlap.
+WORKER_PAUSE_S: Final = 0.05
 #: The parts that a run can leave out, and the check that it must pass at least once if it has them.
 OPTIONAL: Final = {"policy": "snapshots dropped by the policy", "subscriber": "subscriber checks"}
 
@@ -155,10 +159,11 @@ class Run:
         self._prices, self._events = Prices(drills.counts), Events(drills.counts)
         self._archive = Archive(drills.counts)
         self._samples = Samples(drills.counts)
+        self._workers = Workers(drills.counts, drills.failures)
         self._has_policy = "policy" not in without
         self._subscriber = None if "subscriber" in without else Subscriber(directory, [*REPLICAS], drills.failures)
         optional = (check for part, check in OPTIONAL.items() if part not in without)
-        self._checks = (*CHECKS, *COLD_CHECKS, "rewrites", "scrapes", "grown tables", *optional)
+        self._checks = (*CHECKS, *COLD_CHECKS, *WORKER_CHECKS, "rewrites", "scrapes", "grown tables", *optional)
         others = [
             Activity(self._prices.rewrite, REWRITE_PAUSE_S, creates_shards=True),
             Activity(self._prices.write, WRITE_PAUSE_S),
@@ -168,6 +173,7 @@ class Run:
             Activity(self._archive.write, WRITE_PAUSE_S),
             Activity(self._archive.read, WATCH_PAUSE_S),
             Activity(self._archive.move, MOVE_PAUSE_S),
+            *self._workers.list_activities(pause_s=WORKER_PAUSE_S, resize_pause_s=REWRITE_PAUSE_S),
             *([Activity(self._bucket.watch, 4 * WATCH_PAUSE_S)] if self._has_policy else []),
         ]
         self._operations = Operations(
@@ -197,6 +203,7 @@ class Run:
             self._events.create(self._session)
             self._archive.create(self._session)
             self._samples.create(self._session, is_grouped=self._session.chance.random() < 1 / 2)
+            self._workers.create(self._session)
             self._bucket.create_repository(self._session)
             wait_green(network)
             if self._subscriber is not None:
@@ -282,6 +289,7 @@ class Run:
         """Read all rows once more, and compare all shard copies."""
         self._record_findings(self._history.check_final_state(first_ready(self._network), REPLICAS))
         self._check_copies()
+        self._workers.finish(self._session)
         self._archive.finish(self._session, self._bucket.store)
         self._bucket.finish(self._session)
         self._raise_failures()

@@ -3,7 +3,7 @@ network faults.
 
 Source: https://aphyr.com/posts/332-jepsen-crate-0-54-9-version-divergence. All tests share one run, during which
 columns are added and tables are resized, snapshotted and restored. Each snapshot is also restored into another cluster.
-An agent sends samples all the while.
+An agent sends samples all the while, and workers compete for the rows of another table that is resized.
 """
 
 from __future__ import annotations
@@ -22,10 +22,12 @@ from tests.chaos.drills import Drills
 from tests.chaos.faults import Fault, Round, run_round, wait_green
 from tests.chaos.history import Finding, History
 from tests.chaos.ledgers import Period
-from tests.chaos.operations import Operations
+from tests.chaos.operations import CHECKS, Operations
 from tests.chaos.samples import Samples
 from tests.chaos.sessions import Activity
 from tests.chaos.views import create_views, find_wrong_views
+from tests.chaos.workers import CHECKS as WORKER_CHECKS
+from tests.chaos.workers import Workers
 
 pytestmark = pytest.mark.processes
 
@@ -48,6 +50,7 @@ class Outcome:
     failed_operations: list[str]
     wrong_views: list[str]
     wrong_samples: list[str]
+    broken_invariants: list[str]
     history: History
     #: When each round of faults began and ended, on the clock of the history.
     timeline: list[str]
@@ -71,10 +74,13 @@ def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
         clients.create_tables(shards=1, epochs=1)
         samples = Samples(drills.counts)
         agent = Activity(samples.write, pause_s=0.2)
-        operations = Operations(cluster.nodes, clients, drills, seed=1, pause_s=0.3, others=[agent])
+        workers = Workers(drills.counts, [])
+        others = [agent, *workers.list_activities(pause_s=0.02, resize_pause_s=2.0)]
+        operations = Operations(cluster.nodes, clients, drills, seed=1, pause_s=0.3, others=others)
         operations.create_tables()
         session = operations.open_session(random.Random(1))
         samples.create(session)
+        workers.create(session)
         create_views(cluster.nodes[0], clients)
         wait_green(cluster)
         timeline = []
@@ -84,7 +90,7 @@ def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
                 begun = time.monotonic()
                 run_round(cluster, faults)
                 timeline.append(f"from {begun:.3f} to {time.monotonic():.3f}: {faults}")
-            operations.wait_for_all_checks()
+            operations.wait_for_all_checks((*CHECKS, *WORKER_CHECKS))
         wait_green(cluster)
         drills.finish()
         assert clients.unexpected == []
@@ -94,8 +100,11 @@ def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
         session.read(f"REFRESH TABLE {samples.table}")
         rows = session.read(f"SELECT {samples.columns} FROM {samples.table}")
         wrong_samples = [*samples.find_wrong_rows(rows, Period(now, now))]
+        workers.finish(session)
         differing = differing_copies(cluster, ["one"])
-        return Outcome(findings, differing, operations.failures, wrong_views, wrong_samples, history, timeline)
+        return Outcome(
+            findings, differing, operations.failures, wrong_views, wrong_samples, workers.violations, history, timeline
+        )
 
 
 def test_updates_by_version_are_not_lost(outcome: Outcome) -> None:
@@ -126,6 +135,11 @@ def test_new_columns_and_backups_keep_what_was_acknowledged(outcome: Outcome) ->
 def test_acknowledged_samples_are_stored_once(outcome: Outcome) -> None:
     """The samples in the heads of shards survive failovers and the death of all nodes, also if they are sent again."""
     assert outcome.wrong_samples == []
+
+
+def test_competing_workers_keep_their_invariants(outcome: Outcome) -> None:
+    """A job is claimed once, stock is never negative, no increment is lost, and the newest version wins."""
+    assert outcome.broken_invariants == []
 
 
 def test_materialized_views_equal_their_queries(outcome: Outcome) -> None:

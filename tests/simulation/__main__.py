@@ -1,11 +1,12 @@
 """``python -m tests.simulation`` runs the simulations at any scale, and replays single seeds with their event log.
 
     python -m tests.simulation                      everything, SCALE times what `make test-long` does (default 100)
-    python -m tests.simulation kernel|cluster|trio|replication|nodes|mutants|nodes-mutants|determinism …
+    python -m tests.simulation kernel|cluster|trio|replication|nodes|workers|mutants|nodes-mutants|determinism …
     python -m tests.simulation replay SEED [MUTANT] one history of the cluster simulation, with all events
     python -m tests.simulation kernel-replay SEED [MUTANT]
     python -m tests.simulation nodes-replay SEED SECONDS [RULE]
                                                     one history of whole nodes, with logs; RULE names a mutant
+    python -m tests.simulation workers-replay SEED SECONDS [RULE]
     python -m tests.simulation digests FIRST COUNT  the digests that the determinism check compares
 
 It uses all cores. It ends with a line of statistics and ``N passed, N failed``, and exits with 1 if anything failed.
@@ -29,6 +30,7 @@ from tests.simulation.mutants import MUTANTS, Mutant
 from tests.simulation.nodes.world import World
 from tests.simulation.runs import (
     CLUSTER_S,
+    NODES_EXPLORERS,
     Summary,
     cause_of,
     explore_cluster,
@@ -36,6 +38,7 @@ from tests.simulation.runs import (
     explore_nodes,
     explore_replication,
     explore_trio,
+    explore_workers,
     find_mutants,
     find_nodes_mutants,
     make_cluster,
@@ -50,6 +53,7 @@ _EXPLORERS: Final = {
     "trio": (explore_trio, 4),
     "replication": (explore_replication, 10_000),
     "nodes": (explore_nodes, 6),
+    "workers": (explore_workers, 2),
 }
 _CHECKS: Final = {
     "mutants": find_mutants,
@@ -66,8 +70,9 @@ def main(arguments: Sequence[str]) -> int:
             return _replay(int(arguments[1]), _mutant(arguments[2:]))
         case "kernel-replay":
             return _replay_kernel(int(arguments[1]), _mutant(arguments[2:]))
-        case "nodes-replay":
-            return _replay_nodes(int(arguments[1]), float(arguments[2]), " ".join(arguments[3:]))
+        case "nodes-replay" | "workers-replay":
+            explorer = command.removesuffix("-replay")
+            return _replay_nodes(explorer, int(arguments[1]), float(arguments[2]), " ".join(arguments[3:]))
         case "digests":
             print("\n".join(run_digests(int(arguments[1]), int(arguments[2]))))
             return 0
@@ -132,8 +137,7 @@ def _replay(seed: int, mutant: Mutant) -> int:
     return 0 if error is None else 1
 
 
-def _replay_nodes(seed: int, seconds: float, rule: str) -> int:
-    from tests.simulation.nodes.history import explore
+def _replay_nodes(explorer: str, seed: int, seconds: float, rule: str) -> int:
     from tests.simulation.nodes.mutants import broken
 
     error: BaseException | None = None
@@ -141,7 +145,7 @@ def _replay_nodes(seed: int, seconds: float, rule: str) -> int:
         world = World(seed, disk_faults=disk_faults, story_length=1_000_000)
         world.capture_logs()
         try:
-            explore(world, seconds=seconds)
+            NODES_EXPLORERS[explorer](world, seconds=seconds)
         except Exception as failure:
             error = cause_of(failure)
     print("\n".join(world.event_log))

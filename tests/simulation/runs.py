@@ -25,10 +25,13 @@ from tests.simulation.kernel import KernelExplorer
 from tests.simulation.mutants import MUTANTS, Mutant
 from tests.simulation.nodes import history as nodes_history
 from tests.simulation.nodes import mutants as nodes_mutants
+from tests.simulation.nodes import workers
 from tests.simulation.nodes.races import RACES
 from tests.simulation.nodes.scenarios import run_scenario
 from tests.simulation.nodes.world import World
 from tests.simulation.trio_host import explore_on_trio
+from tests.workers.ledgers import Status
+from tests.workers.shapes import SHAPES
 
 KERNEL_STEPS: Final = 3_000
 REPLICATION_STEPS: Final = 300
@@ -37,6 +40,8 @@ TRIO_S: Final = 120.0
 NODES_S: Final = 30.0
 #: The number of seeds within which each explorer must find a mutant.
 MUTANT_SEEDS_MAX: Final = {"kernel": 3_000, "cluster": 60, "nodes": 300}
+#: The kinds of histories of whole nodes.
+NODES_EXPLORERS: Final = {"nodes": nodes_history.explore, "workers": workers.explore}
 _REPLAY: Final = "python -m tests.simulation"
 _ROOT: Final = Path(__file__).parents[2]
 
@@ -96,17 +101,15 @@ def _trio_seed(seed: int) -> tuple[History | None, str]:
         return None, f"trio seed {seed}: {error!r} ({_REPLAY} trio --seed {seed} --scale 0)"
 
 
-def _nodes_seed(seed: int, seconds: float) -> tuple[nodes_history.History | None, str]:
+def _nodes_seed(seed: int, seconds: float, explorer: str = "nodes") -> tuple[Any, str]:
     logging.disable()  # node logs are captured only in a replay
     world = World(seed)
     try:
-        return nodes_history.explore(world, seconds=seconds), ""
+        return NODES_EXPLORERS[explorer](world, seconds=seconds), ""
     except Exception as error:  # the product must not raise anything
         story = "\n    ".join(list(world.event_log)[-40:])
-        return (
-            None,
-            (f"nodes seed {seed}: {cause_of(error)!r} ({_REPLAY} nodes-replay {seed} {seconds:g})\n    {story}"),
-        )
+        command = f"{_REPLAY} {explorer}-replay {seed} {seconds:g}"
+        return None, f"{explorer} seed {seed}: {cause_of(error)!r} ({command})\n    {story}"
 
 
 def cause_of(error: BaseException) -> BaseException:
@@ -232,6 +235,23 @@ def explore_nodes(seeds: int, *, first: int = 0, seconds: float = NODES_S, is_ve
     if histories:
         slowest = max(histories, key=lambda history: history.recovered_s)
         tally.figures += f", copies complete again after {slowest.recovered_s:.0f} s at most (seed {slowest.seed})"
+    return tally
+
+
+def explore_workers(seeds: int, *, first: int = 0, seconds: float = NODES_S, is_verbose: bool = False) -> Summary:
+    """Simulate whole nodes on which workers compete for rows with every shape of statement."""
+    tally, histories = Summary(), []
+    every = range(first, first + seeds), [seconds] * seeds, ["workers"] * seeds
+    for history, failure in _on_all_cores(_nodes_seed, *every, is_verbose=is_verbose, what="workers seeds"):
+        _count(tally, failure, is_verbose=is_verbose)
+        if history is not None:
+            histories.append(history)
+    statuses = ", ".join(f"{sum(h.statuses[status] for h in histories):,} {status.name.lower()}" for status in Status)
+    shapes = sum(any(h.successes[shape] for h in histories) for shape in SHAPES)
+    tally.figures = (
+        f"workers {seeds:,} seeds, {shapes} of {len(SHAPES)} shapes, {statuses}, "
+        f"{sum(h.failovers for h in histories):,} failovers, {sum(h.resizes for h in histories):,} resizes"
+    )
     return tally
 
 

@@ -67,11 +67,11 @@ def explore(world: World, *, seconds: float) -> History:
         heal(world)
         world.record_event("world", "is healed")
         healed = world.now()
-        await _wait(world, lambda: _is_complete(world), "copies are not complete again")
+        await wait_until_complete(world)
         recovered_s.append(world.now() - healed)
         await _require_progress(world, ledger)
         # The balancer may have begun to move a copy meanwhile.
-        await _wait(world, lambda: _is_complete(world), "copies are not complete again")
+        await wait_until_complete(world)
         states.append(world.living[0].cluster.state)
 
     world.run(script)
@@ -108,6 +108,11 @@ async def _watch_copies(world: World, end: float) -> None:
                             "confirmed, and complete "
                             f"copy {name} ends at {copies[name].replication.logged_seq_no}"
                         )
+
+
+async def wait_until_complete(world: World) -> None:
+    """Wait until the nodes form one cluster with all shard copies in sync. Raises Violation."""
+    await _wait(world, lambda: _is_complete(world), "copies are not complete again")
 
 
 async def _wait(world: World, is_so: Any, otherwise: str) -> None:

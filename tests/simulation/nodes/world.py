@@ -90,6 +90,8 @@ class World:
         #: The processes that were alive at the end.
         self.ended: list[Process] = []
         self.crashes = 0
+        #: The number of cluster states that have taken a primary from its node.
+        self.failovers = 0
         self.freezer = Freezer()
         #: The newest state that any node has seen, and a callback for the names of the nodes whose primaries it
         #: demotes.
@@ -182,6 +184,7 @@ class World:
             for old, new in zip(table.routing, state.tables[uuid].routing, strict=True)
             if old.primary is not None and old.primary.node_id in before.nodes and old.primary.node_id != _leader(new)
         }
+        self.failovers += bool(deposed)
         if deposed and self.on_deposed is not None:
             self.on_deposed(deposed)
 
