@@ -99,7 +99,7 @@ fuzz: $(COMPILED)  ## random queries compared with Debian's PostgreSQL and with 
 smith: $(COMPILED)  ## half an hour of SQLsmith's statements, none of which may end in an internal error (needs Debian's sqlsmith; ARGS=--help)
 	@$(BIN)/python -m tests.fuzz.smith $(ARGS)
 
-programs: $(COMPILED)  ## whole client programs by every way in, compared with PostgreSQL (needs Debian's postgresql and pgbouncer; PROGRAMS=2000 SEED=0 ARGS="--nodes 3")
+programs: $(COMPILED)  ## whole client programs by every way in, compared with PostgreSQL (needs Debian's postgresql and pgbouncer; PROGRAMS=2000 SEED=0 ARGS="--interleaved --nodes 3")
 	@$(BIN)/python -m tests.programs --programs $(or $(PROGRAMS),2000) --seed $(or $(SEED),0) $(ARGS)
 
 privileges: $(COMPILED)  ## every kind of statement, run by random users who lack its privilege (USERS=200 SEED=0)
@@ -117,7 +117,7 @@ stress: $(COMPILED)  ## every way of writing at once, with frequent thread switc
 soak: $(COMPILED)  ## an hour in the life of a cluster with real programs: upgraded, changed, killed and restored (needs nightly-debs and the git history; ARGS=--light)
 	@$(BIN)/python -m tests.soak $(ARGS)
 
-sim: $(STAMP)  ## simulated clusters: coordination, replication, whole nodes, mutants, replays (ARGS=nodes; SCALE=100 times test-long)
+sim: $(STAMP)  ## simulated clusters: coordination, replication, whole nodes, competing workers, mutants, replays (ARGS=nodes; SCALE=100 times test-long)
 	@$(BIN)/python -m tests.simulation $(ARGS)
 
 histories: $(COMPILED)  ## random histories that mix all features, compared with a model; resumes (HISTORIES=500 SEED=0 ARGS=--help)

@@ -69,7 +69,8 @@ def _send(session: Session, request: Request) -> Reply:
     for node in session.chance.sample(session.nodes, len(session.nodes)):
         try:
             with contextlib.closing(protocol(node, session.closed_paths)) as client:
-                return make_reply(*client.ask(*request))
+                rows, count = client.ask(*request)
+            return make_reply([row for row in rows if row], count)  # Over HTTP, a count comes with one empty row.
         except NotConnected:
             continue
         except Unknown:
