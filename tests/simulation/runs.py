@@ -31,6 +31,7 @@ from tests.simulation.nodes.scenarios import run_scenario
 from tests.simulation.nodes.world import World
 from tests.simulation.trio_host import explore_on_trio
 from tests.workers.ledgers import Status
+from tests.workers.mutants import STATEMENT_MUTANTS
 from tests.workers.shapes import SHAPES
 
 KERNEL_STEPS: Final = 3_000
@@ -122,12 +123,13 @@ def cause_of(error: BaseException) -> BaseException:
 def detect_nodes_mutant(name: str, seeds: int) -> tuple[int | None, str]:
     """Return the first seed that detects a whole-node mutant and its error, or (None, "")."""
     logging.disable()
+    explore_history = workers.explore if name in STATEMENT_MUTANTS else nodes_history.explore
     with nodes_mutants.broken(name) as disk_faults:
         for seed in range(seeds):
             try:
                 if name in RACES:
                     run_scenario(RACES[name], seed=seed)
-                nodes_history.explore(World(seed, disk_faults=disk_faults), seconds=NODES_S)
+                explore_history(World(seed, disk_faults=disk_faults), seconds=NODES_S)
             except Exception as error:
                 return seed, repr(cause_of(error))
     return None, ""

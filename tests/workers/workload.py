@@ -65,6 +65,7 @@ class Workload:
             f"CREATE TABLE IF NOT EXISTS {self.table} {shapes.COLUMNS} {clause.format(2)}",
             f"CREATE TABLE IF NOT EXISTS {self._amounts} {shapes.AMOUNT_COLUMNS} {clause.format(1)}",
             f"INSERT INTO {self._amounts} VALUES {amounts} ON CONFLICT DO NOTHING",
+            *([] if settings is None else [f"REFRESH TABLE {self._amounts}"]),
         ]
 
     def draw_task(self, chance: Random) -> Task:

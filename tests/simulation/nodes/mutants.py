@@ -24,6 +24,7 @@ from cratepy.storage.shard import Shard
 from cratepy.storage.term_history import TermHistory
 from tests.crash.disk import Faults
 from tests.simulation.replication_mutants import RULE_MUTANTS
+from tests.workers.mutants import STATEMENT_MUTANTS
 
 
 def _obeys_any_primary(self: ShardFollower, primary_term: int) -> None:
@@ -107,7 +108,7 @@ CODE_MUTANTS: Final[dict[str, tuple[_Patch, ...]]] = {
         (KeyReads, "read_for_update", _waits_without_comparing_keys),
         (Updater, "_are_durable_as_read", _waits_without_comparing_rows),
     ),
-    **{name: (patch,) for name, patch in RULE_MUTANTS.items()},
+    **{name: (patch,) for name, patch in (RULE_MUTANTS | STATEMENT_MUTANTS).items()},
 }
 
 #: Mutants in which the disk skips syncs that a guarantee depends on.
