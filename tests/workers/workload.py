@@ -11,7 +11,7 @@ import itertools
 import re
 import threading
 from collections import Counter
-from collections.abc import Generator, Sequence
+from collections.abc import Collection, Generator, Sequence
 from random import Random
 from typing import Any, Final, NamedTuple
 
@@ -101,14 +101,14 @@ class Workload:
         self._queue.check({key: n for key, n, _ in rows})
 
     def _insert(self, chance: Random, key: int, *, ref: int, n: int) -> Generator[Request, Reply, bool]:
-        shape = chance.choice([*shapes.INSERTS])
+        shape = self._draw_shape(chance, shapes.INSERTS)
         reply = yield from self._send(chance, shape, shapes.INSERTS[shape], key=key, ref=ref, n=n)
         if reply.status is Status.DECLINED:
             raise Violation(f"'{shape}' counted no row for the new key {key}")
         return reply.status is Status.DONE
 
     def _change(self, chance: Random, row: RowLedger) -> Task:
-        shape, by = chance.choice([*shapes.CHANGES]), chance.choice(("id", "ref"))
+        shape, by = self._draw_shape(chance, shapes.CHANGES), chance.choice(("id", "ref"))
         text, operand = shapes.CHANGES[shape]
         text = text.replace("{guard}", row.rule.guard.format(operand))
         text = text.replace("{value}", row.rule.value.format(operand))
@@ -124,7 +124,7 @@ class Workload:
             yield from self._read(chance, row)
 
     def _read(self, chance: Random, row: RowLedger) -> Task:
-        shape, by = chance.choice([*shapes.READS]), chance.choice(("id", "ref"))
+        shape, by = self._draw_shape(chance, shapes.READS), chance.choice(("id", "ref"))
         answered = row.list_answered()
         reply = yield from self._send(chance, shape, shapes.READS[shape], by=by, key=row.key, copy=next(self._numbers))
         if reply.status in (Status.DONE, Status.DECLINED):
@@ -134,7 +134,7 @@ class Workload:
         queue, key, claim = self._queue, next(self._numbers), next(self._numbers)
         if chance.random() < 0.7 and (yield from self._insert(chance, key, ref=shapes.QUEUE, n=0)):
             queue.record_job(key)
-        shape = chance.choice([*shapes.CLAIMS])
+        shape = self._draw_shape(chance, shapes.CLAIMS)
         left = None if "DELETE" in shapes.CLAIMS[shape] else claim
         queue.unknown.append(left)
         reply = yield from self._send(chance, shape, shapes.CLAIMS[shape], claim=claim)
@@ -142,6 +142,10 @@ class Workload:
             queue.unknown.remove(left)
         for (job,) in reply.rows:
             queue.record_claim(shape, job, left)
+
+    def _draw_shape(self, chance: Random, names: Collection[str]) -> str:
+        """Prefer the shapes that have not succeeded yet, so that a short run has them all."""
+        return chance.choices([*names], [1 if self.successes[name] else 10 for name in names])[0]
 
     def _send(
         self, chance: Random, shape: str, text: str, *, by: str = "id", **values: int | str
