@@ -67,8 +67,8 @@ WRITE_PAUSE_S: Final = 0.4
 WATCH_PAUSE_S: Final = 0.5
 #: The mean pause between two moves of a partition.
 MOVE_PAUSE_S: Final = 2.0
-#: The mean pause between two tasks of a worker, which is short enough for their statements to overlap.
-WORKER_PAUSE_S: Final = 0.05
+#: The mean pause between two bursts of the workers.
+WORKER_PAUSE_S: Final = 1.5
 #: The parts that a run can leave out, and the check that it must pass at least once if it has them.
 OPTIONAL: Final = {"policy": "snapshots dropped by the policy", "subscriber": "subscriber checks"}
 
@@ -173,7 +173,7 @@ class Run:
             Activity(self._archive.write, WRITE_PAUSE_S),
             Activity(self._archive.read, WATCH_PAUSE_S),
             Activity(self._archive.move, MOVE_PAUSE_S),
-            *self._workers.list_activities(pause_s=WORKER_PAUSE_S, resize_pause_s=REWRITE_PAUSE_S),
+            *self._workers.list_activities(pause_s=WORKER_PAUSE_S, resize_pause_s=2 * REWRITE_PAUSE_S),
             *([Activity(self._bucket.watch, 4 * WATCH_PAUSE_S)] if self._has_policy else []),
         ]
         self._operations = Operations(

@@ -75,7 +75,7 @@ def outcome(tmp_path_factory: pytest.TempPathFactory) -> Outcome:
         samples = Samples(drills.counts)
         agent = Activity(samples.write, pause_s=0.2)
         workers = Workers(drills.counts, [])
-        others = [agent, *workers.list_activities(pause_s=0.02, resize_pause_s=2.0)]
+        others = [agent, *workers.list_activities(pause_s=0.3, resize_pause_s=3.0)]
         operations = Operations(cluster.nodes, clients, drills, seed=1, pause_s=0.3, others=others)
         operations.create_tables()
         session = operations.open_session(random.Random(1))

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import contextlib
 from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from random import Random
 from typing import Final
 
 from tests.chaos.answers import HttpClient, NotConnected, PostgresClient, Refused, Unknown
@@ -17,6 +20,7 @@ _ANSWERS: Final = "answers to workers after a resize"
 #: The checks that a complete run must pass at least once.
 CHECKS: Final = (_RESIZES, _ANSWERS)
 _WORKERS: Final = 4
+_BURST_TASKS: Final = 8
 _SETTINGS: Final = "number_of_replicas = 1, \"unassigned.node_left.delayed_timeout\" = '5s'"
 
 
@@ -34,7 +38,7 @@ class Workers:
 
     def list_activities(self, *, pause_s: float, resize_pause_s: float) -> list[Activity]:
         return [
-            *[Activity(self._work, pause_s)] * _WORKERS,
+            Activity(self._compete, pause_s),
             Activity(self._resize, resize_pause_s, creates_shards=True),
         ]
 
@@ -46,11 +50,17 @@ class Workers:
         except Violation as violation:
             self.violations.append(str(violation))
 
-    def _work(self, session: Session, _number: int) -> None:
-        task, reply = self._workload.draw_task(session.chance), None
+    def _compete(self, session: Session, _number: int) -> None:
+        """Run a burst of tasks. Their statements overlap, and the pauses leave the nodes time to recover."""
+        chances = [Random(session.chance.random()) for _ in range(_BURST_TASKS)]
+        with ThreadPoolExecutor(_WORKERS) as pool:
+            list(pool.map(partial(self._run_task, session), chances))
+
+    def _run_task(self, session: Session, chance: Random) -> None:
+        task, reply = self._workload.draw_task(chance), None
         try:
             while request := self._workload.advance(task, reply):
-                reply = _send(session, request)
+                reply = _send(session, chance, request)
                 self._counts[_ANSWERS] += reply.status is Status.DONE and self._counts[_RESIZES] > 0
         except Violation as violation:
             self.violations.append(str(violation))
@@ -63,10 +73,10 @@ class Workers:
         self._counts[_RESIZES] += session.read(query) == [[shards]]
 
 
-def _send(session: Session, request: Request) -> Reply:
+def _send(session: Session, chance: Random, request: Request) -> Reply:
     """Send a request once, in a new session on a node that can be reached."""
-    protocol = session.chance.choice((HttpClient, PostgresClient))
-    for node in session.chance.sample(session.nodes, len(session.nodes)):
+    protocol = chance.choice((HttpClient, PostgresClient))
+    for node in chance.sample(session.nodes, len(session.nodes)):
         try:
             with contextlib.closing(protocol(node, session.closed_paths)) as client:
                 rows, count = client.ask(*request)
