@@ -109,7 +109,9 @@ class _Writer:
         count = pick.choice((1, 1, 1, 3)) if may_be_batch else 1
         items = tuple(tuple(map(pick.choice, self.domains)) for _ in range(count))
         is_inlined = shape in (self.export, self.create_table) or (count == 1 and pick.random() < 0.5)
-        yield Step(kind, pick.randrange(SESSIONS), text, items, is_inlined)
+        # Session 0 reads its own writes, and its refreshes would leave few changed rows to decide on again.
+        session = pick.randrange(0 if self.table.is_refreshed else 1, SESSIONS)
+        yield Step(kind, session, text, items, is_inlined)
         if shape == self.create_table:
             yield Step(kind, pick.randrange(SESSIONS), "DELETE FROM created RETURNING *")
             yield Step(kind, pick.randrange(SESSIONS), "DROP TABLE created")
