@@ -40,6 +40,7 @@ class Unknown(Exception):
 class Answer(NamedTuple):
     rows: Sequence[Sequence[Any]]
     row_count: int
+    warnings: Sequence[str] = ()
 
 
 class HttpClient:
@@ -75,7 +76,7 @@ class HttpClient:
             if message.startswith(_UNKNOWN_OVER_HTTP):
                 raise Unknown(message)
             raise Refused(message)
-        return Answer(found["rows"], found["rowcount"])
+        return Answer(found["rows"], found["rowcount"], found.get("warnings", ()))
 
     def close(self) -> None:
         self._connection.close()
@@ -89,11 +90,13 @@ class PostgresClient:
         self.node_name = node.name
         self._node = node
         self._connection: psycopg.Connection[Any] | None = None
+        self._warnings: list[str] = []
 
     def ask(self, statement: str, parameters: Sequence[Any]) -> Answer:
         with self._connected() as connection:
+            self._warnings = []
             cursor = connection.execute(statement.replace("?", "%s").encode(), parameters)
-            return Answer(cursor.fetchall() if cursor.description else [], cursor.rowcount)
+            return Answer(cursor.fetchall() if cursor.description else [], cursor.rowcount, self._warnings)
 
     def copy(self, statement: str, lines: Sequence[str], *, pause_s: float) -> int:
         """Run a COPY FROM STDIN that pauses after each line, and return its row count."""
@@ -121,6 +124,7 @@ class PostgresClient:
                 )
             except psycopg.Error as error:
                 raise NotConnected("not connected") from error
+            self._connection.add_notice_handler(lambda notice: self._warnings.append(notice.message_primary or ""))
             _close_paths(self, self._closed_paths)
         assert self._connection is not None
         try:

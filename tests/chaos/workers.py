@@ -79,8 +79,9 @@ def _send(session: Session, chance: Random, request: Request) -> Reply:
     for node in chance.sample(session.nodes, len(session.nodes)):
         try:
             with contextlib.closing(protocol(node, session.closed_paths)) as client:
-                rows, count = client.ask(*request)
-            return make_reply([row for row in rows if row], count)  # Over HTTP, a count comes with one empty row.
+                rows, count, warnings = client.ask(*request)
+            # Over HTTP, a count comes with one empty row.
+            return make_reply([row for row in rows if row], count, warnings)
         except NotConnected:
             continue
         except Unknown:

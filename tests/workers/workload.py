@@ -23,6 +23,8 @@ from tests.workers.ledgers import RULES, Change, QueueLedger, RowLedger, Status
 _CYCLE_TASKS: Final = 40
 _QUEUE_TASKS: Final = 8
 _AMOUNT_SPREAD: Final = 5
+#: A query that can reach neither a primary nor a master answers from the last refresh, with this warning.
+_STALE_WARNING: Final = "The result may lack the latest writes"
 _VALUE: Final = re.compile(r"\$([a-z]+)")
 
 
@@ -37,6 +39,7 @@ class Reply(NamedTuple):
     status: Status
     rows: Sequence[Sequence[Any]] = ()
     row_count: int = 0
+    may_be_stale: bool = False
 
 
 Task = Generator[Request, Reply, None]
@@ -127,7 +130,10 @@ class Workload:
         shape, by = self._draw_shape(chance, shapes.READS), chance.choice(("id", "ref"))
         answered = row.list_answered()
         reply = yield from self._send(chance, shape, shapes.READS[shape], by=by, key=row.key, copy=next(self._numbers))
-        if reply.status in (Status.DONE, Status.DECLINED):
+        if reply.may_be_stale:
+            if reply.rows:
+                row.check(shape, (), reply.rows)
+        elif reply.status in (Status.DONE, Status.DECLINED):
             row.check(shape, answered, reply.rows)
 
     def _work_on_queue(self, chance: Random) -> Task:
@@ -157,11 +163,14 @@ class Workload:
             reply = yield Request(_VALUE.sub("?", text), [values[name] for name in _VALUE.findall(text)])
         if reply.row_count not in (0, 1):
             raise Violation(f"'{shape}' counted {reply.row_count} rows for {values}: {reply.rows}")
+        if reply.may_be_stale and not text.startswith("SELECT"):
+            raise Violation(f"the write '{shape}' went on although it may have missed rows")
         self.statuses[reply.status] += 1
-        self.successes[shape] += reply.row_count
+        self.successes[shape] += 0 if reply.may_be_stale else reply.row_count
         return reply
 
 
-def make_reply(rows: Sequence[Sequence[Any]], row_count: int) -> Reply:
+def make_reply(rows: Sequence[Sequence[Any]], row_count: int, warnings: Sequence[str] = ()) -> Reply:
     """Return the reply for a statement that ended without an error."""
-    return Reply(Status.DONE if row_count else Status.DECLINED, rows, row_count)
+    may_be_stale = any(warning.startswith(_STALE_WARNING) for warning in warnings)
+    return Reply(Status.DONE if row_count else Status.DECLINED, rows, row_count, may_be_stale)

@@ -188,8 +188,18 @@ class Process:
 
     # --- clients -----------------------------------------------------------------------------------------------------
 
-    async def sql(self, text: str, parameters: Sequence[Any] = (), types: Sequence[DataType] = ()) -> Any:
-        """Run a statement and return its rows or its row count. Raise CrateError or ConnectionLost."""
+    async def sql(
+        self,
+        text: str,
+        parameters: Sequence[Any] = (),
+        types: Sequence[DataType] = (),
+        *,
+        warnings: list[str] | None = None,
+    ) -> Any:
+        """Run a statement and return its rows or its row count. Raise CrateError or ConnectionLost.
+
+        The notices and warnings of a query are added to ``warnings``.
+        """
         outcome: list[Any] = []
         if not self.is_alive:
             raise ConnectionLost
@@ -200,7 +210,7 @@ class Process:
             try:
                 if self.world.freezer.is_frozen(self.name):
                     await trio.lowlevel.checkpoint()
-                outcome.append(await self._run(text, parameters, tuple(types)))
+                outcome.append(await self._run(text, parameters, tuple(types), warnings))
             except CrateError as error:
                 if self.is_alive:
                     raise
@@ -212,7 +222,9 @@ class Process:
             raise ConnectionLost
         return outcome[0]
 
-    async def _run(self, text: str, parameters: Sequence[Any], types: tuple[DataType, ...]) -> Any:
+    async def _run(
+        self, text: str, parameters: Sequence[Any], types: tuple[DataType, ...], warnings: list[str] | None
+    ) -> Any:
         session = self._session
         compiled = await session.compile(text, types)
         if isinstance(compiled.plan, InsertPlan | UpdatePlan | DeletePlan) and self._chance.random() < 0.5:
@@ -230,9 +242,12 @@ class Process:
                     raise told[0]
                 return told[0]
         result = await session.execute(compiled, parameters)
-        if result.columns is None or result.rows is not None:
-            return result.rowcount if result.columns is None else result.rows
-        rows = []
-        while (batch := await result.receive()) is not None:
-            rows += rows_of_batch(batch, result.columns)
+        if result.columns is None:
+            return result.rowcount
+        if (rows := result.rows) is None:
+            rows = []
+            while (batch := await result.receive()) is not None:
+                rows += rows_of_batch(batch, result.columns)
+        if warnings is not None:
+            warnings += (*result.notices, *result.warnings)
         return rows

@@ -97,8 +97,9 @@ class _Worker:
     async def _send(self, node: Process, request: Request) -> Reply:
         self._world.record_event(self._name, f"sends {node.name} {request.text} {request.parameters}")
         types = [TEXT if isinstance(value, str) else INTEGER for value in request.parameters]
+        warnings: list[str] = []
         try:
-            answer = await node.sql(request.text, request.parameters, types)
+            answer = await node.sql(request.text, request.parameters, types, warnings=warnings)
         except ConnectionLost:
             return Reply(Status.UNKNOWN)
         except (InternalError, DuplicateKey) as error:
@@ -106,7 +107,7 @@ class _Worker:
         except CrateError as error:
             self._world.record_event(self._name, f"hears {type(error).__name__}: {error.message}")
             return Reply(Status.UNKNOWN if error.sqlstate == OutcomeUnknown.sqlstate else Status.REFUSED)
-        return make_reply((), answer) if isinstance(answer, int) else make_reply(answer, len(answer))
+        return make_reply((), answer) if isinstance(answer, int) else make_reply(answer, len(answer), warnings)
 
 
 async def _resize_until(world: World, end: float) -> None:
