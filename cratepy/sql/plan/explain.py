@@ -314,7 +314,7 @@ def _query_lines(plan: QueryPlan, state: ClusterState) -> list[str]:
     lines = []
     for part in plan.by_key.inputs:
         read = key_read(part.plan)
-        lines.append(f"Input #{part.slot} ({'keys' if read is None else 'rows by key'})")
+        lines.append(f"Phase input #{part.slot} ({'keys' if read is None else 'rows by key'})")
         lines += ["  " + line for line in (_query_lines(part.plan, state) if read is None else [operator_text(read)])]
     return lines + _query_lines(plan.by_key.rest, state)
 
