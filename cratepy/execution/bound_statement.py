@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from enum import Enum, auto
 from functools import cached_property
-from itertools import chain
 from typing import Final
 
 import msgspec
 
+from cratepy.execution.writes.returning_batches import can_return_together
 from cratepy.model.plan import plans
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Call
@@ -21,13 +21,9 @@ from cratepy.model.plan.plans import DeletePlan, InsertPlan, Plan, QueryPlan, Up
 from cratepy.model.plan.relations import Project, Values
 from cratepy.model.plan.scanned_tables import find_scanned_tables
 from cratepy.model.plan.walk import expressions_of, operators, subexpressions
-from cratepy.plan_analysis.can_raise import may_fail
-from cratepy.plan_analysis.volatility import is_immutable
 
 RowWrite = InsertPlan | UpdatePlan | DeletePlan
 
-#: The functions through which one execution of a statement can depend on the session's earlier ones.
-_SESSION_FUNCTIONS: Final = frozenset({"currval", "lastval", "set_config"})
 #: The plans that run often enough to keep their description.
 _REPEATED_PLANS: Final = frozenset({QueryPlan, InsertPlan, UpdatePlan, DeletePlan})
 #: The plans that change the cluster without an INSERT, UPDATE or DELETE of their own.
@@ -90,22 +86,8 @@ class BoundStatement:
 
     @cached_property
     def can_return_together(self) -> bool:
-        """True for an INSERT … VALUES whose RETURNING may be computed after a whole batch has been written.
-
-        It must not fail, which would have to stop the later items. Nor may an item ask for a value of a sequence,
-        because those of all items are drawn first.
-        """
-        plan = self._plan
-        if type(plan) is not InsertPlan or self.kind is not StatementKind.DIRECT_WRITE or plan.computed:
-            return False
-        for item in plan.returning:
-            if not is_immutable(item.expression) or may_fail(item.expression, lambda _: True):
-                return False
-        conflict = plan.conflict or plans.ConflictAction()
-        items = filter(None, (*plan.defaults, *conflict.assignments, conflict.condition))
-        values = chain(*plan.rows or (), (item.expression for item in items))
-        parts = chain.from_iterable(map(subexpressions, values))
-        return not any(type(part) is Call and part.function in _SESSION_FUNCTIONS for part in parts)
+        """True for an INSERT whose RETURNING may be computed after a whole batch has been written."""
+        return type(self._plan) is InsertPlan and can_return_together(self._plan)
 
 
 def bind_statement(plan: Plan) -> BoundStatement:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Awaitable, Callable
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from typing import Any
 from unittest import mock
 
@@ -12,6 +12,7 @@ import pytest
 import trio
 
 from cratepy.cluster.transport.transport import Transport
+from cratepy.execution.writes.block_writer import BlockWriter
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.shards.primary.reservations import RESERVE
 from cratepy.shards.primary.write_requests import GET, WRITE, WRITE_BATCHES
@@ -24,6 +25,7 @@ from tests.simulation.nodes.scenarios import wait_all_started
 from tests.simulation.nodes.scripts import fetch
 from tests.simulation.nodes.serving import ServingProcess
 from tests.simulation.nodes.world import World
+from tests.simulation.test_changed_rows import changing_once
 
 _ADD = "UPDATE t SET n = n + $1 WHERE id = $2"
 
@@ -172,5 +174,42 @@ def test_concurrent_batches_neither_deadlock_nor_lose_a_round(monkeypatch: pytes
                     nursery.start_soon(work, number)
         assert "shard/change" not in requests.actions
         assert await _read(nodes[0]) == [(70,)] * 5
+
+    _run(script)
+
+
+def test_of_two_batches_with_the_same_first_key_only_one_writes() -> None:
+    async def script(node: ServingProcess, other: ServingProcess, *_: ServingProcess) -> None:
+        await _create(node)
+
+        async def insert(sender: ServingProcess, first: int, second: int) -> None:
+            with suppress(Refused):
+                await _execute(sender, "INSERT INTO t (id, n) VALUES ($1, 7) RETURNING id", [(first,), (second,)])
+
+        for first in range(100, 200, 10):
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(insert, node, first, first + 1)
+                nursery.start_soon(insert, other, first, first + 2)
+        assert await node.sql("DELETE FROM t WHERE n = 7") == 20
+
+    _run(script)
+
+
+def test_items_whose_key_is_the_time_run_in_turn() -> None:
+    async def script(node: ServingProcess, *_: ServingProcess) -> None:
+        await node.sql("CREATE TABLE t (at TIMESTAMPTZ DEFAULT now() PRIMARY KEY, n INT)")
+        for values in ("(n) VALUES ($1)", "VALUES (clock_timestamp(), $1)", "VALUES (current_timestamp, $1)"):
+            text = f"INSERT INTO t {values} ON CONFLICT DO NOTHING RETURNING n"
+            assert await _execute(node, text, [(1,), (2,), (3,)]) == [["1"], ["2"], ["3"]]
+
+    _run(script)
+
+
+def test_a_batch_that_loses_a_key_after_its_lookup_names_its_later_writes() -> None:
+    async def script(node: ServingProcess, other: ServingProcess, *_: ServingProcess) -> None:
+        await _create(node)
+        rival = changing_once(other, "INSERT INTO t (id, n) VALUES (100, 1)", BlockWriter, "write")
+        with rival, pytest.raises(Refused, match=r"23505 .*1 later statements"):
+            await _execute(node, "INSERT INTO t (id, n) VALUES ($1, 7) RETURNING id", [(100,), (101,)])
 
     _run(script)

@@ -66,10 +66,10 @@ def changing_once(node, change: str, owner: type = UpdateDeleteExecutor, method:
     """Return a patch by which another client runs a statement before a call of a method, after so many calls."""
     original, pending = getattr(owner, method), [change, *[None] * calls]
 
-    async def change_and_call(*arguments):
+    async def change_and_call(*arguments, **options):
         if pending and (text := pending.pop()):
             assert await node.sql(text) == 1
-        return await original(*arguments)
+        return await original(*arguments, **options)
 
     return mock.patch.object(owner, method, change_and_call)
 

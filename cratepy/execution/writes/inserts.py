@@ -13,7 +13,6 @@ are converted and validated as a *block* of Arrow columns. Start at ``InsertExec
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
@@ -25,7 +24,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
-from cratepy.errors import CrateError, DuplicateKey, Fault, OutcomeUnknown, StaleRouting
+from cratepy.errors import CrateError, DuplicateKey, Fault, OutcomeUnknown, SequenceExhausted, StaleRouting
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result, RunQuery
 from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, NEEDS_CONVERSION, UnnestedArrays, as_unnested_arrays
@@ -45,6 +44,7 @@ from cratepy.execution.writes.in_order import skip_rows_after_failure
 from cratepy.execution.writes.refused_rows import has_refusing_partition
 from cratepy.execution.writes.returning import WrittenRows, returning_result
 from cratepy.execution.writes.routing.pending import InDoubt, PendingWrite, try_single_row_write
+from cratepy.execution.writes.routing.reserving import RowReserver
 from cratepy.execution.writes.routing.router import WriteRouter
 from cratepy.execution.writes.rows.column_changes import restart_if_widened
 from cratepy.execution.writes.rows.inferred_types import raw_targets, target_values
@@ -64,6 +64,7 @@ from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, run_path_async
 from cratepy.runtime.future import Future
 from cratepy.shards.primary.writer import PrimaryWriter
+from cratepy.storage.rows.ids import ids_at
 
 #: INSERT … SELECT writes consecutive batches of at most this size together, up to this many.
 WRITE_SMALL_BATCH_BYTES: Final = 16 * limits.KIB
@@ -85,6 +86,7 @@ class InsertExecutor:
         reader: RowReader,
         changes: SingleRowChanges,
         sender: ChangeSender,
+        reserver: RowReserver,
         few_rows: FewRowsWriter,
         primary: PrimaryWriter,
         objects: ObjectCache,
@@ -100,6 +102,7 @@ class InsertExecutor:
         self._primary = primary
         self._changes = changes
         self._sender = sender
+        self._reserver = reserver
         self._objects = objects
         self._combiner = InsertCombiner()
 
@@ -318,6 +321,8 @@ class InsertExecutor:
         )
         if has_query or plan.computed or may_be_refused:
             return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=stops_at_error)
+        if plan.returning and stops_at_error:
+            return await self._insert_returning(plan, context, parameter_rows)
         layout = self._layout(plan)
         if len(parameter_rows) == 1:
             single = context.with_parameters(parameter_rows[0])
@@ -341,6 +346,37 @@ class InsertExecutor:
                 return await self._combiner.insert(plan, context, parameter_rows, build)
         finish = await build(parameter_rows)
         return await finish()
+
+    async def _insert_returning(
+        self, plan: InsertPlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]]
+    ) -> list[BulkItem]:
+        """Write a pipelined batch that ``can_return_together`` accepts, and give each item its row of RETURNING."""
+        program, read = insert_program(plan), partial(self._read_bulk, plan, context, parameter_rows, True)
+        try:
+            block, _ = await self._blocks.build_and_start_write(
+                program, read, len(parameter_rows), context, is_raw=True, starts_write=False
+            )
+        except SequenceExhausted:  # It may have values for the first items.
+            return await execute_one_by_one(self.insert, plan, context, parameter_rows, stops_at_error=True)
+        refuses_duplicates = plan.conflict is None and bool(block.layout.key)
+        is_key_drawn = any(name in plan.primary_key and name not in plan.targets for name, _ in plan.numbered)
+        with self._reserver.open() as reservation:
+            if refuses_duplicates and not is_key_drawn and (count := min(block.errors, default=block.count)):
+                # Another batch must not take one of the keys between their lookup and the write.
+                ids = ids_at(block.ids, range(count))
+                await reservation.reserve(plan.table_uuid, ids, duration_s=limits.RESERVATION_S)
+            await skip_rows_after_failure(
+                block, self._reader, rows_per_statement=1, refuses_duplicates=refuses_duplicates
+            )
+            outcome = await self._blocks.write(program, block, context, wants_rows=True)
+        items = _list_bulk_items(outcome, 1)
+        if not outcome.pieces:
+            return items
+        result = await trio.to_thread.run_sync(self._returning, plan, outcome.pieces, outcome.layout, context)
+        rows = pa.concat_batches(await _receive_all(result))
+        for index, position in enumerate(sorted(at for piece in outcome.pieces for at in piece.positions)):
+            items[position] = replace(items[position], batches=(rows.slice(index, 1),))
+        return _report_later_writes(items)
 
     async def _insert_few(
         self, plan: InsertPlan, context: StatementContext, parameter_rows: Sequence[Sequence[Any]], stops_at_error: bool
@@ -390,13 +426,7 @@ class InsertExecutor:
                 raise block.errors[row]
 
         async def finish() -> list[BulkItem]:
-            wants_rows = bool(plan.returning)
-            outcome = await self._blocks.write(program, block, context, wants_rows=wants_rows, started=started)
-            items = _list_bulk_items(outcome, width)
-            if not outcome.pieces:
-                return items
-            result = await trio.to_thread.run_sync(self._returning, plan, outcome.pieces, outcome.layout, context)
-            return _add_returned_rows(items, pa.concat_batches(await _receive_all(result)), outcome, width)
+            return _list_bulk_items(await self._blocks.write(program, block, context, started=started), width)
 
         return finish
 
@@ -533,15 +563,14 @@ def _list_bulk_items(outcome: BlockOutcome, width: int) -> list[BulkItem]:
     return items
 
 
-def _add_returned_rows(
-    items: list[BulkItem], rows: pa.RecordBatch, outcome: BlockOutcome, width: int
-) -> list[BulkItem]:
-    """Give each item its share of the rows of RETURNING, which are in the order of the items."""
-    counts = Counter(position // width for piece in outcome.pieces for position in piece.positions)
-    start = 0
-    for index, count in sorted(counts.items()):
-        items[index] = replace(items[index], batches=(rows.slice(start, count),))
-        start += count
+def _report_later_writes(items: list[BulkItem]) -> list[BulkItem]:
+    """Make the first error say so if later items were written, which the client would otherwise take for skipped."""
+    for index, item in enumerate(items):
+        if item.error is not None:
+            if written := sum(later.rowcount for later in items[index + 1 :]):
+                message = f"{item.error.message} ({written} later statements of the batch were applied)"
+                items[index] = BulkItem(0, item.error.with_message(message))
+            break
     return items
 
 

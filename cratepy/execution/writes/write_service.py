@@ -166,6 +166,7 @@ class WriteService:
             run_query=run_query,
             reader=reader,
             changes=self._singles,
+            reserver=self.reserver,
             sender=sender,
             few_rows=self.few_rows,
             primary=self._primary,

@@ -297,6 +297,7 @@ class InsertPlan(msgspec.Struct, frozen=True, tag_field="$", tag="insert", kw_on
     numbered: tuple[tuple[str, SequenceDefinition], ...] = ()
     #: The columns that the table had when the statement was compiled.
     table_columns: tuple[ColumnDefinition, ...] = ()
+    primary_key: tuple[str, ...] = ()
 
 
 class Recheck(msgspec.Struct, frozen=True, kw_only=True):

@@ -487,6 +487,8 @@ class PostgresConnection:
                 statement.forget_declined()
                 statement, compiled = variant, await statement.prepare_variant(variant, self.session)
             check_result_formats(message.result_formats, self.session.get_result_columns(compiled))
+            # In another encoding, a returned row could fail after the later items have been written.
+            may_batch &= self.session.settings.encoding is None
             if may_batch and variant is None and peek_execution_frames(self._decoder) is None:
                 self._batch = ExecuteBatch(statement, compiled, message)
                 return

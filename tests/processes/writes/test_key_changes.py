@@ -106,3 +106,28 @@ def test_a_batch_of_asyncpg_is_one_job(cluster: Cluster) -> None:
         assert cursor.execute(
             "SELECT count(*) FROM sys.jobs_log WHERE stmt IN (%s, %s)", [insert, update]
         ).fetchall() == [(2,)]
+
+
+@pytest.mark.parametrize(
+    ("columns", "text", "items", "stored"),
+    [
+        (
+            "v INT CHECK (v < 2), o OBJECT",
+            "(id, v) VALUES (%s, 0) ON CONFLICT (id) DO UPDATE SET o['n'] = 1, v = t.v + 1",
+            [[1], [1], [1], [5]],
+            [1],
+        ),
+        ("o OBJECT", "VALUES (%s, %s)", [[1, "{}"], [1, "{}"], [2, '{"skipped": 1}']], [1]),
+        ("v INT", "VALUES (%s, nextval('key_few'))", [[1], [2], [3]], [1, 2]),
+        ("v INT NOT NULL", "VALUES (%s, %s::int)", [[1, None], [2, None]], []),
+    ],
+)
+def test_a_batch_with_returning_ends_at_its_failing_item(cluster: Cluster, columns, text, items, stored) -> None:
+    cursor = _create(cluster, "key_stops", columns)
+    with cursor.connection:
+        cursor.execute("DROP SEQUENCE IF EXISTS key_few; CREATE SEQUENCE key_few MAXVALUE 2")
+        with pytest.raises((psycopg.IntegrityError, psycopg.DataError)):
+            cursor.executemany(f"INSERT INTO key_stops AS t {text} RETURNING id", items, returning=True)
+        assert [key for (key,) in cursor.execute("SELECT id FROM key_stops ORDER BY id")] == stored
+        assert "skipped" not in cursor.execute("SHOW CREATE TABLE key_stops").fetchone()[0]
+        cursor.execute("DROP TABLE key_stops; DROP SEQUENCE key_few")

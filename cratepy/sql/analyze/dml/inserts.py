@@ -145,6 +145,7 @@ def analyze_insert(
         table_uuid=table.uuid,
         table=table.name,
         table_columns=table.columns,
+        primary_key=table.primary_key,
         targets=targets,
         rows=rows,
         columns_data=columns_data,
