@@ -20,10 +20,10 @@ from tests.shares import parse_share, select_share
 
 #: Every test in these folders starts real servers, and gets the marker ``processes``.
 PROCESS_FOLDERS: Final = ("chaos", "clients", "postgres", "processes", "stress")
-#: ``make test`` has the quick tests that start no servers, all tests under these paths, and the quick ones under the
-#: next. Together they have to take less than ten minutes on two cores.
-CORE_PATHS: Final = ("tests/chaos/", "tests/corpus/", "tests/crash/", "tests/programs/")
-CORE_QUICK_PATHS: Final = ("tests/processes/cluster/", "tests/processes/storage/", "tests/processes/writes/")
+#: ``make test`` has to take less than ten minutes on two cores. It has all tests of the first folders, none of the
+#: next ones, which start many nodes or install packages, and the quick tests of any other.
+CORE_FOLDERS: Final = ("chaos", "corpus", "crash", "programs")
+REST_FOLDERS: Final = ("background", "costs", "packages", "postgres", "privileges", "processes", "simulation", "stress")
 #: The reason for skipping a test after ``--seconds`` have passed.
 OUT_OF_TIME: Final = "the time of this run is over"
 
@@ -110,7 +110,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     # The clients need what only ``make clients`` installs.
     if collection_path.name == "clients" or (collection_path.name in PROCESS_FOLDERS and config.getoption("--quick")):
         return True
-    return None
+    return (collection_path.name in REST_FOLDERS and config.getoption("--part") == "core") or None
 
 
 @pytest.hookimpl(tryfirst=True)  # before -m selects by marker
@@ -168,10 +168,8 @@ def _is_in_gate(item: pytest.Item, cases: Mapping[str, Iterator[int]]) -> bool:
 
 def _is_core(item: pytest.Item, durations: Durations) -> bool:
     """Return True if a test of the gate belongs to ``make test``, and False if it belongs to ``make test-rest``."""
-    if item.nodeid.startswith(CORE_PATHS):
-        return True
-    starts_servers = _get_folder(item) in PROCESS_FOLDERS or item.get_closest_marker("processes") is not None
-    return not durations.is_slow(item.nodeid) and (not starts_servers or item.nodeid.startswith(CORE_QUICK_PATHS))
+    folder = _get_folder(item)
+    return folder in CORE_FOLDERS or not (folder in REST_FOLDERS or durations.is_slow(item.nodeid))
 
 
 def _leave_out_slow_tests(config: pytest.Config, items: list[pytest.Item]) -> None:
