@@ -21,6 +21,7 @@ from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import RequestTimeout
+from cratepy.execution.distributed.freshness import Freshness
 from cratepy.execution.distributed.phases import NodeServices
 from cratepy.execution.distributed.queries import QueryRunner
 from cratepy.execution.distributed.query_context import QueryRegistry
@@ -396,7 +397,10 @@ async def _start_node(node_id: str, nursery: trio.Nursery, tmp_path: Path, excha
     )
     reader = RowReader(cluster=cluster, store=store, durability=Durability(store))
     key_reads = KeyReads(cluster=cluster, reader=reader, engine=engine, workers=parts.workers)
-    queries = QueryRunner(cluster=cluster, store=store, services=parts, registry=registry, key_reads=key_reads)
+    freshness = Freshness(cluster=cluster, refresh=None)  # These queries name no keys.
+    queries = QueryRunner(
+        cluster=cluster, store=store, services=parts, registry=registry, key_reads=key_reads, freshness=freshness
+    )
     scope, work = trio.CancelScope(), trio.CancelScope()
 
     async def run(*, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:

@@ -69,8 +69,8 @@ class AccessPath(StrEnum):
         "The statement runs in a task, and its scans on a thread.",
     )
     KEY_READS = (
-        "key_reads", _READS, "sql.plan.direct_reads, execution.scan.key_reads",
-        "A SELECT by primary key, with or without sorting, limits and expressions",
+        "key_reads", _READS, "sql.plan.direct_reads, sql.plan.key_leaves, execution.scan.key_reads",
+        "Rows by primary key, alone or within any query",
         "The table is scanned, and **a scan sees only the last refresh**.",
     )
     PLAN_TEMPLATES = (
