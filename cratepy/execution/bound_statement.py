@@ -13,7 +13,6 @@ from typing import Final
 
 import msgspec
 
-from cratepy.execution.writes.returning_batches import can_return_together
 from cratepy.model.plan import plans
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Call
@@ -83,11 +82,6 @@ class BoundStatement:
     def scanned_tables(self) -> frozenset[tuple[str, str]]:
         """The uuid of each table that is read as of its last refresh, with that of the partition or table itself."""
         return frozenset(find_scanned_tables(self._plan, has_key_reads=True))
-
-    @cached_property
-    def can_return_together(self) -> bool:
-        """True for an INSERT whose RETURNING may be computed after a whole batch has been written."""
-        return type(self._plan) is InsertPlan and can_return_together(self._plan)
 
 
 def bind_statement(plan: Plan) -> BoundStatement:

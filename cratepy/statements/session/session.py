@@ -43,6 +43,7 @@ from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Un
 from cratepy.execution.results import BatchResult, BulkItem, Result
 from cratepy.execution.row_statements import RowStatement, RowStatements
 from cratepy.execution.sequences import Sequences
+from cratepy.execution.writes.returning_batches import can_return_together
 from cratepy.functions.catalog.pg_functions import visible_catalog
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.dump_escapes import unescape_dumped
@@ -55,6 +56,7 @@ from cratepy.model.catalog.temporary_schemas import belongs_to, temporary_schema
 from cratepy.model.cluster.rule_states import GroupState
 from cratepy.model.masking import split_secrets
 from cratepy.model.plan.audit_events import find_audit_event
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import Expression
 from cratepy.model.plan.external import FileCall, FilesWanted, FileTable
 from cratepy.model.plan.parameter_columns import ParameterColumns
@@ -1066,7 +1068,9 @@ def can_combine(compiled: CompiledStatement) -> bool:
     bound = bind_statement(compiled.plan)
     if bound.kind is not StatementKind.DIRECT_WRITE or compiled.search_parameters:
         return False
-    return compiled.columns is None or bound.can_return_together
+    return compiled.columns is None or (
+        type(compiled.plan) is InsertPlan and derive(compiled.plan, can_return_together)
+    )
 
 
 def _summarize_items(items: Sequence[BulkItem]) -> int | CrateError:
