@@ -146,6 +146,19 @@ def test_a_row_that_moves_to_another_branch_gets_the_first_value_of_its_subquery
     run_script(script)
 
 
+@pytest.mark.parametrize("first", ["0", "random()"])
+def test_a_lateral_join_runs_again_for_the_changed_row_alone(first: str) -> None:
+    async def script(node) -> None:
+        await create_tables(node, TABLES["key"])
+        await node.sql("INSERT INTO t (id, shop, n) VALUES (1, 1, 0), (2, 1, 0)")
+        dearest = "SELECT fee FROM shops s WHERE s.id <= shop AND fee > r ORDER BY fee DESC LIMIT 1"
+        with changing_once(node, "UPDATE t SET shop = 2 WHERE id = 2"):
+            await node.sql(f"UPDATE t SET n = n + fee FROM (SELECT {first} AS r) q, LATERAL ({dearest}) d")
+        assert await fetch(node, "SELECT n FROM t WHERE id IN (1, 2) ORDER BY id") == [(5,), (8,)]
+
+    run_script(script)
+
+
 def test_a_merge_can_have_many_branches() -> None:
     async def script(node) -> None:
         await create_tables(node, TABLES["key"])

@@ -312,6 +312,8 @@ class Recheck(msgspec.Struct, frozen=True, kw_only=True):
     carried: tuple[Column, ...] = ()
     #: True if the condition joins the row to another. If it fails, the query looks for a new partner.
     has_join: bool = False
+    #: True if an item of FROM reads columns of the row that can change.
+    is_lateral: bool = False
     #: The table's columns on which subqueries and MATCH depend. One that the search does not return counts as changed.
     query_inputs: tuple[Column, ...] = ()
     #: The search again, for the present versions of some rows. The array of their ids is appended to the parameters.

@@ -99,8 +99,8 @@ def build_recheck(
     used = referenced_columns(Item(0, "", expression) for expression in terms)
     large = {key for key, column in used.items() if key not in scanned and column.type.kind in _UNCARRIED_KINDS}
     # The join itself refers to the table only if an item of FROM is lateral.
-    inputs = list_inputs(referenced_column_ids(rows) | outer_columns(rows).keys())
-    inputs |= list_inputs(column_ids(*values) & queried.keys())
+    lateral = list_inputs(referenced_column_ids(rows) | outer_columns(rows).keys())
+    inputs = lateral | list_inputs(column_ids(*values) & queried.keys())
     tests = []
     for term in terms:
         ids = column_ids(term)
@@ -114,6 +114,7 @@ def build_recheck(
         condition=Item(0, "condition", condition) if tests else None,
         carried=tuple(used[key] for key in sorted(carried)),
         has_join=bool(carried - {apply.id for apply in applies}),
+        is_lateral=bool(lateral),
         query_inputs=tuple(reference(scanned[key]) for key in sorted(inputs)),
     )
 
@@ -155,18 +156,23 @@ def build_recheck_query(
     The planner reads those rows by key. If a MATCH needs their index, it refreshes the table instead.
     """
     is_wanted = Call("op_any_=", (source.find_system("_id")[0], Parameter(-1, array_of(TEXT))), BOOLEAN)
-    is_nearest = any(match.kind == NEAREST for match, _ in source.matches)
     scan = source.relation()
+    # The nearest rows are chosen among all. A lateral join may have copied the scan, or moved it into a WITH query.
+    needs_all_rows = (
+        recheck.is_lateral
+        or any(match.kind == NEAREST for match, _ in source.matches)
+        or scan not in operators(find.relation)
+    )
 
     def change(step: Relation) -> Relation:
-        return Filter(step, is_wanted) if step == scan and not is_nearest else step
+        return Filter(step, is_wanted) if step == scan and not needs_all_rows else step
 
     assert isinstance(find.relation, Project)
     returned = output_ids(find.relation)
     inputs = [Item(column.id, column.name, column) for column in list_comparable_inputs(recheck)]
     items = (*find.relation.items, *(item for item in inputs if item.id not in returned))
     relation: Relation = Project(map_relations(find.relation.child, change), items)
-    if is_nearest:  # The nearest rows are chosen among all, so a limit keeps the ids away from the scan.
+    if needs_all_rows:  # The limit keeps the ids away from the scan.
         relation = Filter(Limit(relation, ALL_ROWS), is_wanted)
-    fresh = (table.uuid,) if is_nearest else ()
+    fresh = (table.uuid,) if needs_all_rows else ()
     return AnalyzedQuery(relation=relation, columns=output_columns(relation), tables=find.tables, fresh_tables=fresh)
