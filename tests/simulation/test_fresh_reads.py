@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import itertools
+from contextlib import suppress
 from unittest import mock
 
 import pytest
 import trio
 
-from cratepy.errors import CopiesBehind, CrateError
+from cratepy.errors import CopiesBehind, CrateError, NoMaster, ShardUnavailable
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.statements.session.session import Session
 from cratepy.storage.shard import Shard
-from tests.simulation.nodes.scenarios import isolate, wait_all_started
+from tests.simulation.nodes.scenarios import find_table, isolate, wait_all_started
 from tests.simulation.nodes.scripts import fetch, run_script
 
 #: Each returns 1 if it sees the row ``(k, 1)`` of ``t`` or ``pairs``.
@@ -158,6 +159,27 @@ def test_a_node_without_a_master_scans_for_a_key_and_warns(delay_s: float) -> No
             rows, (warning,) = await run(open_session(node), "SELECT count(*) FROM t WHERE id IN (1, 2, 3, 4, 5, 6, 7)")
         assert rows == [(7,)]
         assert "may lack the latest writes" in warning
+
+    run_script(script, nodes=3)
+
+
+@pytest.mark.parametrize("has_primary", [True, False])
+def test_a_node_that_wakes_after_its_removal_does_not_search_its_outdated_copy(has_primary: bool) -> None:
+    async def script(*living) -> None:
+        world = living[0].world
+        await living[0].sql("CREATE TABLE t (n INT) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = 2)")
+        await wait_all_started(world)
+        await trio.sleep(15)  # The nodes learn that the table is small, and so read their own copies.
+        primary_id = find_table(living[0], "t").routing[0].primary.node_id
+        sleeper = next(node for node in living if (node.cluster.node_id == primary_id) is has_primary)
+        text = "UPDATE t SET n = 2 WHERE n = 1"
+        assert await sleeper.sql(text) == 0
+        world.freezer.freeze(sleeper.name)
+        await trio.sleep(30)
+        await next(node for node in living if node is not sleeper).sql("INSERT INTO t VALUES (1)")
+        world.freezer.resume(sleeper.name)
+        with suppress(NoMaster, ShardUnavailable):
+            assert await sleeper.sql(text) == 1
 
     run_script(script, nodes=3)
 

@@ -144,6 +144,8 @@ class QueryRunner:
                 materialized = {} if materialized is None else materialized
                 if plan.subplans or plan.tables_to_refresh:
                     plan, context = await self._run_subplans(job, plan, context, state_version, materialized)
+                if plan.tables_to_refresh:  # The other nodes must know of a copy that the refresh has left out.
+                    state_version = self._cluster.state.version
                 sleep_s = count_sleep_seconds(plan, context)
                 if sleep_s > 0:
                     await trio.sleep(sleep_s)

@@ -19,6 +19,7 @@ import trio
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
+    NoMaster,
     PeerUnavailable,
     PrimaryResigned,
     RelationUnknown,
@@ -387,7 +388,17 @@ class WriteService:
             )
         except (PeerUnavailable, RequestTimeout):
             return list(request.shards)
-        return list(reply.missing)
+        if reply.copies is None:
+            return list(reply.missing)
+        # Until this node learns that a copy has been dropped, its statement could scan that one.
+        current = set(reply.copies)
+        outdated = [shard for shard in request.shards if not current.issuperset(self._list_started_copies(*shard))]
+        return sorted({*reply.missing, *outdated})
+
+    def _list_started_copies(self, table_uuid: str, shard: int) -> list[str]:
+        table = self._cluster.state.tables.get(table_uuid)
+        copies = () if table is None else table.routing[shard].copies
+        return [copy.allocation_id for copy in copies if copy.state == "started"]
 
     async def _run_on_local_shards(
         self,
@@ -432,6 +443,8 @@ class WriteService:
 
         The reply lists the shards for which this was not possible.
         """
+        if request.is_implicit and not await self._wait_until_current(request.shards):
+            return Counted(missing=request.shards)
         stale = list(filter(self._may_be_stale, request.shards)) if request.is_implicit else request.shards
         refresh = Shard.show_rows if request.is_implicit else Shard.refresh
         missing = await self._run_on_local_shards(stale, self._store.shard, refresh, self._threads)
@@ -443,7 +456,31 @@ class WriteService:
 
         refreshed = sorted(set(request.shards).difference(missing))
         await run_in_turns(refreshed, wait_for_replicas, tasks=min(len(refreshed), REFRESH_WAITS_MAX))
-        return Counted(missing=missing)
+        if not request.is_implicit:
+            return Counted(missing=missing)
+        copies = [name for shard in refreshed for name in self._list_started_copies(*shard)]
+        return Counted(missing=missing, copies=copies)
+
+    async def _wait_until_current(self, shards: Sequence[tuple[str, int]]) -> bool:
+        """Return True once no other copy can have newer rows than these primaries, by the rules of a read by key.
+
+        A node that wakes from a freeze may have lost them to their replicas, and a sealed one may have a successor.
+        """
+
+        def list_primaries() -> list[Shard]:
+            return [copy for shard in shards if (copy := self._store.shard(*shard)) is not None]
+
+        def are_unsealed(_state: ClusterState) -> bool:
+            return not any(copy.is_sealed for copy in list_primaries())
+
+        if not await wait_for_routing(self._cluster, are_unsealed, timeout_s=limits.WRITE_RETRY_MAX_S):
+            return False
+        if not self._cluster.may_read_by_key and any(copy.global_checkpoint is not None for copy in list_primaries()):
+            try:
+                await self._cluster.wait_lease()
+            except NoMaster:
+                return False
+        return True
 
     def _may_be_stale(self, shard: tuple[str, int]) -> bool:
         """Return False if the shard's primary is here and shows all its rows, which spares a trip to a thread."""

@@ -163,6 +163,8 @@ class Counted(msgspec.Struct, frozen=True, kw_only=True):
 
     count: int = 0
     missing: list[tuple[str, int]] = []
+    #: After an implicit refresh, the allocation ids of the shards' started copies, all of which show its rows.
+    copies: list[str] | None = None
 
 
 def encode_rows(rows: pa.RecordBatch) -> bytes:
