@@ -110,6 +110,7 @@ class Capability(IntEnum):
     JSONB_EXTREMES = 21  # Has ``array_min`` and ``array_max`` for ``jsonb``.
     KEYS_AS_WORDS = 21  # As master, widens a key whose name is only part of a word in a stored expression.
     KEY_CHANGES = 22  # Answers ``shard/change``, reserves rows, and takes several versions of a row in one batch.
+    HEALTH_REPORTS = 23  # Reports its health in checks, and answers them while it waits for its disk.
 
 
 #: The protocol level of this node.
