@@ -25,6 +25,7 @@ import msgspec
 import trio
 
 from cratepy import limits
+from cratepy.cluster.clocks.cluster_time import ClusterTime
 from cratepy.cluster.coordination.coordinator import Coordinator
 from cratepy.cluster.coordination.messages import (
     Answered,
@@ -131,10 +132,11 @@ class Driver:
         on_new_tables: Callable[[Iterable[TableState], int], None],
         learn: Callable[[NodeInfo], None],
         monotonic: Callable[[], float] = trio.current_time,
+        time: ClusterTime | None = None,
     ) -> None:
         """Register the coordination actions with the transport.
 
-        ``monotonic`` is the lease's clock, which any thread may read.
+        ``monotonic`` is the lease's clock, which any thread may read. ``time`` gets the wall clocks of other nodes.
         """
         self._core = core
         self._saver = saver
@@ -145,6 +147,7 @@ class Driver:
         self._on_new_tables = on_new_tables
         self._learn = learn
         self._monotonic = monotonic
+        self._time = time
         self.lease = Lease(core.me.id)
         self._check_numbers = itertools.count(1)
         #: The number of the check that was last passed to the coordinator, which answers it before the next event.
@@ -423,6 +426,8 @@ class Driver:
     def _send(self, target: str, message: Message) -> None:
         """Send a coordination message. A failed send may post `Disconnected`."""
         message = self._prepare_for_lease(target, message)
+        if self._time is not None and isinstance(message, FollowerCheck | FollowerCheckAnswer):
+            message = msgspec.structs.replace(message, clock=self._time.make_report())
         packet: Packet = message
         if isinstance(message, Publish) and target in self._saver.state.nodes:
             packet = self._pack(message)
@@ -484,6 +489,8 @@ class Driver:
         Return None if the packet is a request for the full state, or a diff that does not apply; both are answered
         here.
         """
+        if self._time is not None and isinstance(arrived.packet, FollowerCheck | FollowerCheckAnswer):
+            self._time.record_report(arrived.source, arrived.packet.clock)
         match arrived.packet:
             case CompressedPublish() as compressed:
                 plain = decompress_publication(compressed, self._core.coordination_state.accepted)

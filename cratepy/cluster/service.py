@@ -21,6 +21,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.allocation.gateway import Gateway
+from cratepy.cluster.clocks.cluster_time import ClusterTime
 from cratepy.cluster.coordination.coordinator import Coordinator, Mode
 from cratepy.cluster.coordination.messages import Event, HealthChanged, ModeChanged, StepDown
 from cratepy.cluster.discovery.bootstrapping import Bootstrapper
@@ -149,6 +150,8 @@ class ClusterService:
         self.http_port = options.http_port
         self.psql_port = options.psql_port
         self._state = ClusterState(cluster_name=options.cluster_name)
+        #: The time that the machines agree on. Whatever deletes by age uses it instead of the node's clock.
+        self.time = ClusterTime(clock, self._directory, lambda: self._state)
         self._master = KnownMaster()
         self._recovery = RecoveryWatch(node_id=self.node_id, ephemeral_id=self.transport.ephemeral_id)
         self._appliers: list[Applier] = []
@@ -375,6 +378,7 @@ class ClusterService:
             on_new_tables=self._notify_new_tables,
             learn=self._discovery.add_node,
             monotonic=self._clock.monotonic,
+            time=self.time,
         )
         self._discovery.add_nodes(self._log.state.nodes.values())
         return self._driver, self._discovery

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
+from cratepy.cluster.clocks.report import ClockReport
 from cratepy.cluster.coordination.coordination_state import Vote
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import Command
@@ -141,6 +142,8 @@ class FollowerCheck(msgspec.Struct, frozen=True, tag_field="$", tag="follower_ch
     term: int
     #: As in :class:`LeaderCheck`.
     number: int = 0
+    #: The sender's clock, filled in on sending. Earlier versions neither send nor read it.
+    clock: ClockReport | None = None
 
 
 class FollowerCheckAnswer(msgspec.Struct, frozen=True, tag_field="$", tag="follower_check_answer"):
@@ -150,6 +153,8 @@ class FollowerCheckAnswer(msgspec.Struct, frozen=True, tag_field="$", tag="follo
     is_ok: bool
     #: The number of the check, filled in on sending.
     number: int = 0
+    #: The sender's clock, filled in on sending. Earlier versions neither send nor read it.
+    clock: ClockReport | None = None
 
 
 class Leave(msgspec.Struct, frozen=True, tag_field="$", tag="leave"):

@@ -54,7 +54,8 @@ class ConnectionLost(Exception):
 class _Clock:
     """The clock and random source of one process."""
 
-    def __init__(self, world: World, chance: Random) -> None:
+    def __init__(self, world: World, name: str, chance: Random) -> None:
+        self._name = name
         self._world = world
         self._now = world.now
         self._chance = chance
@@ -64,7 +65,8 @@ class _Clock:
         return self._start + self._now()
 
     def wall_ms(self) -> int:
-        return self._world.first_wall_ms + round(self._now() * 1000)
+        offset_ms = self._world.clock_offsets_ms.get(self._name, 0)
+        return self._world.first_wall_ms + offset_ms + round(self._now() * 1000)
 
     def random(self) -> float:
         return self._chance.random()
@@ -83,7 +85,7 @@ class Process:
         self.disk = SimulatedDisk(image, faults=world.disk_faults.copy())
         self.disk.watcher = self._take_time
         self.network = HostNetwork(world.network, name)
-        clock = _Clock(world, self._chance)
+        clock = _Clock(world, name, self._chance)
         self.cluster = ClusterService(self._options(), clock=clock, files=self.disk, network=self.network)
         self.statements = StatementServices(
             self.cluster,

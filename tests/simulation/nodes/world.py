@@ -73,6 +73,8 @@ class World:
         self._make_process = make_process
         #: What the nodes' wall clocks show at the simulated time 0. Raising it lets days pass without any work.
         self.first_wall_ms = FIRST_WALL_MS
+        #: How far the wall clock of each node is ahead, or behind if negative. It survives restarts.
+        self.clock_offsets_ms: dict[str, int] = {}
         self.chance = RandomStreams(seed)
         self.names = [f"n{number}" for number in range(nodes)]
         #: The attributes of each node that has some, such as its zone.
