@@ -21,6 +21,7 @@ from cratepy.shards.mirroring.change_requests import ConvertRows
 from cratepy.shards.mirroring.mirror_service import MirrorService
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.readers import ShardReaders
+from cratepy.shards.replication.history_guard import HistoryGuard
 from cratepy.shards.replication.replicator import Replicator
 from cratepy.shards.snapshots.locations import RepositoryLocations
 from cratepy.shards.snapshots.snapshot_service import SnapshotService
@@ -49,6 +50,7 @@ class ShardServices:
         self.snapshots = SnapshotService(
             cluster=cluster, store=store, workers=workers, clock=clock, places=places, outside=outside
         )
+        guard = HistoryGuard(cluster=cluster, store=store, workers=workers)
         self.lifecycle = ShardLifecycle(
             cluster=cluster,
             store=store,
@@ -56,9 +58,16 @@ class ShardServices:
             readers=readers,
             clock=clock,
             fetch=self.snapshots.fetcher.fetch,
+            guard=guard,
         )
         self.replicator = Replicator(
-            cluster=cluster, store=store, workers=workers, readers=readers, durability=durability, clock=clock
+            cluster=cluster,
+            store=store,
+            workers=workers,
+            readers=readers,
+            durability=durability,
+            clock=clock,
+            guard=guard,
         )
         self.mirrors = MirrorService(
             cluster=cluster,

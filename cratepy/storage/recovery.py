@@ -27,7 +27,6 @@ from cratepy.storage.segment.segment import LiveSegment
 from cratepy.storage.segment.sources import SegmentSource
 from cratepy.storage.translog import translog_file as translogs
 from cratepy.storage.translog.records import decode_record, encode_creation_record
-from cratepy.storage.translog.replay import Replay
 
 #: The generation of the first translog, which is the first durable file in a new shard's directory.
 _FIRST_TRANSLOG: Final = 1
@@ -99,13 +98,6 @@ def read_current_manifest(files: FileSystem, directory: Path) -> Manifest:
     """Return the copy's manifest, or the one in its creation record if it was never flushed. Raises ShardFailed."""
     born = None if files.exists(directory / manifests.NAME) else _read_creation_record(files, directory)
     return manifests.read_manifest(files, directory) if born is None else born
-
-
-def read_last_seq_no(files: FileSystem, directory: Path) -> int:
-    """Return the sequence number of the last operation of a closed copy, changing no file. Raises ShardFailed."""
-    manifest = read_current_manifest(files, directory)
-    operations = Replay(files, directory, manifest, is_new=False).operations()
-    return max((header.first_seq_no + len(ids) - 1 for header, ids, _, _ in operations), default=manifest.max_seq_no)
 
 
 def _read_creation_record(files: FileSystem, directory: Path) -> Manifest | None:

@@ -24,10 +24,11 @@ from cratepy.runtime.clock import Clock
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.cold.cache import DiskCache
 from cratepy.storage.cold.reader import ColdReader
+from cratepy.storage.copy_history import CopyHistory, read_copy_history
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.io.tracked_files import DeletedFiles, TrackedFiles
+from cratepy.storage.kept_copies import KEPT_DIRECTORY, keep_copy
 from cratepy.storage.manifest import Manifest
-from cratepy.storage.recovery import read_last_seq_no
 from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
 from cratepy.storage.shard import Shard
@@ -351,16 +352,39 @@ class ShardStore:
                 found += [(uuid, int(shard), name) for name in self._list_names(self._path / uuid / shard)]
         return found
 
-    def read_last_seq_no(self, table_uuid: str, shard: int, allocation_id: str) -> int:
-        """Return the last logged seq_no of a copy on this node, whether or not it is open.
-
-        Raises ShardFailed and OSError.
-        """
+    def read_history(self, table_uuid: str, shard: int, allocation_id: str) -> CopyHistory:
+        """Return the history of a copy on this node, whether or not it is open. Raises ShardFailed and OSError."""
         with self._get_opening_lock(table_uuid, shard):
             copy = self.copy(table_uuid, shard)
+            if copy is not None and copy.allocation_id == allocation_id and copy.failure is None:
+                return copy.replication.copy_history()
+            return read_copy_history(self._files, self._path / table_uuid / str(shard) / allocation_id)
+
+    def keep_copy(
+        self,
+        definition: TableDefinition,
+        shard: int,
+        allocation_id: str,
+        *,
+        is_wanted: Callable[[], bool] = lambda: True,
+    ) -> Path:
+        """Close a copy, move it to where only an operator deletes it, and return its new directory.
+
+        Raises StaleRouting if ``is_wanted`` returns False once no other thread is opening the shard, and OSError.
+        """
+        with self._get_opening_lock(definition.uuid, shard):
+            if not is_wanted():
+                raise StaleRouting(f"the routing of [{definition.name}][{shard}] has changed")
+            copy = self.copy(definition.uuid, shard)
             if copy is not None and copy.allocation_id == allocation_id:
-                return copy.replication.logged_seq_no
-            return read_last_seq_no(self._files, self._path / table_uuid / str(shard) / allocation_id)
+                self._close_shard(definition.uuid, shard)
+            directory = self._path / definition.uuid / str(shard) / allocation_id
+            return keep_copy(self._files, directory, self.path / KEPT_DIRECTORY, definition, shard)
+
+    def list_kept(self) -> list[Path]:
+        """Return the paths of all that is kept for an operator (:mod:`cratepy.storage.kept_copies`)."""
+        kept = self.path / KEPT_DIRECTORY
+        return [kept / name for name in sorted(self._list_names(kept))]
 
     def remove_shard(self, table_uuid: str, shard: int) -> None:
         """Close a shard and delete all copies of it on this node."""

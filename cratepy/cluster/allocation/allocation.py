@@ -33,6 +33,7 @@ from cratepy.cluster.allocation.shard_copies import (
     is_waiting_for_node,
     mark_copy_stale,
     mark_initial_replicas,
+    promote_newer_copy,
     start_copy,
     stop_waiting_for_nodes,
     unassigned_copy,
@@ -40,7 +41,7 @@ from cratepy.cluster.allocation.shard_copies import (
 )
 from cratepy.errors import VersionConflict
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.cluster.commands import CopiesFound, CopyStale, StartedCopy
+from cratepy.model.cluster.commands import CopiesFound, CopyStale, OutdatedPrimary, StartedCopy
 from cratepy.model.cluster.machines import count_data_machines
 from cratepy.model.cluster.state import ClusterState, NodeInfo, ShardCopy, ShardRouting, TableState
 from cratepy.model.cluster.table_changes import compare_tables
@@ -421,6 +422,20 @@ def add_found_copies(state: ClusterState, command: CopiesFound) -> ClusterState:
         routing[found.shard] = with_found_copy(routing[found.shard], found.allocation_id, node_id=command.node_id)
         if _differs(routing, table.routing):
             changed[found.table_uuid] = replace(table, routing=tuple(routing))
+    return reroute(replace(state, tables={**state.tables, **changed}), table_uuids=changed) if changed else state
+
+
+def replace_outdated_primaries(state: ClusterState, primaries: Iterable[OutdatedPrimary]) -> ClusterState:
+    """Promote the copies that these primaries have found to be newer than themselves."""
+    changed: dict[str, TableState] = {}
+    for outdated in primaries:
+        table = changed.get(outdated.table_uuid) or state.tables.get(outdated.table_uuid)
+        if table is None or not 0 <= outdated.shard < len(table.routing):
+            continue
+        routing = list(table.routing)
+        routing[outdated.shard] = promote_newer_copy(routing[outdated.shard], outdated, state.nodes)
+        if _differs(routing, table.routing):
+            changed[outdated.table_uuid] = replace(table, routing=tuple(routing))
     return reroute(replace(state, tables={**state.tables, **changed}), table_uuids=changed) if changed else state
 
 

@@ -1,7 +1,7 @@
 """Decides how long to wait for nodes after a full cluster restart before their shard copies are rebuilt elsewhere.
 
-The decision depends on the ``gateway.*`` settings and the nodes that have joined. It does not delay opening shards:
-they open as soon as their nodes join, because none of them can lack an acknowledged write.
+The decision depends on the ``gateway.*`` settings and the nodes that have joined. It does not delay opening shards,
+which have a short wait of their own (:mod:`cratepy.shards.replication.history_guard`).
 """
 
 from __future__ import annotations

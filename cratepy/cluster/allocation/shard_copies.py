@@ -31,7 +31,7 @@ import msgspec
 from cratepy import limits
 from cratepy.cluster.allocation.deciders import TableDeciders
 from cratepy.errors import VersionConflict
-from cratepy.model.cluster.commands import CopyStale, StartedCopy
+from cratepy.model.cluster.commands import CopyStale, OutdatedPrimary, StartedCopy
 from cratepy.model.cluster.state import NodeInfo, ShardCopy, ShardRouting
 from cratepy.support.records import dataclass
 
@@ -48,6 +48,9 @@ FOUND: Final = "found on disk"
 CANCELLED: Final = "cancelled"
 #: The reason of an initial replica. It names the term, because only that term's primary has promised to wait for it.
 _INITIAL: Final = "created together with the primary of term {}"
+#: The reason of a primary that has been compared with the previous one, and of the copies that it has replaced.
+NEWEST: Final = "it has the latest operations"
+_OUTDATED: Final = "another copy has later operations"
 _DISPLACED: Final = "its node is needed for the primary"
 #: After this many failures on one node, a replica is recreated from scratch, on another node if possible.
 _SAME_NODE_ATTEMPTS: Final = 2
@@ -307,6 +310,27 @@ def force_primary(routing: ShardRouting, copy: ShardCopy | None, node_id: str, p
     )
     in_sync = (name,) if name == copy.allocation_id else ()
     return _promote(replace(routing, in_sync=in_sync), copy, new)
+
+
+def promote_newer_copy(routing: ShardRouting, outdated: OutdatedPrimary, nodes: Collection[str]) -> ShardRouting:
+    """Replace the primary with a copy that it has found to be newer, unless its term is over.
+
+    That copy has every acknowledged write that the primary has, so it is in sync even if it was marked as stale. A
+    primary that has lost writes leaves the in-sync set, and so do the replicas that have followed it.
+    """
+    if routing.primary_term != outdated.primary_term:
+        return routing
+    name, node_id = outdated.newer_allocation_id, outdated.newer_node_id
+    behind = [copy.allocation_id for copy in routing.copies if copy.is_primary or copy.node_id is not None]
+    for allocation_id in behind:
+        routing = fail_copy(routing, allocation_id, term=routing.primary_term, reason=_OUTDATED)
+    removed = {name, *behind} if outdated.has_lost_writes else {name}
+    routing = replace(routing, in_sync=(name, *(other for other in routing.in_sync if other not in removed)))
+    routing = with_found_copy(routing, name, node_id=node_id)
+    old = next(copy for copy in routing.copies if copy.allocation_id == name)
+    new = replace(old, node_id=node_id, state="initializing", last_node_id=None, reason=NEWEST)
+    routing = _promote(routing, old, new)
+    return routing if node_id in nodes else fail_copy(routing, name, term=routing.primary_term, reason=NODE_LEFT)
 
 
 def _promote(routing: ShardRouting, old: ShardCopy, new: ShardCopy) -> ShardRouting:

@@ -107,6 +107,7 @@ from cratepy.model.cluster.commands import (
     KeepTable,
     MoveCopies,
     MovePartition,
+    PrimariesOutdated,
     PutObjects,
     PutRepository,
     RecordColdFiles,
@@ -266,6 +267,8 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
             return allocation.mark_stale(state, command)
         case AllocateDelayed(node_ids, tables):
             return allocation.allocate_delayed(state, node_ids, tables or state.tables)
+        case PrimariesOutdated(primaries):
+            return allocation.replace_outdated_primaries(state, primaries)
         case CopiesFound():
             return allocation.add_found_copies(state, command)
         case MoveCopies(moves):

@@ -106,6 +106,7 @@ from cratepy.model.cluster.commands import (
     KeepTable,
     MoveCopies,
     MovePartition,
+    PrimariesOutdated,
     PutObjects,
     PutRepository,
     RecordColdFiles,
@@ -404,6 +405,7 @@ def command_rowcount(command: Command, before: ClusterState, after: ClusterState
             | CopyStale()
             | AllocateDelayed()
             | CopiesFound()
+            | PrimariesOutdated()
             | MoveCopies()
             | DiskFilled()
             | PutRepository()

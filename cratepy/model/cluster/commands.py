@@ -349,6 +349,24 @@ class CopyStale(msgspec.Struct, frozen=True, tag_field="$", tag="copy_stale", kw
     reason: str
 
 
+class OutdatedPrimary(msgspec.Struct, frozen=True, kw_only=True):
+    """The primary of a term, which serves no requests, and a copy that has later operations."""
+
+    table_uuid: str
+    shard: int
+    primary_term: int
+    newer_allocation_id: str
+    newer_node_id: str
+    #: True if some of those operations are known to have been replicated.
+    has_lost_writes: bool
+
+
+class PrimariesOutdated(msgspec.Struct, frozen=True, tag_field="$", tag="primaries_outdated"):
+    """A node's request to replace some of its primaries with newer copies."""
+
+    primaries: tuple[OutdatedPrimary, ...]
+
+
 class CopyMove(msgspec.Struct, frozen=True, array_like=True):
     """A shard copy to relocate, and the node to move it to."""
 
@@ -884,6 +902,7 @@ Command = (
     | CopyStale
     | AllocateDelayed
     | CopiesFound
+    | PrimariesOutdated
     | MoveCopies
     | DiskFilled
     | RerouteShard

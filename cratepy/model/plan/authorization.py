@@ -288,6 +288,7 @@ def authorize_command(command: commands.Command, state: ClusterState, access: Ac
             | commands.CopyStale()
             | commands.AllocateDelayed()
             | commands.CopiesFound()
+            | commands.PrimariesOutdated()
             | commands.MoveCopies()
             | commands.DiskFilled()
         ):

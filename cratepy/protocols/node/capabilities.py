@@ -111,6 +111,7 @@ class Capability(IntEnum):
     KEYS_AS_WORDS = 21  # As master, widens a key whose name is only part of a word in a stored expression.
     KEY_CHANGES = 22  # Answers ``shard/change``, reserves rows, and takes several versions of a row in one batch.
     HEALTH_REPORTS = 23  # Reports its health in checks, and answers them while it waits for its disk.
+    COPY_HISTORIES = 23  # Compares the histories of shard copies, and applies ``PrimariesOutdated`` as master.
 
 
 #: The protocol level of this node.

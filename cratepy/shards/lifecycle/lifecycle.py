@@ -25,7 +25,7 @@ import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
 import trio
 
@@ -63,10 +63,20 @@ CURRENT_COPIES_WAIT_S: Final = 5.0
 OLD_COPY_OPENERS_MAX: Final = 2
 #: Opened copies of old partitions are reported this often, because each report is a change of the cluster state.
 OLD_COPIES_REPORT_S: Final = 0.5
+#: How often a primary that waits to be compared with other copies looks for them.
+COMPARISON_RETRY_S: Final = 0.25
 
 #: Downloads a copy from a snapshot. Raises StaleRouting if it is no longer wanted, and CrateError or OSError if that
 #: fails.
 FetchCopy = Callable[[TableDefinition, Assignment], Awaitable[None]]
+
+
+class PrimaryGuard(Protocol):
+    """Holds back primaries that may be outdated. See :mod:`cratepy.shards.replication.history_guard`."""
+
+    def needs_comparison(self, assignment: Assignment) -> bool: ...
+
+    async def select_openable(self, assignments: Sequence[Assignment]) -> list[Assignment]: ...
 
 
 class ShardLifecycle:
@@ -81,6 +91,7 @@ class ShardLifecycle:
         readers: ShardReaders,
         clock: Clock,
         fetch: FetchCopy,
+        guard: PrimaryGuard,
     ) -> None:
         """Register as an applier of cluster states.
 
@@ -89,6 +100,7 @@ class ShardLifecycle:
         self._cluster = cluster
         self._fetch = fetch
         self._store = store
+        self._guard = guard
         self._workers = workers
         self._readers = readers
         self._changed = trio.Event()
@@ -211,10 +223,24 @@ class ShardLifecycle:
                 self._start(nursery, _describe(assignment), partial(self._create_after_backlog, assignment, nursery))
                 continue
             current.append(assignment)
-        self._open_queue.add(current, nursery)
+        self._open_queue.add([each for each in current if not self._guard.needs_comparison(each)], nursery)
+        if held := list(filter(self._guard.needs_comparison, current)):
+            self._start(nursery, _describe(held[0]), partial(self._open_after_comparison, held, nursery))
         if ages:
             old = sorted(ages, key=ages.__getitem__)
             self._start(nursery, "old partitions", partial(self._open_old, old, current, nursery))
+
+    async def _open_after_comparison(self, held: list[Assignment], nursery: trio.Nursery) -> None:
+        while held:
+            self._open_queue.add(await self._take_openable(held), nursery)
+            await trio.sleep(COMPARISON_RETRY_S)
+
+    async def _take_openable(self, held: list[Assignment]) -> list[Assignment]:
+        """Remove and return the copies that need not wait, so that a repeated task does not open them again."""
+        openable = await self._guard.select_openable(held)
+        taken = set(openable)
+        held[:] = [assignment for assignment in held if assignment not in taken]
+        return openable
 
     async def _create_after_backlog(self, assignment: Assignment, nursery: trio.Nursery) -> None:
         await self.backlog.wait_caught_up(self._get_definition(assignment))
@@ -228,9 +254,9 @@ class ShardLifecycle:
 
         with suppress(RequestTimeout):
             await self._cluster.wait_for(have_started, timeout_s=CURRENT_COPIES_WAIT_S)
-        self._old_queue.add(old, nursery)
-        old.clear()  # A repetition of this task must not open them again.
-        while self._old_queue.pending:
+        while old or self._old_queue.pending:
+            if old:
+                self._old_queue.add(await self._take_openable(old), nursery)
             self._are_old_opened = trio.Event()
             with trio.move_on_after(OLD_COPIES_REPORT_S):
                 await self._are_old_opened.wait()

@@ -62,7 +62,7 @@ class DelayedAllocator:
         if self._known is not state:
             waits = {}
             for uuid, node_ids in self._findings.update(state.tables).items():
-                delay_s = _delay_s(state, uuid)
+                delay_s = read_delay_s(state, uuid)
                 for missing in ((uuid, node_id) for node_id in node_ids if node_id not in state.nodes):
                     waits[missing] = self._waits.get(missing, (now,))[0], delay_s
             self._waits, self._known = waits, state
@@ -84,7 +84,7 @@ def find_awaited_nodes(table: TableState) -> list[str]:
     return sorted({copy.last_node_id or "" for copy in copies})
 
 
-def _delay_s(state: ClusterState, table_uuid: str) -> float:
+def read_delay_s(state: ClusterState, table_uuid: str) -> float:
     """Return the seconds to wait before reallocating a table's replicas after their node has left."""
     settings = state.tables[table_uuid].definition.settings
     return duration_ms(settings, "unassigned.node_left.delayed_timeout", NODE_LEFT_DELAY_MS) / 1000

@@ -116,7 +116,8 @@ class FoundCopyReporter:
             if allocation_id in routing.in_sync:
                 return allocation_id
             try:
-                last_seq_nos[allocation_id] = self._store.read_last_seq_no(table_uuid, routing.shard, allocation_id)
+                history = self._store.read_history(table_uuid, routing.shard, allocation_id)
+                last_seq_nos[allocation_id] = history.logged.last_seq_no
             except (CrateError, OSError) as error:
                 logger.warning("copy %s of [%s][%d] is unreadable: %s", allocation_id, table_uuid, routing.shard, error)
         return max(last_seq_nos, key=last_seq_nos.__getitem__, default=None)

@@ -81,6 +81,10 @@ class ReplicationGroup:
         """Return the local checkpoint that the replica last reported, or -1."""
         return self._local_checkpoints.get(allocation_id, -1)
 
+    def has_lost_writes(self, allocation_id: str, seq_no: int) -> bool:
+        """Return True if a replica whose log ends at ``seq_no`` counts as in sync, but lacks replicated operations."""
+        return allocation_id in self.in_sync and seq_no < self.global_checkpoint and self.shard.is_synchronous
+
     def start_tracking(self, allocation_id: str) -> int:
         """Make writes wait for this replica. Return the seq_no it must reach before the master may mark it in-sync."""
         if allocation_id not in self.in_sync:

@@ -272,6 +272,7 @@ class ReplicaLink:
     def _make_replicate_request(self, frame: LogBatch | None, *, ends_recovery: bool = False) -> ReplicateOperations:
         """Build a request with the log batch and current checkpoints. None sends the checkpoints alone."""
         confirmed = self.group.global_checkpoint
+        self.group.shard.replication.record_checkpoint(confirmed, may_buffer=frame is not None)
         return ReplicateOperations(
             self._make_replica_id(), confirmed, frame, min(self.group.shard.visible_seq_no, confirmed), ends_recovery
         )
@@ -325,6 +326,8 @@ class ReplicaLink:
         Send it files first if the translogs cannot bring it up to date.
         """
         reply = await self._request(START_RECOVERY, self._make_recovery_request())
+        if reply.status == "done" and self.group.has_lost_writes(self.allocation_id, reply.last_seq_no):
+            raise _Failed("it lacks acknowledged writes, as on an older image of its disk")
         if reply.status == "done" and reply.last_seq_no >= manifest.max_seq_no:
             return self._record_local_checkpoint(reply)
         if reply.status == "done" and await self._has_history(reply.last_seq_no):

@@ -32,6 +32,7 @@ from cratepy.shards.lifecycle.old_partitions import OldPartitions
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.readers import ShardReaders
+from cratepy.shards.replication.history_guard import CopyName, HistoryGuard
 from cratepy.shards.replication.replica_messages import (
     FILE_CHUNK,
     FINISH_FILE_TRANSFER,
@@ -103,6 +104,7 @@ class ReplicaHost:
         readers: ShardReaders,
         durability: Durability,
         clock: Clock,
+        guard: HistoryGuard,
         on_written: Callable[[str, int, str], None] = lambda _table_uuid, _shard, _name: None,
     ) -> None:
         """Create the handlers. ``on_written`` is called for each directory that may have been created, since it may no
@@ -111,6 +113,7 @@ class ReplicaHost:
         self._on_written = on_written
         self._cluster = cluster
         self._store = store
+        self._guard = guard
         self._old_partitions = OldPartitions(clock)
         self._workers = workers
         self._readers = readers
@@ -173,6 +176,8 @@ class ReplicaHost:
         following = PrimaryHistory(request.lineage, request.confirmed)
         async with self._lock_shard(replica):
             try:
+                name = CopyName(replica.table_uuid, replica.shard, replica.allocation_id)
+                await self._guard.protect(name, request.lineage)
                 copy = self._get_open_replica(replica)
                 if copy is not None and copy.failure is None:
                     last = await self._workers.run_shard_opener(

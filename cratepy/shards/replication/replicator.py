@@ -37,6 +37,7 @@ from cratepy.shards.replication.disk_reporter import DiskReporter
 from cratepy.shards.replication.found_copies import FoundCopyReporter
 from cratepy.shards.replication.group import ReplicationGroup
 from cratepy.shards.replication.growth import GrowthService
+from cratepy.shards.replication.history_guard import HistoryGuard
 from cratepy.shards.replication.link import ReplicaLink
 from cratepy.shards.replication.recovery_throttle import RecoveryThrottle
 from cratepy.shards.replication.replicas import RecoveryProgress, ReplicaHost
@@ -90,13 +91,17 @@ class Replicator:
         readers: ShardReaders,
         durability: Durability,
         clock: Clock,
+        guard: HistoryGuard,
     ) -> None:
         self._cluster = cluster
         self._store = store
+        self._guard = guard
         self._workers = workers
         self._readers = readers
         self._clock = clock
-        self._stale_copy_cleaner = StaleCopyCleaner(cluster=cluster, store=store, workers=workers, readers=readers)
+        self._stale_copy_cleaner = StaleCopyCleaner(
+            cluster=cluster, store=store, workers=workers, readers=readers, guard=guard
+        )
         self._host = ReplicaHost(
             cluster=cluster,
             store=store,
@@ -104,6 +109,7 @@ class Replicator:
             readers=readers,
             durability=durability,
             clock=clock,
+            guard=guard,
             on_written=self._stale_copy_cleaner.add,
         )
         self.future_records = FutureRecords()
@@ -154,6 +160,7 @@ class Replicator:
         )
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._reports.run)
+            nursery.start_soon(self._guard.run)
             nursery.start_soon(DelayedAllocator(cluster=self._cluster, clock=self._clock).run)
             nursery.start_soon(balancer.run)
             nursery.start_soon(growth.run)
@@ -196,6 +203,9 @@ class Replicator:
         for uuid in changes.changed:
             self._apply_routing(new.tables[uuid])
         dropped = [(uuid, routing.shard) for uuid in changes.removed for routing in old.tables[uuid].routing]
+        for uuid, shard in dropped:
+            for copy in old.tables[uuid].routing[shard].copies:
+                self._guard.forget(copy.allocation_id)
         for key in filter(self._primaries.__contains__, dropped):
             # Its rows may live on in the shards of a resize, built from another copy. If it stayed primary, it would
             # acknowledge writes that only it has.
@@ -216,6 +226,8 @@ class Replicator:
                 continue
             key = (uuid, routing.shard)
             here = next((c for c in routing.copies if c.allocation_id == copy.allocation_id and c.node_id == me), None)
+            if here is not None and here.state == "started":
+                self._guard.trust(here.allocation_id)
             if here is None or (copy.is_primary and not here.is_primary):
                 self._demote(key, copy)
                 self._report_replaced_primaries(uuid, routing)

@@ -123,7 +123,7 @@ class CopyReports:
         """Periodically report to the master that an assigned primary is not open, for as long as that holds."""
         while True:
             await trio.sleep(REPLICA_REPORT_RETRY_S)
-            routing = _find_routing(self._cluster.state, failed.table_uuid, failed.shard, failed.primary_term)
+            routing = find_routing(self._cluster.state, failed.table_uuid, failed.shard, failed.primary_term)
             if routing is None or routing.primary is None or not is_missing():
                 return
             await self._submit(failed)
@@ -138,7 +138,7 @@ class CopyReports:
         return True
 
 
-def _find_routing(state: ClusterState, table_uuid: str, shard: int, primary_term: int) -> ShardRouting | None:
+def find_routing(state: ClusterState, table_uuid: str, shard: int, primary_term: int) -> ShardRouting | None:
     """Return the shard's routing, or None if the table is gone or the primary term has changed."""
     table = state.tables.get(table_uuid)
     routing = None if table is None else table.routing[shard]
@@ -147,7 +147,7 @@ def _find_routing(state: ClusterState, table_uuid: str, shard: int, primary_term
 
 def _is_still_initializing(state: ClusterState, copy: StartedCopy) -> bool:
     """Return True if the copy is still initializing, in the same primary term and allocation attempt."""
-    routing = _find_routing(state, copy.table_uuid, copy.shard, copy.primary_term)
+    routing = find_routing(state, copy.table_uuid, copy.shard, copy.primary_term)
     return routing is not None and any(
         other.allocation_id == copy.allocation_id
         and other.state == "initializing"
@@ -158,7 +158,7 @@ def _is_still_initializing(state: ClusterState, copy: StartedCopy) -> bool:
 
 def _is_still_tracked(state: ClusterState, stale: CopyStale) -> bool:
     """Return True if the copy is still in-sync or assigned to a node, in the report's primary term."""
-    routing = _find_routing(state, stale.table_uuid, stale.shard, stale.primary_term)
+    routing = find_routing(state, stale.table_uuid, stale.shard, stale.primary_term)
     return routing is not None and (
         stale.allocation_id in routing.in_sync
         or any(copy.allocation_id == stale.allocation_id and copy.node_id is not None for copy in routing.copies)

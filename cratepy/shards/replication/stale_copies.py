@@ -1,7 +1,8 @@
 """Deletes the directories of shard copies that were relocated or rebuilt on another node.
 
 A copy is kept while the cluster state names it, and while any copy of its shard is not started, because the old copy
-may be the only one that still has the rows.
+may be the only one that still has the rows. It is then compared with the primary, which may be from an older image of a
+disk (:mod:`cratepy.shards.replication.history_guard`).
 """
 
 from __future__ import annotations
@@ -13,10 +14,12 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from cratepy import limits
+from cratepy.errors import StaleRouting
 from cratepy.model.cluster.state import ClusterState
 from cratepy.runtime.background import Pause, Task
 from cratepy.shards.lifecycle.workers import Workers
 from cratepy.shards.readers import ShardReaders
+from cratepy.shards.replication.history_guard import CopyName, HistoryGuard
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -31,9 +34,18 @@ LEFTOVERS_WATCH_S: Final = 1.0
 class StaleCopyCleaner:
     """The background task that deletes the shard copies on this node's disk that are no longer needed."""
 
-    def __init__(self, *, cluster: ClusterService, store: ShardStore, workers: Workers, readers: ShardReaders) -> None:
+    def __init__(
+        self,
+        *,
+        cluster: ClusterService,
+        store: ShardStore,
+        workers: Workers,
+        readers: ShardReaders,
+        guard: HistoryGuard,
+    ) -> None:
         self._cluster = cluster
         self._store = store
+        self._guard = guard
         self._workers = workers
         self._readers = readers
         #: Copies (table uuid, shard, allocation id) that may have to be deleted.
@@ -79,7 +91,15 @@ class StaleCopyCleaner:
         ):
             self._candidates.discard(candidate)
         elif not is_needed(state, *candidate):
+            try:
+                await self._guard.protect(CopyName(*candidate))
+            except StaleRouting:
+                return
+            state = self._cluster.state
+            if candidate[0] not in state.tables or is_needed(state, *candidate):
+                return
             self._candidates.discard(candidate)
+            self._guard.forget(candidate[2])
             await self._remove(*candidate)
 
     def _is_assigned_here(self, state: ClusterState, table_uuid: str, shard: int, allocation_id: str) -> bool:

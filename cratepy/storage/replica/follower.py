@@ -21,7 +21,7 @@ from cratepy.limits import MIB
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.head.series_keys import SeriesIds
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
-from cratepy.storage.term_history import TermHistory
+from cratepy.storage.term_history import TermHistory, with_term
 from cratepy.storage.translog.log_batches import LogBatch, LogBatchDecoder, LoggedOperation
 from cratepy.storage.translog.log_reader import LogCursor
 from cratepy.storage.translog.records import uncompressed_size
@@ -83,6 +83,13 @@ class ShardFollower:
     def global_checkpoint(self) -> int:
         """Return the highest global checkpoint that a primary has reported, or -1."""
         return self._known_global_checkpoint
+
+    def logged_history(self) -> TermHistory:
+        """Return the history of all logged operations, applied or not. Call under the write lock."""
+        terms = self._core.history.terms
+        for operation in self._unapplied:
+            terms = with_term(terms, operation.header.first_seq_no, operation.header.primary_term)
+        return TermHistory(terms, self.last_seq_no)
 
     def load(self, following: PrimaryHistory) -> None:
         """Queue the logged operations that replay did not apply, and discard those that the primary does not have.

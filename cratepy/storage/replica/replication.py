@@ -10,8 +10,10 @@ from collections.abc import Iterator
 import pyarrow as pa
 
 from cratepy.errors import StaleRouting
+from cratepy.storage.copy_history import CopyHistory
 from cratepy.storage.core.global_checkpoint import GlobalCheckpoint
 from cratepy.storage.core.shard_core import ShardCore
+from cratepy.storage.io.filesystem import is_disk_full
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.operations import WriteResult
@@ -92,6 +94,36 @@ class ShardReplication:
         with core.write_lock:
             return core.history.snapshot()
 
+    def copy_history(self) -> CopyHistory:
+        """Return what this copy has logged, and the global checkpoint that it has recorded."""
+        core = self._core
+        with core.write_lock:
+            logged = core.history.snapshot() if self._follower is None else self._follower.logged_history()
+            return CopyHistory(logged, self._recorded_checkpoint)
+
+    @property
+    def _recorded_checkpoint(self) -> int:
+        return max(self._core.log.global_checkpoint, self._core.manifest.local_checkpoint)
+
+    def record_checkpoint(self, global_checkpoint: int, *, may_buffer: bool) -> None:
+        """Note the global checkpoint in the translog, unless the copy is busy or its disk is full. Raises ShardFailed.
+
+        With ``may_buffer``, the note is written together with the next records.
+        """
+        core = self._core
+        if not core.layout.is_synchronous or not core.write_lock.acquire(blocking=False):
+            return
+        try:
+            seq_no = min(global_checkpoint, self.logged_seq_no)
+            if seq_no > self._recorded_checkpoint and not core.is_idle:
+                core.raise_if_unusable()
+                core.log.append_checkpoint(seq_no, may_buffer=may_buffer)
+        except OSError as error:
+            if not is_disk_full(error):
+                raise core.health.fail_with(error) from error
+        finally:
+            core.write_lock.release()
+
     def log_reader(self, *, after: int) -> LogReader:
         """Return a reader of the operations after seq_no ``after``, for a replica.
 
@@ -126,9 +158,11 @@ class ShardReplication:
         See :meth:`ShardFollower.replicate`.
         """
         assert self._follower is not None
-        return self._follower.replicate(
+        position = self._follower.replicate(
             frame, primary_term=primary_term, global_checkpoint=global_checkpoint, visible_seq_no=visible_seq_no
         )
+        self.record_checkpoint(global_checkpoint, may_buffer=frame is not None)
+        return position
 
     @property
     def was_fully_replicated(self) -> bool:

@@ -159,7 +159,7 @@ class Layout:
         self.has_sealed_times = definition.seal is not None and not definition.seal.is_open and not is_resize_target
         #: True if ``translog.durability`` is REQUEST (the default), so writes are acknowledged and visible only once
         #: they are on disk. ASYNC does not wait.
-        self.is_synchronous = str(definition.settings.get("translog.durability")).upper() != "ASYNC"
+        self.is_synchronous = has_synchronous_log(definition)
         shared = _COLUMN_LAYOUTS.get(id(definition.columns))
         if shared is None:
             shared = _COLUMN_LAYOUTS[id(definition.columns)] = _ColumnLayout(definition)
@@ -377,3 +377,8 @@ def make_batch(columns: list[pa.Array], sources: Sequence[str], count: int) -> p
         return pa.RecordBatch.from_arrays(columns, names=list(sources))
     # A batch without columns keeps its row count only if it is made by dropping columns.
     return pa.RecordBatch.from_arrays([pa.nulls(count)], names=["rows"]).select([])
+
+
+def has_synchronous_log(definition: TableDefinition) -> bool:
+    """Return True if the table's writes wait for the disk before they are acknowledged."""
+    return str(definition.settings.get("translog.durability")).upper() != "ASYNC"

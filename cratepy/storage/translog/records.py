@@ -79,6 +79,11 @@ _decode_header = make_msgpack_decoder(RecordHeader).decode
 MARK: Final = _LENGTH.pack(len(_encode_header(RecordHeader("mark")))) + _encode_header(RecordHeader("mark"))
 
 
+def encode_checkpoint(seq_no: int) -> bytes:
+    """Encode a mark that records the global checkpoint. Replay skips it like any mark, also in earlier versions."""
+    return encode_record(RecordHeader("mark", NO_SCHEMA, seq_no), b"")
+
+
 def encode_schema(ordinal: int, schema: pa.Schema) -> bytes:
     """Encode the record that defines schema number ``ordinal`` for later records."""
     header = _encode_header(RecordHeader("schema", ordinal))

@@ -81,6 +81,11 @@ class Replay:
 
     def _operations(self) -> Iterator[Operation]:
         """Yield the operations of all translog generations in order. Raises ShardFailed if one is damaged."""
+        for reader, path in self.readers():
+            yield from self._operations_of(reader, path)
+
+    def readers(self) -> Iterator[tuple[translogs.TranslogReader, str]]:
+        """Yield a reader and the path of each generation. Read each to its end before taking the next."""
         for generation in self._generations:
             path = self._directory / translogs.translog_name(generation)
             data = memoryview(self._files.map(path))
@@ -92,7 +97,7 @@ class Replay:
                 continue
             if self._last is not None and self._last.has_tail:
                 raise ShardFailed(f"{path} follows a translog that is damaged at byte {self._last.end}")
-            yield from self._operations_of(reader, str(path))
+            yield reader, str(path)
             self._last, self._last_generation = reader, generation
             self.translog_bytes += reader.end
 

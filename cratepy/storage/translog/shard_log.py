@@ -34,6 +34,7 @@ from cratepy.storage.translog.records import (
     RecordHeader,
     batch_with_ids,
     compress_body,
+    encode_checkpoint,
     encode_new_rows,
     encode_operation,
     encode_record,
@@ -80,6 +81,8 @@ class ShardLog:
         self.feed: LogFeed | None = None
         #: The (position, seq_no) up to which all operations are durable.
         self.synced = self.tail
+        #: The last global checkpoint that was appended.
+        self.global_checkpoint = -1
 
     @property
     def position(self) -> int:
@@ -196,6 +199,11 @@ class ShardLog:
         self._saved_bytes += uncompressed_size(operation.body) - len(operation.body)
         count = operation.last_seq_no - header.first_seq_no + 1
         self._after_append(end, header.first_seq_no, count, ordinal, payload)
+
+    def append_checkpoint(self, seq_no: int, *, may_buffer: bool) -> None:
+        """Append the global checkpoint. It is no operation, so it has no position and causes no sync."""
+        self._writer.append(encode_checkpoint(seq_no), is_awaited=may_buffer)
+        self.global_checkpoint = seq_no
 
     def _after_append(
         self,

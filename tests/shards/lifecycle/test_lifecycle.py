@@ -23,6 +23,7 @@ from cratepy.model.cluster.state import ClusterState, ShardCopy, ShardRouting, T
 from cratepy.shards.lifecycle.early_copies import Assignment
 from cratepy.shards.lifecycle.lifecycle import ShardLifecycle, find_assigned_primaries
 from cratepy.shards.lifecycle.workers import Workers
+from cratepy.shards.replication.history_guard import HistoryGuard
 from tests.execution.fakes import TABLE_UUID, FakeCluster, FakeShard, statement, table_definition, wait_until
 from tests.fake_clock import FakeClock
 from tests.named_limits import limits
@@ -98,7 +99,13 @@ def run(test: Callable[[Bench], Awaitable[None]]) -> None:
     async def main() -> None:
         cluster, store, registry = FakeCluster("n1"), RecordingStore(), QueryRegistry()
         keeper = ShardLifecycle(
-            cluster=cluster, store=store, workers=Workers(), readers=registry, clock=FakeClock(), fetch=fetch
+            cluster=cluster,
+            store=store,
+            workers=Workers(),
+            readers=registry,
+            clock=FakeClock(),
+            fetch=fetch,
+            guard=HistoryGuard(cluster=cluster, store=store, workers=Workers()),
         )
         with trio.fail_after(30):
             async with trio.open_nursery() as nursery:

@@ -19,7 +19,7 @@ def test_a_copy_assigned_to_the_node_before_its_restart_is_rejected(incarnation,
     cluster = SimpleNamespace(
         node_id=copy.node_id, transport=SimpleNamespace(ephemeral_id=f"{copy.node_id}#{incarnation}")
     )
-    host = ReplicaHost(cluster=cluster, store=None, workers=None, readers=None, durability=None, clock=None)
+    host = ReplicaHost(cluster=cluster, store=None, workers=None, readers=None, durability=None, clock=None, guard=None)
     asked = ReplicaId("uuid-t", 0, copy.allocation_id, routing.primary_term, 1)
     assert (host._find_routing(state, asked) is not None) is is_taken
 
@@ -40,6 +40,8 @@ def test_a_replica_gets_the_definition_that_was_being_applied_while_it_opened():
     opened = SimpleNamespace(was_created=True, replication=SimpleNamespace(logged_seq_no=-1))
     store = SimpleNamespace(open_shard=lambda *_, **__: opened, update_definition=applied.append)
     workers = SimpleNamespace(run_shard_opener=run_shard_opener)
-    host = ReplicaHost(cluster=cluster, store=store, workers=workers, readers=None, durability=None, clock=None)
+    host = ReplicaHost(
+        cluster=cluster, store=store, workers=workers, readers=None, durability=None, clock=None, guard=None
+    )
     trio.run(host._open, ReplicaId("uuid-t", 0, routing.copies[1].allocation_id, 1, 1), routing, None)
     assert applied == [newer]

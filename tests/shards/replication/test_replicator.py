@@ -2,6 +2,7 @@
 
 from types import SimpleNamespace
 
+from cratepy.shards.replication.history_guard import HistoryGuard
 from cratepy.shards.replication.replicator import Replicator
 from tests.cluster.states import THREE, created, started
 from tests.storage.shards import open_shard
@@ -14,7 +15,10 @@ def test_a_primary_whose_shards_were_replaced_is_demoted(tmp_path):
     shard = open_shard(tmp_path, allocation_id=primary.allocation_id)
     cluster = SimpleNamespace(node_id=primary.node_id, state=state, transport=None, add_applier=lambda applier: None)
     store = SimpleNamespace(copy=lambda uuid, number: shard)
-    replicator = Replicator(cluster=cluster, store=store, workers=None, readers=None, durability=None, clock=None)
+    guard = HistoryGuard(cluster=cluster, store=store, workers=None)
+    replicator = Replicator(
+        cluster=cluster, store=store, workers=None, readers=None, durability=None, clock=None, guard=guard
+    )
     replicator.on_state(THREE, state)
     assert shard.is_primary
     replicator.on_state(state, THREE)
