@@ -1,5 +1,6 @@
 """Carries requests and streams of Arrow batches between nodes, over TCP with optional mutual TLS.
 
 Start with `transport.py`, which manages peers and handshakes. `connections.py` multiplexes requests and streams on one
-connection, `wire.py` reads and writes frames, and `network.py` is the socket interface that the simulator replaces.
+connection, `wire_set.py` spreads that over three sockets, `wire.py` reads and writes the frames of each, and
+`network.py` is the socket interface that the simulator replaces.
 """

@@ -12,6 +12,9 @@ connection breaks. At most ``TRANSPORT_HANDLERS_MAX`` handlers of both kinds may
 
 One write can cause a request for each of many shards or tables. Such *batched* requests share one system call, and so
 do their replies (:mod:`cratepy.cluster.transport.held_replies`). They stay separate frames, which every version reads.
+
+Each frame takes one of three wires (:mod:`cratepy.cluster.transport.wire_set`), by its action and its size. Timeouts
+count silence (:mod:`cratepy.cluster.transport.progress`).
 """
 
 from __future__ import annotations
@@ -29,8 +32,10 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.transport.held_replies import HeldReplies, ReplyGroup
+from cratepy.cluster.transport.progress import Progress
 from cratepy.cluster.transport.streams import Batch, StreamReceiver, StreamRegistry, StreamSender
 from cratepy.cluster.transport.wire import Wire, WireBroken
+from cratepy.cluster.transport.wire_set import COORDINATION_ACTIONS, SMALL_MESSAGE_BYTES_MAX, WireSet
 from cratepy.errors import (
     Condition,
     CrateError,
@@ -65,11 +70,15 @@ TRANSPORT_HANDLERS_MAX: Final = 512
 STREAMS_PER_CONFIRMATION: Final = 256
 #: Ended streams that a peer may leave unconfirmed before no more are opened to it.
 UNCONFIRMED_STREAMS_MAX: Final = 16_384
+#: Bytes of large replies that may wait for one peer before no more of its requests are read.
+QUEUED_REPLY_BYTES_MAX: Final = 64 * limits.MIB
 #: Conditions that a handler may raise and that are re-raised on the requesting node.
 _REMOTE_CONDITIONS: Final[dict[str, type[Condition]]] = {
     "StaleRouting": StaleRouting,
     "RequestTimeout": RequestTimeout,
 }
+#: Frames that a peer sends even if nothing from this node reaches it.
+_UNPROMPTED_KINDS: Final = frozenset({Kind.HEARTBEAT, Kind.DELAYED})
 _encode = msgspec.msgpack.Encoder().encode
 Handler = Callable[[str, Any], Awaitable[Any] | Any]
 
@@ -119,7 +128,9 @@ class _PendingRequest:
     action: str
     reply: Future[Any]
     decode: Callable[[bytes], Any]
-    deadline: float
+    wire: Wire
+    sent_at: float
+    timeout_s: float
 
 
 class OutgoingConnection:
@@ -127,7 +138,7 @@ class OutgoingConnection:
 
     def __init__(
         self,
-        wire: Wire,
+        wires: WireSet,
         *,
         peer_id: str,
         ephemeral_id: str,
@@ -141,7 +152,10 @@ class OutgoingConnection:
         self.is_legacy = is_legacy
         #: The protocol level that the peer supports; see :mod:`cratepy.protocols.node.capabilities`.
         self.messages = messages
-        self.wire = wire
+        self.wires = wires
+        #: The slow transfers that the peer takes part in, and those of them that are on a coordination wire.
+        self.progress = Progress()
+        self.coordination_progress = Progress()
         self._batched_actions = {} if batched_actions is None else batched_actions
         #: True if the last batched request was sent while others were in flight.
         self._was_busy = False
@@ -163,17 +177,18 @@ class OutgoingConnection:
         """
         if len(self._waiting) >= TRANSPORT_IN_FLIGHT_MAX:
             raise PeerUnavailable(self.peer_id, sent=False)
-        if self.wire.is_congested:
-            with trio.move_on_after(timeout_s):
-                await self._wait_until_drained()
+        wire = self._select_wire(action, len(payload))
+        if wire.is_congested:
+            with self.progress.move_on_after(timeout_s):
+                await self._wait_until_drained(wire)
         self._next_number += 1
         number = self._next_number
         try:
-            self._send_request(number, action, payload, timeout_s)
+            self._send_request(wire, number, action, payload, timeout_s)
         except WireBroken as error:
             raise PeerUnavailable(self.peer_id, sent=True) from error
-        with trio.move_on_after(timeout_s):
-            return await self._wait_for_reply(number)
+        with self.progress.move_on_after(timeout_s):
+            return await self._wait_for_reply(wire, number)
         raise RequestTimeout(f"{action} was not answered by node {self.peer_id} within {timeout_s:g} s")
 
     def request_nowait(
@@ -184,20 +199,26 @@ class OutgoingConnection:
         Return None, without sending, if the connection is congested, broken or at its in-flight limit. Timeouts are
         detected by :meth:`expire`.
         """
-        if self.wire.is_congested or self.wire.is_broken or len(self._waiting) >= TRANSPORT_IN_FLIGHT_MAX:
+        wire = self._select_wire(action, len(payload))
+        if wire.is_congested or wire.is_broken or len(self._waiting) >= TRANSPORT_IN_FLIGHT_MAX:
             return None
         self._next_number += 1
         reply: Future[Any] = Future()
         try:
-            self._send_request(self._next_number, action, payload, timeout_s)
+            self._send_request(wire, self._next_number, action, payload, timeout_s)
         except WireBroken:
             reply.fail(PeerUnavailable(self.peer_id, sent=True))
         else:
-            deadline = trio.current_time() + timeout_s
-            self._waiting[self._next_number] = _PendingRequest(action, reply, decode, deadline)
+            now = trio.current_time()
+            self._waiting[self._next_number] = _PendingRequest(action, reply, decode, wire, now, timeout_s)
         return reply
 
-    def _send_request(self, number: int, action: str, payload: bytes, timeout_s: float) -> None:
+    def _select_wire(self, action: str, size: int) -> Wire:
+        if action in COORDINATION_ACTIONS:
+            return self.wires.coordination
+        return self.wires.requests if size <= SMALL_MESSAGE_BYTES_MAX else self.wires.bulk
+
+    def _send_request(self, wire: Wire, number: int, action: str, payload: bytes, timeout_s: float) -> None:
         """Send a request's frame, and raise WireBroken if the connection is broken.
 
         A batched request waits for the end of the turn if more are likely to follow. A lone writer does not pay for it.
@@ -210,53 +231,70 @@ class OutgoingConnection:
         elif batched is not None:
             is_deferred = self._was_busy or bool(self._waiting)
             self._was_busy = bool(self._waiting)
-        self.wire.send(Kind.REQUEST, number, encode_request(action, timeout_s * 1000, payload), is_deferred=is_deferred)
+        if wire is self.wires.bulk:
+            self.wires.send_barrier()
+        wire.send(Kind.REQUEST, number, encode_request(action, timeout_s * 1000, payload), is_deferred=is_deferred)
 
     def expire(self) -> None:
-        """Fail the requests sent by :meth:`request_nowait` whose deadline has passed."""
+        """Fail the requests sent by :meth:`request_nowait` that have timed out."""
         now = trio.current_time()
         for number, waiting in list(self._waiting.items()):
-            if isinstance(waiting, _PendingRequest) and waiting.deadline <= now:
-                del self._waiting[number]
+            if (
+                isinstance(waiting, _PendingRequest)
+                and self.progress.measure_silence(now - waiting.sent_at) >= waiting.timeout_s
+            ):
+                self._abandon(waiting.wire, number)
                 waiting.reply.fail(RequestTimeout(f"{waiting.action} was not answered by node {self.peer_id} in time"))
 
-    async def _wait_for_reply(self, number: int) -> bytes:
+    def _abandon(self, wire: Wire, number: int) -> None:
+        """Stop waiting for a request that was sent on ``wire``, and cancel it on the peer.
+
+        The cancellation of a large request overtakes it, because the requester's next messages may do so too. A late
+        chunk of an abandoned recovery would otherwise become a part of the next attempt.
+        """
+        del self._waiting[number]
+        if wire is self.wires.bulk and self.wires.is_separate:
+            self._send_quietly(self.wires.requests, Kind.CANCEL_BULK, number)
+        else:
+            self._send_quietly(wire, Kind.CANCEL, number)
+
+    async def _wait_for_reply(self, wire: Wire, number: int) -> bytes:
         """Wait for the reply to the numbered request. If cancelled, send a CANCEL frame to the peer."""
 
         def abort(_: Callable[[], None]) -> trio.lowlevel.Abort:
-            del self._waiting[number]
-            self._send_quietly(Kind.CANCEL, number)
+            self._abandon(wire, number)
             return trio.lowlevel.Abort.SUCCEEDED
 
         self._waiting[number] = trio.lowlevel.current_task()
         answer: bytes = await trio.lowlevel.wait_task_rescheduled(abort)
         return answer
 
-    async def _wait_until_drained(self) -> None:
+    async def _wait_until_drained(self, wire: Wire) -> None:
         """Wait until the send queue is no longer congested. Raise PeerUnavailable if the connection breaks."""
         try:
-            await self.wire.wait_drained()
+            await wire.wait_drained()
         except WireBroken as error:
             raise PeerUnavailable(self.peer_id, sent=False) from error
 
     def notify(self, action: str, payload: bytes) -> bool:
         """Send a one-way request, which gets no reply. Return False if the connection is broken."""
         is_deferred = action in self._batched_actions
-        return self._send_quietly(Kind.NOTICE, 0, encode_request(action, 0, payload), is_deferred=is_deferred)
+        wire = self._select_wire(action, 0)  # Notices keep their order, whatever their size.
+        return self._send_quietly(wire, Kind.NOTICE, 0, encode_request(action, 0, payload), is_deferred=is_deferred)
 
     def ping(self) -> int:
         """Send a ping, and return the number of earlier pings sent since the last frame from the peer."""
-        self._send_quietly(Kind.PING, self._next_number)
+        self._send_quietly(self.wires.coordination, Kind.PING, 0)  # The number 0 confirms no stream.
         self._unanswered_pings += 1
         return self._unanswered_pings - 1
 
     def confirm_streams(self) -> None:
         """Ask the peer to confirm the streams that have ended.
 
-        Frames arrive in order, so the answer to a ping proves that everything sent before it has arrived.
+        A ping on the bulk wire overtakes no frame of a stream, so its answer proves that the earlier ones have arrived.
         """
         if self._ended_streams:
-            self._send_quietly(Kind.PING, self._next_number)
+            self._send_quietly(self.wires.bulk, Kind.PING, self._next_number)
 
     @property
     def unconfirmed_streams(self) -> list[str]:
@@ -267,25 +305,30 @@ class OutgoingConnection:
         """Open a stream to the peer and return its sending end. The peer accepts or refuses it later.
 
         The peer hears of the stream with the next frame of any kind, and batches wait for the end of the event loop's
-        turn. A short stream therefore takes one system call, and wakes the peer once.
+        turn. A short stream therefore takes one system call, and wakes the peer once. A stream that turns out to be
+        long moves to the bulk wire and stays there, which keeps its frames in order.
 
         Raise PeerUnavailable if the connection is broken, or has too many open or unconfirmed streams.
         """
         self._next_number += 1
         number = self._next_number
         schema: pa.Schema | None = None
+        wire, size = self.wires.requests, 0
 
         def push(batch: Batch) -> None:
-            nonlocal schema
+            nonlocal schema, wire, size
             its_schema, message = batch if isinstance(batch, tuple) else (batch.schema, batch.serialize())
+            size += len(message)
+            if size > SMALL_MESSAGE_BYTES_MAX:
+                wire = self.wires.bulk
             if schema is None or (its_schema is not schema and its_schema != schema):
-                self._send_quietly(Kind.STREAM_SCHEMA, number, its_schema.serialize(), is_deferred=True)
+                self._send_quietly(wire, Kind.STREAM_SCHEMA, number, its_schema.serialize(), is_deferred=True)
             schema = its_schema
-            self._send_quietly(Kind.STREAM_DATA, number, message, is_deferred=True)
+            self._send_quietly(wire, Kind.STREAM_DATA, number, message, is_deferred=True)
 
         def end(error: tuple[str, str] | None) -> None:
             self._streams.pop(number, None)
-            self._send_quietly(Kind.STREAM_END, number, _encode(StreamEnd(WireError(*error) if error else None)))
+            self._send_quietly(wire, Kind.STREAM_END, number, _encode(StreamEnd(WireError(*error) if error else None)))
             self._next_number += 1
             self._ended_streams.append((self._next_number, number))
             if len(self._ended_streams) % STREAMS_PER_CONFIRMATION == 0:
@@ -295,23 +338,25 @@ class OutgoingConnection:
         if (
             len(self._streams) >= limits.TRANSPORT_STREAMS_MAX
             or len(self._ended_streams) >= UNCONFIRMED_STREAMS_MAX
-            or self.wire.is_broken
+            or wire.is_broken
         ):
             raise PeerUnavailable(self.peer_id, sent=False)
-        self.wire.send(Kind.STREAM_OPEN, number, _encode(StreamOpen(key)), is_deferred=True, waits_for_next=True)
+        wire.send(Kind.STREAM_OPEN, number, _encode(StreamOpen(key)), is_deferred=True, waits_for_next=True)
         self._streams[number] = sender
         self._unconfirmed_streams[number] = key
         return sender
 
     def _send_quietly(
-        self, kind: Kind, number: int, body: bytes | pa.Buffer = b"", *, is_deferred: bool = False
+        self, wire: Wire, kind: Kind, number: int, body: bytes | pa.Buffer = b"", *, is_deferred: bool = False
     ) -> bool:
         """Send a frame, and return False if the connection is broken.
 
         The reader task then fails all pending requests.
         """
         try:
-            self.wire.send(kind, number, body, is_deferred=is_deferred)
+            if wire is self.wires.bulk:
+                self.wires.send_barrier()
+            wire.send(kind, number, body, is_deferred=is_deferred)
         except WireBroken:
             return False
         return True
@@ -319,12 +364,9 @@ class OutgoingConnection:
     async def run(self) -> None:
         """Read replies until the connection breaks, then fail all requests and streams in flight."""
         try:
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(self.wire.run_writer)
-                await self.wire.run_reader(self._on_frame)
-                nursery.cancel_scope.cancel()
+            await self.wires.run(lambda wire: wire.run_reader(self._on_frame))
         finally:
-            self.wire.close("this node no longer needs it")  # The peer was removed, or this node is stopping.
+            self.wires.close("this node no longer needs it")  # The peer was removed, or this node is stopping.
             waiting, self._waiting = self._waiting, {}
             for waiter in waiting.values():
                 self._deliver(waiter, outcome.Error(PeerUnavailable(self.peer_id, sent=True)))
@@ -334,7 +376,8 @@ class OutgoingConnection:
 
     def _on_frame(self, frame: Frame) -> None:
         """Handle a reply, stream control, ping or pong frame from the accepting node."""
-        self._unanswered_pings = 0
+        if frame.kind not in _UNPROMPTED_KINDS:
+            self._unanswered_pings = 0
         match frame.kind:
             case Kind.REPLY | Kind.ERROR:
                 # Decode first: a malformed frame ends the connection, which fails the requests that are still waiting.
@@ -353,12 +396,14 @@ class OutgoingConnection:
                 if (sender := self._streams.pop(frame.number, None)) is not None:
                     sender.on_close()
             case Kind.PING:
-                self._send_quietly(Kind.PONG, frame.number)
+                self._send_quietly(self.wires.coordination, Kind.PONG, frame.number)
+            case Kind.DELAYED:
+                self.progress.record()
             case Kind.PONG:
                 while self._ended_streams and self._ended_streams[0][0] <= frame.number:
                     self._unconfirmed_streams.pop(self._ended_streams.popleft()[1], None)
             case _:
-                raise FrameError(f"unexpected {frame.kind.name} frame from the node that accepted the connection")
+                self.wires.on_control(frame)
 
     @staticmethod
     def _deliver(waiting: trio.lowlevel.Task | _PendingRequest, answer: outcome.Value[bytes] | outcome.Error) -> None:
@@ -380,18 +425,31 @@ class IncomingConnection:
     """The local end of a connection that a peer opened. It handles the peer's requests and receives its streams."""
 
     def __init__(
-        self, wire: Wire, *, peer_id: str, actions: dict[str, Action], streams: StreamRegistry, now: Callable[[], float]
+        self,
+        wires: WireSet,
+        *,
+        peer_id: str,
+        actions: dict[str, Action],
+        streams: StreamRegistry,
+        progress: Progress,
+        now: Callable[[], float],
     ) -> None:
         self.peer_id = peer_id
-        self.wire = wire
+        self.wires = wires
+        self._progress = progress
         self._actions = actions
         self._registry = streams
         self._now = now
         self._running: dict[int, trio.CancelScope | Future[Any]] = {}
         # One-way requests have no number, so their running handlers are keyed by negative numbers.
         self._last_notice = 0
-        self._handlers_free = trio.Event()
-        self._held_replies = HeldReplies(wire)
+        self._handlers_free = trio.lowlevel.ParkingLot()
+        self._held_replies = HeldReplies(wires.requests)
+        #: The unanswered requests whose replies take the coordination wire.
+        self._coordination_requests: set[int] = set()
+        #: The last request that has arrived on the bulk wire, and the later ones that are cancelled already.
+        self._last_bulk_request = 0
+        self._cancelled_early: set[int] = set()
         self._streams: dict[int, StreamReceiver] = {}
         self._schemas: dict[int, pa.Schema] = {}
 
@@ -399,39 +457,65 @@ class IncomingConnection:
         """Serve the peer's requests and streams until the connection breaks."""
         try:
             async with trio.open_nursery() as nursery:
-                nursery.start_soon(self.wire.run_writer)
                 nursery.start_soon(self._held_replies.run)
-                await self._serve(nursery)
+                await self.wires.run(lambda wire: self._serve(wire, nursery))
+                self.wires.close("it has ended")  # The peer must not have to wait for shielded handlers to learn this.
                 nursery.cancel_scope.cancel()
         finally:
-            self.wire.close("this node is stopping")
+            self.wires.close("this node is stopping")
             for receiver in self._streams.values():
                 receiver.on_lost(self.peer_id)
             self._streams.clear()
 
-    async def _serve(self, nursery: trio.Nursery) -> None:
-        """Read and dispatch frames until the connection ends, pausing on congestion or too many running handlers."""
+    def report_delay(self) -> None:
+        """Tell the peer that this node takes part in a slow transfer, if the peer is waiting for a handler."""
+        if self._running:
+            self.wires.send_control(Kind.DELAYED)
+
+    async def _serve(self, wire: Wire, nursery: trio.Nursery) -> None:
+        """Read and dispatch the frames of a wire until it ends, pausing on congestion or too many running handlers.
+
+        Coordination does not pause for the sake of other work.
+        """
+        wires = self.wires
+        carries_work = wire is wires.requests or wire is wires.bulk
+        reply_wire = wires.requests if carries_work else wire
         try:
             while True:
-                frames = await self.wire.read()
-                group = ReplyGroup() if len(frames) > 1 else None
+                frames = await wire.read()
+                group = ReplyGroup() if len(frames) > 1 and wire is wires.requests else None
                 for frame in frames:
                     if frame.kind is Kind.REQUEST or frame.kind is Kind.NOTICE:
-                        self._on_request(frame, nursery, group)
-                        if len(self._running) >= TRANSPORT_HANDLERS_MAX:
-                            self._handlers_free = trio.Event()
-                            await self._handlers_free.wait()
+                        if wire is wires.requests or self._admit(wire, frame):
+                            self._on_request(frame, nursery, group)
+                        while carries_work and len(self._running) >= TRANSPORT_HANDLERS_MAX:
+                            await self._handlers_free.park()
+                    elif frame.kind is Kind.BARRIER:
+                        await wires.pass_barrier(wire, frame.number)
                     else:
                         self._on_frame(frame)
                 if group is not None:
                     self._held_replies.close_group(group)
-                if self.wire.is_congested:
-                    await self.wire.wait_drained()
+                if reply_wire.is_congested:
+                    await reply_wire.wait_drained()
+                if carries_work and wires.bulk.queued_bytes > QUEUED_REPLY_BYTES_MAX:
+                    await wires.bulk.wait_drained()
         except FrameError as error:
             logger.warning("closing the connection from node %s: %s", self.peer_id, error)
-            self.wire.close(str(error))
+            wires.close(str(error))
         except WireBroken:
             return
+
+    def _admit(self, wire: Wire, frame: Frame) -> bool:
+        """Note a request on the wire for coordination or bulk data. Return False if its cancellation came first."""
+        if wire is self.wires.bulk:
+            self._last_bulk_request = frame.number
+            if frame.number in self._cancelled_early:
+                self._cancelled_early.remove(frame.number)
+                return False
+        elif frame.kind is Kind.REQUEST:
+            self._coordination_requests.add(frame.number)
+        return True
 
     def _on_request(self, frame: Frame, nursery: trio.Nursery, group: ReplyGroup | None) -> None:
         """Decode a request or notice and call its handler. Reply now, or when its coroutine or future completes."""
@@ -482,31 +566,34 @@ class IncomingConnection:
     def _release_handler(self, number: int) -> None:
         """Release the handler slot of a finished request, so that reading resumes if it was paused at the limit."""
         del self._running[number]
-        self._handlers_free.set()
+        if self._handlers_free:
+            self._handlers_free.unpark_all()
 
     async def _run_handler(
         self, number: int, name: str, handler: Awaitable[Any], scope: trio.CancelScope, timeout_s: float
     ) -> None:
         """Await a handler under a deadline and send its reply or error. A timeout of 0 means the default.
 
-        Nothing is sent if the deadline passes or ``scope`` is cancelled.
+        A timeout is reported, because a later slow transfer could keep the requester waiting.
         """
         try:
-            with scope:
-                scope.deadline = trio.current_time() + (timeout_s or limits.REQUEST_TIMEOUT_S)
+            with self._progress.move_on_after(timeout_s or limits.REQUEST_TIMEOUT_S, scope):
                 self._reply(number, await handler)
+            if scope.cancelled_caught and scope.deadline <= trio.current_time():
+                self._reply_error(number, RequestTimeout(f"{name} was not answered within {timeout_s:g} s"))
         except (CrateError, Condition) as error:
             self._reply_error(number, error, name)
         except Exception as error:  # a bug in a handler fails this request, not the connection
             self._reply_error(number, error, name)
         finally:
             self._held_replies.discard(number)  # It may have ended without a reply.
+            self._coordination_requests.discard(number)
             self._release_handler(number)
 
     def _reply(self, number: int, answer: Any) -> None:
         """Send the reply to request ``number``. Notices have negative numbers and get no reply."""
         if number > 0:
-            self._held_replies.send(Kind.REPLY, number, b"" if answer is None else _encode(answer))
+            self._send_reply(Kind.REPLY, number, b"" if answer is None else _encode(answer))
 
     def _reply_error(self, number: int, error: BaseException, action: str = "") -> None:
         """Send an error as the reply, unless the request was a notice. Report an unexpected exception as a bug."""
@@ -516,12 +603,24 @@ class IncomingConnection:
             cause = report_bug(action, cause)
         drop_tracebacks(error)
         if number > 0:
-            self._held_replies.send(Kind.ERROR, number, encode_error(cause))
+            self._send_reply(Kind.ERROR, number, encode_error(cause))
 
-    def _send_quietly(self, kind: Kind, number: int, body: bytes | pa.Buffer = b"") -> None:
+    def _send_reply(self, kind: Kind, number: int, body: bytes) -> None:
+        """Send a reply or an error on the wire that suits it. A small request can have a large reply."""
+        if number in self._coordination_requests:
+            self._coordination_requests.remove(number)
+            self._send_quietly(self.wires.coordination, kind, number, body)
+        elif len(body) > SMALL_MESSAGE_BYTES_MAX:
+            self._held_replies.discard(number)
+            self._send_quietly(self.wires.bulk, kind, number, body)
+        else:
+            self._held_replies.send(kind, number, body)
+
+    @staticmethod
+    def _send_quietly(wire: Wire, kind: Kind, number: int, body: bytes | pa.Buffer = b"") -> None:
         """Send a frame and ignore a broken connection, which the reader task detects."""
         try:
-            self.wire.send(kind, number, body)
+            wire.send(kind, number, body)
         except WireBroken:
             return
 
@@ -529,7 +628,9 @@ class IncomingConnection:
         """Handle a cancellation, stream, ping or pong frame from the opening node."""
         number = frame.number
         match frame.kind:
-            case Kind.CANCEL:
+            case Kind.CANCEL_BULK if number > self._last_bulk_request:
+                self._cancelled_early.add(number)
+            case Kind.CANCEL | Kind.CANCEL_BULK:
                 # A request that has no task continues, because its outcome would otherwise be unknown.
                 if isinstance(scope := self._running.get(number), trio.CancelScope):
                     scope.cancel()
@@ -550,11 +651,11 @@ class IncomingConnection:
                 if (receiver := self._streams.pop(number, None)) is not None:
                     receiver.on_end((end.error.name, end.error.message) if end.error else None)
             case Kind.PING:
-                self._send_quietly(Kind.PONG, number)
+                self._send_quietly(self.wires.coordination, Kind.PONG, number)
             case Kind.PONG:
                 pass
             case _:
-                raise FrameError(f"unexpected {frame.kind.name} frame from the node that opened the connection")
+                self.wires.on_control(frame)
 
     def _open_stream(self, number: int, key: str) -> None:
         """Attach an incoming stream to the receiver for ``key``, or tell the sender that the stream is closed."""
@@ -562,16 +663,16 @@ class IncomingConnection:
         if len(self._streams) < limits.TRANSPORT_STREAMS_MAX:
             receiver = self._registry.open(key, now=self._now())
         if receiver is None:
-            self._send_quietly(Kind.STREAM_CLOSE, number)
+            self._send_quietly(self.wires.requests, Kind.STREAM_CLOSE, number)
             return
 
         def give_credit(_: int) -> None:
-            self._send_quietly(Kind.STREAM_CREDIT, number)
+            self._send_quietly(self.wires.requests, Kind.STREAM_CREDIT, number)
 
         def refuse() -> None:
             self._schemas.pop(number, None)
             if self._streams.pop(number, None) is not None:
-                self._send_quietly(Kind.STREAM_CLOSE, number)
+                self._send_quietly(self.wires.requests, Kind.STREAM_CLOSE, number)
 
         self._streams[number] = receiver
         receiver.attach(give_credit=give_credit, refuse=refuse)

@@ -19,6 +19,7 @@ import pyarrow as pa
 import trio
 
 from cratepy import limits
+from cratepy.cluster.transport.progress import Progress
 from cratepy.errors import CrateError, PeerUnavailable, error_from_wire
 from cratepy.protocols.node.frames import FrameError
 
@@ -229,10 +230,10 @@ class StreamRegistry:
         receiver.opened_at = now
         return receiver
 
-    def expire(self, *, now: float) -> None:
-        """Close the streams that no consumer has claimed in time."""
+    def expire(self, *, now: float, progress: Progress) -> None:
+        """Close the streams that no consumer has claimed in time. Its plan may be part of a slow transfer."""
         for receiver in list(self._receivers.values()):
-            if not receiver.is_claimed and now - receiver.opened_at > STREAM_UNCLAIMED_S:
+            if not receiver.is_claimed and progress.measure_silence(now - receiver.opened_at) > STREAM_UNCLAIMED_S:
                 receiver.close()
 
     def _forget(self, key: str) -> None:

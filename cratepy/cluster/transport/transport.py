@@ -3,6 +3,7 @@
 A node opens at most one connection to each other node, and accepts one from it. A node's requests and their replies use
 the connection that it opened. So its requests never queue behind a peer's, and its own connection shows whether it can
 reach the peer (CrateDB: TransportService, ConnectionManager). A request fails immediately when the peer is gone.
+Each connection has separate sockets for coordination, small requests and bulk data.
 
 A connection is opened on demand: when the first message is sent to a peer, or when the peer connects to this node.
 Until that attempt has ended the peer is presumed to be reachable, and messages wait. From then on the connection is
@@ -18,9 +19,10 @@ from __future__ import annotations
 import errno
 import inspect
 import logging
-from collections import Counter
+import math
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
+from functools import partial
 from types import NoneType
 from typing import Any, Final
 
@@ -32,18 +34,21 @@ from cratepy.cluster.transport.cluster_secret import LegacyNodeTracker
 from cratepy.cluster.transport.connections import Action, Handler, IncomingConnection, OutgoingConnection, report_bug
 from cratepy.cluster.transport.handshake_slots import HandshakeSlots
 from cratepy.cluster.transport.network import Address, Listener, Network, TcpNetwork
+from cratepy.cluster.transport.progress import PROGRESS_INTERVAL_S, Progress
 from cratepy.cluster.transport.security import SecureChannel, TransportSecurity
 from cratepy.cluster.transport.streams import StreamReceiver as StreamReceiver
 from cratepy.cluster.transport.streams import StreamRegistry, local_stream, refused_stream
 from cratepy.cluster.transport.streams import StreamSender as StreamSender
 from cratepy.cluster.transport.unauthenticated import UnauthenticatedConnections
 from cratepy.cluster.transport.wire import Wire, WireBroken
+from cratepy.cluster.transport.wire_set import WIRE_COUNT, ArrivingWires, WireSet
 from cratepy.errors import Condition, CrateError, PeerUnavailable, RequestTimeout
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.protocols.node.frames import FrameError, Kind
 from cratepy.protocols.node.messages import Hello, Refused, Welcome, decode_body, rejection_reason
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.future import Future
+from cratepy.runtime.tasks import run_in_turns
 from cratepy.support.decoders import make_msgpack_decoder
 
 logger = logging.getLogger(__name__)
@@ -63,7 +68,7 @@ RECONNECT_MAX_S: Final = 1.0
 _encode = msgspec.msgpack.Encoder().encode
 #: The polling interval while waiting for a peer to connect.
 _CONNECTED_POLL_S = 0.01
-#: The interval between checks for expired streams, expired requests and legacy nodes.
+#: The interval between heartbeats, and between checks for expired streams, expired requests and legacy nodes.
 _SWEEP_S = 5.0
 #: The reason with which a process refuses its own connection.
 REACHED_ITSELF = "it is this node's own address"
@@ -137,8 +142,13 @@ class Transport:
         self._batched_actions: dict[str, Action] = {}
         self._decoders: dict[type, msgspec.msgpack.Decoder[Any]] = {}
         self._peers: dict[str, _Peer] = {}
-        #: The number of open connections from each node.
-        self._incoming = Counter[str]()
+        #: The open connections from other nodes, with the id of each node.
+        self._incoming: dict[IncomingConnection, str] = {}
+        self._arriving = ArrivingWires()
+        self._last_connection = 0
+        #: The slow transfers that this node takes part in.
+        self.progress = Progress()
+        self._delay_reported_at = -math.inf
         self._streams = StreamRegistry()
         self._on_connect: list[Callable[[str], None]] = []
         self._on_disconnect: list[Callable[[str], None]] = []
@@ -225,6 +235,8 @@ class Transport:
         Without a ``reply_type``, another node's reply is discarded and None is returned. A request to this node calls
         the handler directly and returns its result. Raise PeerUnavailable if the node is not connected or as soon as
         the connection breaks, RequestTimeout, or the handler's CrateError.
+
+        The timeout starts again whenever a slow transfer of that node advances. Small requests overtake large ones.
         """
         if node_id == self.node_id:
             return await self._request_local(action, request, timeout_s)
@@ -275,7 +287,7 @@ class Transport:
     async def _request_local(self, name: str, request: msgspec.Struct, timeout_s: float) -> Any:
         """Call this node's own handler for a request without serializing it. Raise RequestTimeout if it is late."""
         handler = self._actions[name].handler
-        with trio.move_on_after(timeout_s):
+        with self.progress.move_on_after(timeout_s):
             try:
                 answer = handler(self.node_id, request)
                 if isinstance(answer, Future):
@@ -290,8 +302,9 @@ class Transport:
     def notify(self, node_id: str, action: str, request: msgspec.Struct) -> bool:
         """Send a one-way request without blocking. Return False if the node is not reachable.
 
-        One-way requests to a node arrive in the order they were sent, or are lost with the connection. If they were
-        waiting for a first connection that cannot be opened, that is reported as a disconnect too.
+        One-way requests to a node arrive in the order they were sent, or are lost with the connection. Those of
+        coordination have an order of their own. If they were waiting for a first connection that cannot be opened, that
+        is reported as a disconnect too.
         """
         assert node_id != self.node_id
         peer = self._peers.get(node_id)
@@ -342,16 +355,45 @@ class Transport:
         return self._streams.claim(key)
 
     async def _sweep(self) -> None:
-        """Periodically expire unclaimed streams and overdue requests, confirm ended streams, and note legacy nodes."""
+        """Periodically expire streams and requests, confirm ended streams, send heartbeats, and note legacy nodes."""
         while True:
             await trio.sleep(_SWEEP_S)
-            self._streams.expire(now=self._clock.monotonic())
+            self._streams.expire(now=self._clock.monotonic(), progress=self.progress)
             if any(peer.connection is not None and peer.connection.is_legacy for peer in self._peers.values()):
                 self._legacy_nodes.record_sighting(None)
             for peer in self._peers.values():
                 if peer.connection is not None:
                     peer.connection.expire()
                     peer.connection.confirm_streams()
+                    peer.connection.wires.exchange_heartbeats()
+            for incoming in self._incoming:
+                incoming.wires.exchange_heartbeats()
+
+    # --- slow transfers ----------------------------------------------------------------------------------------------
+
+    def measure_silence(self, node_id: str, waited_s: float, *, is_coordination: bool = False) -> float:
+        """Return how many seconds of a wait for a peer count towards its timeout: those since a slow transfer advanced.
+
+        A message of coordination can only be delayed by another one, such as a large cluster state.
+        """
+        peer = self._peers.get(node_id)
+        if peer is None or peer.connection is None:
+            return waited_s
+        progress = peer.connection.coordination_progress if is_coordination else peer.connection.progress
+        return progress.measure_silence(waited_s)
+
+    def _on_progress(self, connection: IncomingConnection | OutgoingConnection, wire: Wire) -> None:
+        """Extend the timeouts that may depend on a slow transfer, here and on the nodes that wait for this one."""
+        peer = self._peers.get(connection.peer_id)
+        if peer is not None and peer.connection is not None:
+            peer.connection.progress.record()
+            if wire is connection.wires.coordination:
+                peer.connection.coordination_progress.record()
+        if trio.current_time() - self._delay_reported_at >= PROGRESS_INTERVAL_S / 2:
+            self._delay_reported_at = trio.current_time()
+            self.progress.record()
+            for incoming in self._incoming:
+                incoming.report_delay()
 
     # --- peers -------------------------------------------------------------------------------------------------------
 
@@ -382,7 +424,7 @@ class Transport:
         """Close the connection to a peer, failing everything in flight on it. The transport then reconnects."""
         peer = self._peers.get(node_id)
         if peer is not None and peer.connection is not None:
-            peer.connection.wire.close(reason)
+            peer.connection.wires.close(reason)
 
     def message_version(self, node_id: str) -> int:
         """Return the protocol level that the node supports, or 1 if it is not reachable.
@@ -429,7 +471,7 @@ class Transport:
     @property
     def connection_count(self) -> int:
         """The number of open connections to and from other nodes. It may be read on any thread."""
-        return sum(list(self._incoming.values())) + len(self.connected_peers)
+        return len(self._incoming) + len(self.connected_peers)
 
     def retain_peers(self, node_ids: Collection[str]) -> None:
         """Forget all peers except these."""
@@ -451,7 +493,7 @@ class Transport:
         has_moved, peer.address = peer.address != address, address
         if has_moved and peer.connection is None and peer.scope is not None:
             self._start_connecting(peer)
-        elif not protocol_level or node_id in self._incoming:
+        elif not protocol_level or node_id in self._incoming.values():
             self.keep_connected(node_id)
 
     def forget_peer(self, node_id: str) -> None:
@@ -477,7 +519,7 @@ class Transport:
         connection = await self._open(address, target_id="")
         peer = self._peers.setdefault(connection.peer_id, _Peer(connection.peer_id, address))
         if peer.connection is not None:
-            connection.wire.close("already connected")
+            connection.wires.close("already connected")
         else:
             peer.address = address
             self._start_connecting(peer, connection)
@@ -530,11 +572,12 @@ class Transport:
                     await peer.retry_now.wait()
                 backoff_s = min(backoff_s * 2, RECONNECT_MAX_S)
         if connection is not None:
-            connection.wire.close("the peer was removed")
+            connection.wires.close("the peer was removed")
 
     async def _serve(self, peer: _Peer, connection: OutgoingConnection) -> None:
         """Run an outgoing connection until it breaks, and call the connect and disconnect callbacks."""
         peer.connection = connection
+        connection.wires.on_progress = partial(self._on_progress, connection)
         peer.was_tried.set()
         for action, payload in peer.unsent:
             connection.notify(action, payload)
@@ -544,7 +587,7 @@ class Transport:
             await connection.run()
         finally:
             peer.connection = None
-            logger.info("connection to node %s ended: %s", peer.node_id, connection.wire.reason)
+            logger.info("connection to node %s ended: %s", peer.node_id, connection.wires.reason)
             for key in connection.unconfirmed_streams:
                 for callback in self._on_stream_lost:
                     callback(peer.node_id, key)
@@ -583,25 +626,25 @@ class Transport:
 
     async def _open(self, address: Address, *, target_id: str) -> OutgoingConnection:
         """Open a connection to the address and perform the handshake. Raise OSError or HandshakeRefused on failure."""
-        with _fail_after(TRANSPORT_CONNECT_TIMEOUT_S, address):
-            wire = Wire(await self._network.connect(address))
+        number = self._number_connection()
+        wires = {0: await self._connect_wire(address)}
         try:
             async with self._handshakes.acquire():
                 with _fail_after(TRANSPORT_HANDSHAKE_TIMEOUT_S, address):
-                    if self.security is not None:
-                        await wire.start_tls(SecureChannel(self.security.client, is_server=False))
-                    welcome = await self._initiate_handshake(wire, target_id)
-        except (WireBroken, FrameError) as error:
-            wire.close(str(error))
+                    welcome = await self._initiate_handshake(wires[0], target_id, number, 0)
+                    if welcome.has_separate_wires:
+                        await self._open_other_wires(wires, address, welcome.node_id, number)
+        except BaseException as error:
+            for wire in wires.values():
+                wire.close("handshake failed")
+            if not isinstance(error, (WireBroken, FrameError)):
+                raise
             hint = "" if self.security else "; if there is a node with a [cluster.secret], this one needs the same"
             raise HandshakeRefused(f"no cratepy transport answers there: {error}{hint}") from error
-        except BaseException:
-            wire.close("handshake failed")
-            raise
         age_s = welcome.earlier_node_age_s
         self._legacy_nodes.record_sighting(age_s)
         return OutgoingConnection(
-            wire,
+            WireSet([wires[position] for position in sorted(wires)], is_opener=True),
             peer_id=welcome.node_id,
             ephemeral_id=welcome.ephemeral_id,
             is_legacy=age_s is None,
@@ -609,11 +652,31 @@ class Transport:
             batched_actions=self._batched_actions,
         )
 
-    async def _initiate_handshake(self, wire: Wire, target_id: str) -> Welcome:
+    def _number_connection(self) -> int:
+        """Return a new number, by which the peer recognizes the wires that belong together."""
+        self._last_connection += 1
+        return self._last_connection
+
+    async def _connect_wire(self, address: Address) -> Wire:
+        with _fail_after(TRANSPORT_CONNECT_TIMEOUT_S, address):
+            return Wire(await self._network.connect(address))
+
+    async def _open_other_wires(self, wires: dict[int, Wire], address: Address, target_id: str, number: int) -> None:
+        """Open the remaining wires of a connection concurrently, add them to ``wires``, and raise the first error."""
+
+        async def open_wire(position: int) -> None:
+            wires[position] = await self._connect_wire(address)
+            await self._initiate_handshake(wires[position], target_id, number, position)
+
+        await run_in_turns(range(1, WIRE_COUNT), open_wire, tasks=WIRE_COUNT - 1)
+
+    async def _initiate_handshake(self, wire: Wire, target_id: str, number: int, position: int) -> Welcome:
         """Perform the opening side of the handshake and return the peer's Welcome.
 
         Raise HandshakeRefused if it refuses.
         """
+        if self.security is not None:
+            await wire.start_tls(SecureChannel(self.security.client, is_server=False))
         hello = Hello(
             cluster_name=self.cluster_name,
             node_id=self.node_id,
@@ -621,6 +684,8 @@ class Transport:
             target_id=target_id,
             cluster_uuid=self._cluster_uuid(),
             earlier_node_age_s=self._legacy_nodes.age_s,
+            connection=number,
+            wire=position,
         )
         wire.send(Kind.HELLO, 0, _encode(hello))
         frames = await wire.read()
@@ -649,6 +714,7 @@ class Transport:
     async def _shake_hands_and_serve(self, wire: Wire) -> None:
         """Perform the TLS and protocol handshakes on an accepted connection, then serve it until it closes."""
         hello: Hello | None = None
+        wires: WireSet | None = None
         with trio.move_on_after(TRANSPORT_HANDSHAKE_TIMEOUT_S) as scope:
             forget = self._unauthenticated.add(scope, at_most=TRANSPORT_STRANGERS_MAX)
             try:
@@ -656,22 +722,38 @@ class Transport:
                     context = self.security.select_server_context(allow_legacy=self._legacy_nodes.are_expected)
                     await wire.start_tls(SecureChannel(context, is_server=True))
                 hello = await self._accept_handshake(wire)
+                if hello is not None and not hello.wire:  # The task of the first wire serves all of them.
+                    wires = await self._collect_wires(hello, wire)
             except (WireBroken, FrameError) as error:
+                hello = None
                 logger.debug("a connection ended in the handshake: %s", error)
             finally:
                 forget()
                 if hello is None:
                     wire.close("no handshake")
-        if hello is not None:
+        if hello is not None and wires is not None:
             incoming = IncomingConnection(
-                wire, peer_id=hello.node_id, actions=self._actions, streams=self._streams, now=self._clock.monotonic
+                wires,
+                peer_id=hello.node_id,
+                actions=self._actions,
+                streams=self._streams,
+                progress=self.progress,
+                now=self._clock.monotonic,
             )
-            self._incoming[hello.node_id] += 1
+            wires.on_progress = partial(self._on_progress, incoming)
+            self._incoming[incoming] = hello.node_id
             self.retry_now(hello.node_id)  # Whatever the peer sends is likely to need a message in return.
             try:
                 await incoming.run()
             finally:
-                self._incoming -= Counter([hello.node_id])
+                del self._incoming[incoming]
+
+    async def _collect_wires(self, hello: Hello, first: Wire) -> WireSet:
+        """Return all wires of an accepted connection, once they have arrived."""
+        if not hello.connection:
+            return WireSet([first], is_opener=False)
+        self.keep_connected(hello.node_id)  # The connection in the other direction opens meanwhile.
+        return await self._arriving.collect((hello.ephemeral_id, hello.connection), first)
 
     async def _accept_handshake(self, wire: Wire) -> Hello | None:
         """Perform the accepting side of the handshake. Return the peer's Hello, or None after refusing the peer.
@@ -695,12 +777,15 @@ class Transport:
         wire.decoder.body_bytes_max = limits.TRANSPORT_FRAME_BYTES_MAX
         wire.detect_silence(TRANSPORT_SILENCE_S)
         self._legacy_nodes.record_sighting(hello.earlier_node_age_s)
+        if hello.wire:
+            self._arriving.add((hello.ephemeral_id, hello.connection), hello.wire, wire)
         welcome = Welcome(
             cluster_name=self.cluster_name,
             node_id=self.node_id,
             ephemeral_id=self.ephemeral_id,
             earlier_node_age_s=self._legacy_nodes.age_s,
             messages=PROTOCOL_LEVEL,
+            has_separate_wires=bool(hello.connection),
         )
         wire.send(Kind.WELCOME, 0, _encode(welcome))
         return hello

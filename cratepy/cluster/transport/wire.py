@@ -21,13 +21,15 @@ import pyarrow as pa
 import trio
 
 from cratepy.cluster.transport.network import ByteStream
+from cratepy.cluster.transport.pacing import PacedStream
+from cratepy.cluster.transport.progress import TransferMeter
 from cratepy.cluster.transport.security import SecureChannel, explain_tls_error
 from cratepy.limits import KIB, MIB
 from cratepy.protocols.node.frames import Frame, FrameDecoder, FrameError, Kind, encode_header
 
 #: A frame before the handshake is done.
 TRANSPORT_HANDSHAKE_BYTES_MAX: Final = 4 * KIB
-#: Bytes waiting to be sent to one peer, above which senders wait.
+#: Bytes waiting to be sent on one wire, above which senders wait.
 TRANSPORT_QUEUED_BYTES_MAX: Final = 8 * MIB
 #: Bodies up to this size are joined with their header: one small copy is cheaper than a second buffer in the system
 #: call.
@@ -61,6 +63,16 @@ class Wire:
         self._early = b""
         self.is_broken = False
         self.reason = ""
+        self.meter = TransferMeter()
+        #: Set whenever bytes arrive. The code that watches for silence clears it.
+        self.has_received = False
+        #: True while no task waits for bytes, so that silence means nothing.
+        self.is_paused = True
+
+    def pace(self, acknowledge: Callable[[int], None]) -> PacedStream:
+        """Limit the bytes in flight from now on, and return the stream that takes the peer's acknowledgements."""
+        paced = self._stream = PacedStream(self._stream, acknowledge)
+        return paced
 
     async def start_tls(self, channel: SecureChannel) -> None:
         """Perform the TLS handshake, after which all frames are encrypted.
@@ -137,6 +149,11 @@ class Wire:
         """Return True if more bytes are queued for sending than the limit allows."""
         return self._queued_bytes > TRANSPORT_QUEUED_BYTES_MAX
 
+    @property
+    def queued_bytes(self) -> int:
+        """The bytes that wait to be sent."""
+        return self._queued_bytes
+
     async def wait_drained(self) -> None:
         """Wait until the send queue is within its size limit. Raise WireBroken if the connection breaks."""
         while self.is_congested and not self.is_broken:
@@ -153,7 +170,8 @@ class Wire:
                 try:
                     if self._is_blocked:
                         await self._stream.wait_writable()
-                    self._flush_once()
+                    if self._queue:  # Closing the wire empties it.
+                        self._flush_once()
                 except (WireBroken, trio.ClosedResourceError, ValueError):
                     # A closed socket raises any of these three, depending on which layer notices first.
                     assert self.is_broken
@@ -196,10 +214,15 @@ class Wire:
             if self._early:
                 data, self._early = self._early, b""
             else:
+                self.is_paused = False
                 data = await self._receive()
+                self.has_received = self.is_paused = True
                 if self._channel is not None:
                     data = self._decrypt(data)
             frames = self.decoder.feed(data) if data else []
+            is_within_frame = not frames or not self.decoder.is_between_frames
+            if is_within_frame or self.meter.is_active:
+                self.meter.record_read(is_within_frame=is_within_frame)
             if frames:
                 return frames
 

@@ -59,6 +59,19 @@ class Kind(enum.IntEnum):
     STREAM_CLOSE = 14
     PING = 15
     PONG = 16
+    # The following kinds are sent only if the handshake has agreed on separate wires.
+    #: Shows that a wire works. It is not answered.
+    HEARTBEAT = 17
+    #: Marks the same moment on the wire for requests and on the one for bulk data.
+    BARRIER = 18
+    #: The number says how many more bytes have been read from the bulk wire.
+    BYTES_READ = 19
+    #: A slow transfer is arriving on the wire with this number.
+    PROGRESS = 20
+    #: The node takes part in a slow transfer, for which its replies may have to wait.
+    DELAYED = 21
+    #: Like CANCEL, for a request on the bulk wire, which may not have arrived yet.
+    CANCEL_BULK = 22
 
 
 _KINDS: Final[dict[int, Kind]] = {int(kind): kind for kind in Kind}

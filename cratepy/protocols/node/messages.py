@@ -34,6 +34,9 @@ class Hello(msgspec.Struct, frozen=True, kw_only=True):
     #: Seconds since the sender last saw a node that only knows the transport key of earlier versions. Such nodes omit
     #: this.
     earlier_node_age_s: float | None = None
+    #: The sender's number for a connection of separate wires, or 0 if it has one wire, and the position of this wire.
+    connection: int = 0
+    wire: int = 0
 
 
 class Welcome(msgspec.Struct, frozen=True, kw_only=True):
@@ -46,6 +49,8 @@ class Welcome(msgspec.Struct, frozen=True, kw_only=True):
     earlier_node_age_s: float | None = None
     #: The node's protocol level (see ``capabilities.py``). Nodes that omit it are at level 1.
     messages: int = 1
+    #: True if the node waits for the other wires of the connection. Earlier versions use one for everything.
+    has_separate_wires: bool = False
 
 
 class Refused(msgspec.Struct, frozen=True):

@@ -52,7 +52,7 @@ def test_a_query_fails_when_a_finished_stream_never_arrives(run, monkeypatch, pl
     async def test(made):
         sender = made[2]
         connection = sender.transport._peers[receiver].connection
-        send, ended = connection.wire.send, trio.Event()
+        send, ended = connection.wires.requests.send, trio.Event()
 
         def drop(kind, *rest, **options):
             if kind.name == "STREAM_END":
@@ -65,11 +65,11 @@ def test_a_query_fails_when_a_finished_stream_never_arrives(run, monkeypatch, pl
             await wait_until(lambda: sender.is_idle)
             for _ in range(3):  # Later queries replace the tombstone of the first.
                 await drain(await sender.query(local("n3")))
-            connection.wire.close("timed out")
+            connection.wires.requests.close("timed out")
 
-        monkeypatch.setattr(connection.wire, "send", drop)
+        monkeypatch.setattr(connection.wires.requests, "send", drop)
         # A second descriptor keeps the socket open, so the receiver never sees the connection end.
-        with connection.wire._stream._socket.dup():
+        with connection.wires.requests._stream._socket.dup():
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(time_out)
                 with pytest.raises((Unroutable, NodeUnavailable), match=f"name-{receiver}.* disconnected"):
@@ -89,7 +89,7 @@ def test_a_connection_that_breaks_after_its_streams_were_confirmed_fails_no_quer
             await wait_until(lambda: bool(connection._ended_streams))  # A ping confirms only streams that ended.
             connection.confirm_streams()
             await wait_until(lambda: not connection._unconfirmed_streams)
-            connection.wire.close("timed out")
+            connection.wires.requests.close("timed out")
             await trio.sleep(4 * limits.QUERY_WATCH_S)
             gate.set()
 

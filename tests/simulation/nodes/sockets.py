@@ -4,6 +4,9 @@ Bytes arrive in order and with a delay, or not at all while the link is cut, whi
 TCP, bytes sent into a cut are retransmitted when it ends, and a connection whose bytes stay unacknowledged breaks. A
 process that dies closes its connections. A machine without power is silent, and resets its old connections when it is
 back.
+
+A link may have a limited rate. Its connections share that evenly and overtake each other, unless the link has a single
+queue, as a router with a large buffer does.
 """
 
 from __future__ import annotations
@@ -20,6 +23,11 @@ import trio
 Address = tuple[str, int]
 #: The number of bytes that may be in flight or unread before a sender has to wait.
 _CAPACITY = 256 * 1024
+#: The same on a link with a single queue, which TCP fills.
+_QUEUE_CAPACITY = 8 * 1024 * 1024
+#: A link with a limited rate carries packets that take this long. Real ones would cost too many steps.
+_PACKET_S = 0.02
+_PACKET_BYTES_MIN = 1500
 
 
 def _error(number: int) -> OSError:
@@ -36,6 +44,12 @@ class Network:
         self.straggler_share = 0.0
         #: The (from, to) links that are cut.
         self.cuts: dict[tuple[str, str], None] = {}
+        #: The bytes a second of the (from, to) links that are limited. A change applies to what is sent after it.
+        self.rates: dict[tuple[str, str], float] = {}
+        #: True if all connections of a limited link wait in one long queue.
+        self.has_single_queues = False
+        #: The time at which each limited link has carried all that it was given.
+        self.busy_until: dict[tuple[str, str], float] = {}
         self.messages = 0
         self.hosts: dict[str, HostNetwork] = {}
         self.powered_off: dict[str, None] = {}
@@ -85,6 +99,10 @@ class Stream:
         #: The data that this end sent while the link was cut.
         self._held: list[bytes | None] = []
         self._unread_bytes = 0
+        #: The time from which a limited link takes this end's next packet.
+        self._next_turn = -math.inf
+        #: True if what this end sends vanishes without an error, as in a proxy that has lost track of the connection.
+        self.is_hanging = False
         self._silence_s = math.inf
         self._unanswered_since = math.inf
         self._failure = 0
@@ -98,12 +116,34 @@ class Stream:
 
     def send(self, data: memoryview, /) -> int:
         self._check()
-        room = _CAPACITY - self.peer._unread_bytes
-        if room <= 0:
+        if self.is_hanging:
+            return len(data)
+        room = self._capacity - self.peer._unread_bytes
+        if room <= 0 or trio.current_time() < self._next_turn:
             raise BlockingIOError
+        if (rate := self._network.rates.get((self.host, self.peer_host))) is not None:
+            return self._send_packets(data[:room], rate)
         sent = bytes(data[:room])
         self._put(sent)
         return len(sent)
+
+    @property
+    def _capacity(self) -> int:
+        return _QUEUE_CAPACITY if self._network.has_single_queues else _CAPACITY
+
+    def _send_packets(self, data: memoryview, rate: float) -> int:
+        """Queue bytes on a limited link. Connections take turns, because each waits until its packet is under way."""
+        network, link, now = self._network, (self.host, self.peer_host), trio.current_time()
+        size = max(math.ceil(rate * _PACKET_S), _PACKET_BYTES_MIN)
+        if not network.has_single_queues:
+            data = data[:size]
+            if len(data) >= _PACKET_BYTES_MIN:  # A kernel never refuses the few bytes of a handshake.
+                self._next_turn = network.busy_until.get(link, now)
+        for start in range(0, len(data), size):
+            packet = bytes(data[start : start + size])
+            network.busy_until[link] = max(now, network.busy_until.get(link, now)) + len(packet) / rate
+            self._put(packet, network.busy_until[link] - now)
+        return len(data)
 
     def sendmsg(self, buffers: list[memoryview], /) -> int:
         return self.send(memoryview(b"".join(buffers)))
@@ -125,7 +165,7 @@ class Stream:
             size -= len(parts[-1])
         if parts:
             received = b"".join(parts)
-            is_full = self._unread_bytes >= _CAPACITY
+            is_full = self._unread_bytes >= self._capacity
             self._unread_bytes -= len(received)
             if is_full:
                 self.peer._wake()
@@ -150,7 +190,9 @@ class Stream:
                 await trio.sleep_forever()
 
     async def wait_writable(self) -> None:
-        while not self._is_closed and not self._failure and self.peer._unread_bytes >= _CAPACITY:
+        if trio.current_time() < self._next_turn:
+            await trio.sleep_until(self._next_turn)
+        while not self._is_closed and not self._failure and self.peer._unread_bytes >= self._capacity:
             await self._changed.wait()
         if self._is_closed:
             raise trio.ClosedResourceError
@@ -173,7 +215,7 @@ class Stream:
         if self._failure:
             raise _error(self._failure)
 
-    def _put(self, data: bytes | None) -> None:
+    def _put(self, data: bytes | None, queued_s: float = 0.0) -> None:
         self._network.messages += 1
         self.peer._unread_bytes += len(data or b"")
         if self._is_unanswered():
@@ -182,7 +224,7 @@ class Stream:
         if self._network.is_cut(self.host, self.peer_host):
             self._held.append(data)
         else:
-            self.peer._receive(data, trio.current_time() + self._network.delay())
+            self.peer._receive(data, trio.current_time() + queued_s + self._network.delay())
 
     def _receive(self, data: bytes | None, at: float) -> None:
         if (self._is_closed or self._failure) and data:
