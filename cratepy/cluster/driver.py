@@ -3,7 +3,8 @@
 The task that posts an event (a message, a broken connection, a timer, a submitted command) also steps the coordinator.
 The resulting effects are performed in order. A :class:`Persist` runs on a dedicated thread
 (:mod:`cratepy.cluster.state.state_saver`) and must finish before any later effect or event. A failed write stops the
-node, because its outcome is unknown until a restart. A write to a full disk is retried.
+node, because its outcome is unknown until a restart. A write to a full disk is retried. Only checks go on during a
+write (:mod:`cratepy.cluster.save_heartbeats`).
 
 States are published as diffs against the previous state. A node that has a different state requests the full one.
 
@@ -17,7 +18,7 @@ import heapq
 import itertools
 import logging
 import math
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from typing import Any, Final, Protocol, assert_never
 
@@ -37,6 +38,7 @@ from cratepy.cluster.coordination.messages import (
     Event,
     FollowerCheck,
     FollowerCheckAnswer,
+    HealthChanged,
     Join,
     JoinRequest,
     LeaderCheck,
@@ -51,6 +53,7 @@ from cratepy.cluster.coordination.messages import (
     Received,
     Refused,
     Report,
+    Saving,
     Send,
     SetTimer,
     StartJoin,
@@ -65,6 +68,7 @@ from cratepy.cluster.packets import (
     compress_publication,
     decompress_publication,
 )
+from cratepy.cluster.save_heartbeats import SaveHeartbeats
 from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
 from cratepy.cluster.state.features import find_unknown_feature
 from cratepy.cluster.state.state_log import StateLogFull
@@ -162,13 +166,18 @@ class Driver:
         self._is_stopped = True
         self._is_advancing = False
         self._is_saving = False
+        self._heartbeats = SaveHeartbeats(core)
+        #: The number of queued events that arrived during a write. They precede the timers, which may wait for them.
+        self._delayed_events = 0
+        #: Why this node stays out of the cluster. The coordinator hears of it only when no write is in progress.
+        self._problem: str | None = None
         self._failure: Exception | None = None
         #: The cancel scope whose deadline wakes ``run``.
         self._alarm = trio.CancelScope()
         #: The term and state that did not fit on a full disk, and the time of the next attempt.
         self._unsaved: tuple[int, ClusterState] | None = None
         self._retry_at = 0.0
-        self._has_logged_disk_full = False
+        self._is_disk_full = False
         #: The state most recently published or received, and its diff, kept until the state is saved.
         self._change: tuple[ClusterState, StateDiff] | None = None
         self._timers: list[tuple[float, int, str]] = []
@@ -184,6 +193,31 @@ class Driver:
         transport.on_connect(self._on_connect)
         transport.on_disconnect(self._on_disconnect)
 
+    @property
+    def has_lease(self) -> bool:
+        """True if the lease is valid now. Safe on any thread."""
+        return self._monotonic() < self.lease.until
+
+    @property
+    def saving_s(self) -> float:
+        """How long the present write of the cluster state has taken, or 0."""
+        return self._heartbeats.saving_s
+
+    def has_answered(self, node_id: str, *, within_s: float) -> bool:
+        """Return True if the node has passed a check that this one sent within the given time."""
+        return self._monotonic() - self.lease.get_confirmed_at(node_id) <= within_s
+
+    def set_problem(self, problem: str | None) -> None:
+        """Take this node out of the cluster, at once and even during a write. With None, let it return."""
+        if problem == self._problem:
+            return
+        self._problem, self._is_current = problem, False
+        self._renew_lease()
+        leader_id = self._core.leader_id
+        if problem is not None and self._is_saving and leader_id is not None and leader_id != self._core.me.id:
+            self._send(leader_id, Leave(problem))
+        self.post(HealthChanged(problem))
+
     # --- events ------------------------------------------------------------------------------------------------------
 
     def post(self, event: Event | QueuedPacket) -> None:
@@ -191,8 +225,10 @@ class Driver:
 
         Packets are dropped if the queue is full, as on a network.
         """
-        if len(self._events) >= COORDINATION_QUEUE_MAX and isinstance(event, QueuedPacket):
+        if len(self._events) >= COORDINATION_QUEUE_MAX and isinstance(event, QueuedPacket | Received):
             return
+        if isinstance(event, Disconnected):
+            self._heartbeats.disconnected[event.node_id] += 1
         self._events.append(event)
         self._advance()
 
@@ -238,7 +274,29 @@ class Driver:
                     "node %s may not join: its version does not have %s", packet.node.name, feature.description
                 )
                 return
-        self.post(arrived)
+        if self._time is not None and isinstance(packet, FollowerCheck | FollowerCheckAnswer):
+            self._time.record_report(arrived.source, packet.clock)
+        if self._is_saving and not self._is_disk_full:
+            self._receive_while_saving(arrived)
+        else:
+            self.post(arrived)
+
+    def _receive_while_saving(self, arrived: QueuedPacket) -> None:
+        """Answer a check and count the answer to one, without waiting for the write. Queue any other packet."""
+        source, packet = arrived.source, arrived.packet
+        if isinstance(packet, LeaderCheckAnswer | FollowerCheckAnswer):
+            self._update_lease_from_reply(source, packet)
+            self.post(Received(source, packet))
+            return
+        if isinstance(packet, LeaderCheck | FollowerCheck):
+            answer = self._heartbeats.answer(source, packet, is_healthy=self._problem is None)
+            if answer is not None:
+                self._send(source, answer, check_number=packet.number)
+                return
+            if isinstance(packet, FollowerCheck):
+                self._send(source, Saving())
+        if self._problem is None:  # Otherwise the disk may hang for days.
+            self.post(arrived)
 
     def _is_duplicate_of_live_node(self, node: NodeInfo) -> bool:
         """Return True if a different process with the same node id is a cluster member and still connected."""
@@ -283,6 +341,8 @@ class Driver:
                         await trio.sleep_forever()
                     if self._unsaved is not None and trio.current_time() >= self._retry_at:
                         self._save(*self._unsaved)
+                    if trio.current_time() >= self._heartbeats.due_at:
+                        self._send_heartbeats()
                     self._advance()
             finally:
                 self._is_stopped = True
@@ -327,7 +387,7 @@ class Driver:
         if self._failure is not None or (self._effects and not self._is_saving):
             return -math.inf
         if self._is_saving:
-            return math.inf if self._unsaved is None else self._retry_at
+            return self._heartbeats.due_at if self._unsaved is None else self._retry_at
         return self._timers[0][0] if self._timers else math.inf
 
     def _set_alarm(self) -> None:
@@ -336,14 +396,17 @@ class Driver:
             self._alarm.deadline = wake_at
 
     def _next_event(self) -> Event | None:
-        """Dequeue the next event, giving due timers priority. Return None if there is none."""
+        """Dequeue the next event, or a timer that is due. Return None if there is none."""
         while True:
-            if self._timers and self._timers[0][0] <= trio.current_time():
+            if not self._delayed_events and self._timers and self._timers[0][0] <= trio.current_time():
                 _, generation, name = heapq.heappop(self._timers)
                 return TimerFired(name, generation)
             if not self._events:
                 return None
             event = self._events.popleft()
+            self._delayed_events = max(0, self._delayed_events - 1)
+            if isinstance(event, Disconnected):
+                self._heartbeats.disconnected -= Counter([event.node_id])
             if not isinstance(event, QueuedPacket):
                 return event
             received = self._unpack(event)
@@ -356,7 +419,7 @@ class Driver:
             case Persist(term, state):
                 self._save(term, state)
             case Send(target, message):
-                self._send(target, message)
+                self._send(target, message, check_number=self._received_check)
             case SetTimer(name, delay_s, generation):
                 heapq.heappush(self._timers, (trio.current_time() + delay_s, generation, name))
             case Apply(state):
@@ -379,11 +442,24 @@ class Driver:
     def _save(self, term: int, state: ClusterState) -> None:
         """Start persisting the term and state. No other effect or event is processed until they are durable."""
         self._is_saving, self._unsaved = True, None
+        self._heartbeats.start(trio.current_time())
         known, self._change = self._change, None
         change = known[1] if known is not None and known[0] is state else None
         self._saver.save(term, state, change, lambda failure: self._on_saved(term, state, failure))
         if change is not None and change.new_tables:
             self._on_new_tables(change.new_tables.values(), state.version)
+
+    def _send_heartbeats(self) -> None:
+        sends = self._heartbeats.beat(trio.current_time())
+        if self._problem is None and not self._is_disk_full:
+            for send in sends:
+                if isinstance(send.message, Saving) or not self._is_changing_mode:
+                    self._send(send.target, send.message)
+
+    @property
+    def _is_changing_mode(self) -> bool:
+        """True if the coordinator is in a mode that takes effect only after a write."""
+        return self._is_saving and any(isinstance(effect, ModeChanged) for effect in self._effects)
 
     def _on_saved(self, term: int, state: ClusterState, failure: Exception | None) -> None:
         """Handle the result of a state write: resume on success, retry later if the disk is full, and otherwise stop
@@ -391,9 +467,10 @@ class Driver:
 
         While it waits for disk space, this node appears silent to the others.
         """
+        self._heartbeats.stop()
         if isinstance(failure, StateLogFull):
-            if not self._has_logged_disk_full:
-                self._has_logged_disk_full = True
+            if not self._is_disk_full:
+                self._is_disk_full = True
                 logger.error(
                     "the disk is full, and so is the space that was reserved for the cluster state (%s): "
                     "this node takes no "
@@ -415,17 +492,21 @@ class Driver:
                 )
             self._fail(failure)
             return
-        if self._has_logged_disk_full:
-            self._has_logged_disk_full = False
+        if self._is_disk_full:
+            self._is_disk_full = False
             logger.info("there is space for the cluster state again")
-        self._is_saving = False
+        self._is_saving, self._delayed_events = False, len(self._events)
         self._advance()
 
     # --- messages ----------------------------------------------------------------------------------------------------
 
-    def _send(self, target: str, message: Message) -> None:
-        """Send a coordination message. A failed send may post `Disconnected`."""
-        message = self._prepare_for_lease(target, message)
+    def _send(self, target: str, message: Message, *, check_number: int = 0) -> None:
+        """Send a message, which may answer the check with that number. A failure may post `Disconnected`."""
+        if isinstance(message, Saving) and self._transport.message_version(target) < Capability.HEALTH_REPORTS:
+            return
+        if self._problem is not None and isinstance(message, Join | JoinRequest | Published):
+            return  # The coordinator made it before it heard of the problem, and it would make this node a member.
+        message = self._prepare_for_lease(target, message, check_number)
         if self._time is not None and isinstance(message, FollowerCheck | FollowerCheckAnswer):
             message = msgspec.structs.replace(message, clock=self._time.make_report())
         packet: Packet = message
@@ -437,7 +518,7 @@ class Driver:
         if not is_sent and isinstance(message, Publish | Commit | FollowerCheck | LeaderCheck):
             self.post(Disconnected(target))
 
-    def _prepare_for_lease(self, target: str, message: Message) -> Message:
+    def _prepare_for_lease(self, target: str, message: Message, check_number: int) -> Message:
         """Record the send time of a request, and return the message with the fields that leases need."""
         now = self._monotonic()
         match message:
@@ -451,7 +532,7 @@ class Driver:
             case Published(term, version):
                 self.lease.record_request(target, Request("publication", version, term), now)
             case LeaderCheckAnswer() | FollowerCheckAnswer():
-                message = msgspec.structs.replace(message, number=self._received_check)
+                message = msgspec.structs.replace(message, number=check_number)
             case _:
                 pass
         if isinstance(message, LeaderCheckAnswer | Commit):
@@ -489,8 +570,6 @@ class Driver:
         Return None if the packet is a request for the full state, or a diff that does not apply; both are answered
         here.
         """
-        if self._time is not None and isinstance(arrived.packet, FollowerCheck | FollowerCheckAnswer):
-            self._time.record_report(arrived.source, arrived.packet.clock)
         match arrived.packet:
             case CompressedPublish() as compressed:
                 plain = decompress_publication(compressed, self._core.coordination_state.accepted)
@@ -540,7 +619,8 @@ class Driver:
     def _renew_lease(self) -> None:
         """Recompute this node's lease from the master and voting configurations, and wake the tasks waiting on it."""
         coordination = self._core.coordination_state.accepted.coordination
-        leader_id = self._core.leader_id if self._is_current else None
+        is_member = self._is_current and self._problem is None and not self._is_changing_mode
+        leader_id = self._core.leader_id if is_member else None
         self.lease.renew(leader_id, (coordination.committed_config, coordination.accepted_config))
         self.lease_changed.set()
         self.lease_changed = trio.Event()

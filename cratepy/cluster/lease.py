@@ -69,7 +69,11 @@ class Lease:
         else:
             sent_at = unanswered.pop(request, None)
         if sent_at is not None:
-            self._confirmed_at[node_id] = sent_at - age_s
+            self._confirmed_at[node_id] = max(self.get_confirmed_at(node_id), sent_at - age_s)
+
+    def get_confirmed_at(self, node_id: str) -> float:
+        """Return the latest time at which the node is known to have recognized this one."""
+        return self._confirmed_at.get(node_id, -math.inf)
 
     def forget_node(self, node_id: str) -> None:
         """Forget the requests and replies of a node that has disconnected or no longer recognizes this one."""
@@ -87,7 +91,7 @@ class Lease:
         elif leader_id == self._node_id:
             self.until = min(map(self._majority_confirmed_at, configs)) + limits.LEASE_S
         else:
-            self.until = self._confirmed_at.get(leader_id, -math.inf) + limits.LEASE_S
+            self.until = self.get_confirmed_at(leader_id) + limits.LEASE_S
 
     def _majority_confirmed_at(self, voters: tuple[str, ...]) -> float:
         """Return the latest time at which a majority of the voters is known to have recognized this node."""

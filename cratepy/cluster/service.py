@@ -23,13 +23,12 @@ from cratepy import limits
 from cratepy.cluster.allocation.gateway import Gateway
 from cratepy.cluster.clocks.cluster_time import ClusterTime
 from cratepy.cluster.coordination.coordinator import Coordinator, Mode
-from cratepy.cluster.coordination.messages import Event, HealthChanged, ModeChanged, StepDown
+from cratepy.cluster.coordination.messages import Event, ModeChanged, StepDown
 from cratepy.cluster.discovery.bootstrapping import Bootstrapper
 from cratepy.cluster.discovery.discovery import Discovery
 from cratepy.cluster.discovery.seeds import Seeds
-from cratepy.cluster.disk_health import HealthMonitor, probe
 from cratepy.cluster.driver import LEAVE_ACTION, Driver, Goodbye
-from cratepy.cluster.isolation import IsolationMonitor
+from cratepy.cluster.health.monitor import HealthMonitor
 from cratepy.cluster.master_requests import KnownMaster, MasterRequests, outcome_unknown
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.recovery_watch import RecoveryWatch
@@ -38,10 +37,11 @@ from cratepy.cluster.state.state_saver import StateSaver
 from cratepy.cluster.state.tools import RECOVERY_FILE, recover_from_file
 from cratepy.cluster.transport.network import Network
 from cratepy.cluster.transport.transport import Transport
-from cratepy.errors import NO_MASTER, Condition, CrateError, NoMaster, RequestTimeout
+from cratepy.errors import NO_MASTER, NO_MASTER_BLOCK, Condition, CrateError, NoMaster, RequestTimeout
 from cratepy.model.catalog.inferred_changes import InferredChange
 from cratepy.model.cluster.commands import Command, ReportMirrors
 from cratepy.model.cluster.new_types import refuse_new_types
+from cratepy.model.cluster.node_health import HEALTHY, NodeHealth
 from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo, TableState
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
 from cratepy.runtime.background import Pause, TaskSupervisor
@@ -174,18 +174,9 @@ class ClusterService:
             new_id=clock.new_id,
             version=lambda: self._state.version,
         )
-        self._health = HealthMonitor(
-            self._directory.path, self._on_health, probe=lambda path: probe(path, self._directory.files)
-        )
-        self._isolation = IsolationMonitor(
-            self.transport,
-            needs_peers=lambda: self.is_joined and not self.has_lease,
-            has_master=lambda: self.has_master,
-            is_quorum=lambda node_ids: (
-                self._core is not None and self._core.coordination_state.is_election_quorum(node_ids)
-            ),
-            on_cut_off=lambda: self._set_visible_state(self._state),
-        )
+        self._health: HealthMonitor | None = None
+        #: The coordinator's last mode. It can be outdated while a hung disk stops the coordinator.
+        self._mode = ModeChanged(0, None)
 
     # --- reading the state --------------------------------------------------------------------------------------------
 
@@ -213,10 +204,22 @@ class ClusterService:
 
     @property
     def is_cut_off(self) -> bool:
-        """True if this node has no master and cannot reach a majority, so that no newer cluster state
-        can be expected.
-        """
-        return self._isolation.is_cut_off
+        """True if this node is outside the cluster or reaches no majority, so that no newer state can be expected."""
+        return self._health is not None and self._health.is_cut_off
+
+    @property
+    def health(self) -> NodeHealth:
+        """This node's verdict on its own health. Safe on any thread."""
+        return HEALTHY if self._health is None else self._health.verdict
+
+    @property
+    def disk_problem(self) -> str | None:
+        """Describes this node's disk if it fails or is slow, even if the node stays in the cluster."""
+        return None if self._health is None else self._health.disk_problem
+
+    def find_extra_patience_s(self, node_id: str) -> float:
+        """See :meth:`HealthMonitor.find_extra_patience_s`."""
+        return 0.0 if self._health is None else self._health.find_extra_patience_s(node_id)
 
     @property
     def is_master(self) -> bool:
@@ -306,7 +309,7 @@ class ClusterService:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self.transport.run)
                 me = self._node_info()
-                driver, discovery = self._build_components(me)
+                driver, discovery, health = self._build_components(me)
                 await nursery.start(discovery.run)
                 nursery.start_soon(driver.run)
                 bootstrapping = Bootstrapper(
@@ -319,8 +322,7 @@ class ClusterService:
                     post=driver.post,
                 )
                 nursery.start_soon(bootstrapping.run, self._log.state)
-                nursery.start_soon(self._health.run, self.tasks)
-                nursery.start_soon(self._isolation.run, self.tasks)
+                nursery.start_soon(health.run, self.tasks)
                 logger.info("node %s (%s) listens on %s:%d", me.name, me.id, me.host, me.transport_port)
                 task_status.started()
                 await is_stopping.wait()
@@ -346,8 +348,8 @@ class ClusterService:
             location=self.location.fingerprint,
         )
 
-    def _build_components(self, me: NodeInfo) -> tuple[Driver, Discovery]:
-        """Create the coordinator, its driver and discovery for this node, and return the last two."""
+    def _build_components(self, me: NodeInfo) -> tuple[Driver, Discovery, HealthMonitor]:
+        """Create the coordinator, its driver, discovery and the health monitor, and return the last three."""
         self._core = Coordinator(
             me=me,
             term=self._log.term,
@@ -381,7 +383,18 @@ class ClusterService:
             time=self.time,
         )
         self._discovery.add_nodes(self._log.state.nodes.values())
-        return self._driver, self._discovery
+        self._health = HealthMonitor(
+            me=me,
+            transport=self.transport,
+            driver=self._driver,
+            directory=self._directory.path,
+            files=self._directory.files,
+            settings=self._options.coordination,
+            state=lambda: self._state,
+            is_quorum=self._core.coordination_state.is_election_quorum,
+            on_change=self._on_health,
+        )
+        return self._driver, self._discovery, self._health
 
     @property
     def _coordination(self) -> Coordination:
@@ -446,8 +459,22 @@ class ClusterService:
             listener(tables, version)
 
     def _on_mode(self, change: ModeChanged) -> None:
-        """Record the new master, or its absence, and run discovery only while there is none."""
+        assert self._health is not None
+        self._mode = change
+        if change.leader_id is not None:
+            self._health.record_joining()
+        self._update_master()
+
+    def _on_health(self) -> None:
+        """Act on the node's verdict, and let the tasks that wait for a state see whether the node is cut off."""
+        assert self._driver is not None
+        self._driver.set_problem(self.health.problem if self.health.has_withdrawn else None)
+        self._update_master()
+
+    def _update_master(self) -> None:
+        """Record the master, and run discovery only while there is none. A node outside the cluster has none."""
         assert self._discovery is not None
+        change = ModeChanged(self._mode.term, None) if self.health.is_outside else self._mode
         if change.leader_id != self._master.id:
             logger.info("master is %s in term %d", change.leader_id or "not known", change.term)
         self._master.set(change.leader_id, change.term)
@@ -488,11 +515,24 @@ class ClusterService:
 
     async def require_master(self) -> None:
         """Wait briefly for a master if there is none, and raise NoMaster if none appears."""
+        if self.health.is_outside:
+            raise self._make_outside_error()
         await self._master.require()
+
+    def _make_outside_error(self) -> NoMaster:
+        assert self.health.impairment is not None
+        return NoMaster(f"{NO_MASTER_BLOCK}: {self.health.impairment.value}. Use another node")
 
     @property
     def refuses_reads(self) -> bool:
-        """True if there is no master and ``cluster.no_master_block`` is ``all``."""
+        """True if the node refuses all reads, or knows that its rows are outdated and may not serve stale ones."""
+        if self._master.id is not None:
+            return False
+        return self.refuses_exports or (self.health.is_outdated and not self._allows_stale_reads)
+
+    @property
+    def refuses_exports(self) -> bool:
+        """True if there is no master and ``cluster.no_master_block`` is ``all``. Otherwise rows can be rescued."""
         if self._master.id is not None:
             return False
         return (self._state.setting("cluster.no_master_block") or self._options.no_master_block) == "all"
@@ -503,7 +543,7 @@ class ClusterService:
 
         Safe on any thread.
         """
-        return self._driver is not None and self._clock.monotonic() < self._driver.lease.until
+        return self._driver is not None and self._driver.has_lease
 
     @property
     def may_read_by_key(self) -> bool:
@@ -525,6 +565,8 @@ class ClusterService:
                     await self._driver.lease_changed.wait()
         if self.may_read_by_key:
             return
+        if self.health.is_outside:
+            raise self._make_outside_error()
         raise NoMaster(
             f"{NO_MASTER}, but not by key: another node may have newer rows. With cluster.no_master_block: "
             "write in its "
@@ -543,15 +585,6 @@ class ClusterService:
     async def step_down(self, successor: str | None = None) -> str:
         """Make the master hand over, and return the new master's id; see :meth:`MasterRequests.step_down`."""
         return await self._requests.step_down(successor)
-
-    def _on_health(self, problem: str | None) -> None:
-        """Report this node's health to the coordinator. None means healthy."""
-        self._post(HealthChanged(problem))
-
-    @property
-    def problem(self) -> str | None:
-        """The current problem with this node's disk, or None if it is healthy."""
-        return self._health.problem
 
 
 def new_node_id(clock: Clock) -> str:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 
 from cratepy.execution.ingest_counts import IngestCount
 from cratepy.execution.job_metrics import PathOutcomes
+from cratepy.model.cluster.node_health import NodeHealth
 from cratepy.model.cluster.rule_states import GroupState
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.plan.plans import PreparePlan
@@ -169,6 +170,7 @@ class LocalView:
     recoveries: Callable[[], Mapping[tuple[str, int], RecoveryProgress]]
     #: Describes the problem with the node's disk, if there is one.
     disk_problem: Callable[[], str | None]
+    health: Callable[[], NodeHealth]
     #: The uuids of tables that have files on this node but are not in the cluster state.
     dangling_tables: Callable[[], Sequence[str]]
     #: The number of cluster state changes queued on this node as master.

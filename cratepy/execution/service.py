@@ -540,7 +540,7 @@ class ExecutionService:
         match plan:
             case InsertPlan() | UpdatePlan() | KeyUpdatePlan() | DeletePlan() | CopyFromPlan() | MultiStepPlan():
                 await self._cluster.require_master()
-            case CopyToPlan() if self._cluster.refuses_reads:
+            case CopyToPlan() if self._cluster.refuses_exports:
                 await self._cluster.require_master()
             case QueryPlan() if self._cluster.refuses_reads and _reads_tables(plan):
                 await self._cluster.require_master()
@@ -634,7 +634,8 @@ class ExecutionService:
             deleted_files=self._store.list_deleted_files,
             recoveries=self._shards.replicator.recoveries,
             build_problems=self._shards.build_problems.list_all,
-            disk_problem=lambda: self._cluster.problem,
+            disk_problem=lambda: self._cluster.disk_problem,
+            health=lambda: self._cluster.health,
             dangling_tables=self._dangling_tables,
             state_reserve_bytes=lambda: self._cluster.state_reserve_bytes,
             pending_changes=lambda: self._cluster.pending_changes,

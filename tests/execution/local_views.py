@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from cratepy.execution.local_view import LocalView
+from cratepy.model.cluster.node_health import HEALTHY
 
 make_local_view = partial(
     LocalView,
@@ -19,6 +20,7 @@ make_local_view = partial(
     progress=lambda _job_id: None,
     recoveries=dict,
     disk_problem=lambda: None,
+    health=lambda: HEALTHY,
     dangling_tables=tuple,
     pending_changes=int,
     transport_connections=int,

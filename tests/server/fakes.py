@@ -16,6 +16,7 @@ from cratepy.execution.bound_statement import StatementKind, bind_statement
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, Unanswered
 from cratepy.execution.results import BulkItem, Result
 from cratepy.model.catalog.names import RelationName
+from cratepy.model.cluster.node_health import HEALTHY
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.state_reads import identify_state
 from cratepy.model.plan.expressions import Literal
@@ -69,6 +70,7 @@ class FakeCluster:
         self.state = ClusterState(version=1)
         self.is_joined = True
         self.refuses_reads = False
+        self.health = HEALTHY
 
 
 Run = Callable[[StatementContext], Result]

@@ -49,6 +49,7 @@ from cratepy.cluster.coordination.messages import (
     Received,
     Refused,
     Report,
+    Saving,
     StartJoin,
     StepDown,
     Submitted,
@@ -116,6 +117,10 @@ class Coordinator:
     def pending_changes(self) -> int:
         """The number of tasks in the master's queue; 0 if this node is not master."""
         return 0 if self._leadership is None else self._leadership.pending
+
+    def leads(self, node_id: str) -> bool:
+        """Return True if this node is the master, and the other is a member that it is not about to remove."""
+        return self._leadership is not None and self._leadership.is_active_member(node_id)
 
     def start(self) -> list[Effect]:
         """Become a candidate and return the initial effects. Call this before the first event."""
@@ -198,8 +203,8 @@ class Coordinator:
             case Applied(term, version) if self._leadership is not None and term == self.coordination_state.term:
                 self._leadership.on_applied(source, version)
             case LeaderCheck(term):
-                is_ok = self._leadership is not None and self._leadership.is_active_member(source)
-                self._outbox.send(source, LeaderCheckAnswer(is_ok and term == self.coordination_state.term))
+                is_ok = self.leads(source) and term == self.coordination_state.term
+                self._outbox.send(source, LeaderCheckAnswer(is_ok))
             case LeaderCheckAnswer(is_ok):
                 self._on_leader_answer(source, is_ok)
             case FollowerCheck(term):
@@ -208,9 +213,11 @@ class Coordinator:
                 self._see_term(term)
                 if self._leadership is not None:
                     self._leadership.on_follower_answer(source, message)
-            case Leave() if self._leadership is not None:
-                self._leadership.remove(source, "stopped")
-            case Published() | Applied() | Leave():
+            case Leave(reason) if self._leadership is not None:
+                self._leadership.remove(source, reason)
+            case Saving() if self._leadership is not None:
+                self._leadership.on_saving(source)
+            case Published() | Applied() | Leave() | Saving():
                 pass  # Addressed to this node while it was still master.
             case _:
                 assert_never(message)
@@ -454,7 +461,8 @@ class Coordinator:
             self._outbox.send(node_id, StartJoin(term, chosen))
         vote = self._ensure_term_at_least(chosen, term)
         assert vote is not None
-        self._outbox.send(chosen, Join(vote, self.me))
+        if self._problem is None:  # A vote would make this node a member again.
+            self._outbox.send(chosen, Join(vote, self.me))
         self._defer_to_successor()
 
     def _can_take_over(self, node_id: str) -> bool:
@@ -468,7 +476,13 @@ class Coordinator:
         self._schedule_election()
 
     def _on_start_join(self, source: str, message: StartJoin) -> None:
-        """Vote for the sender, or for the successor that it names, if the message starts a newer term."""
+        """Vote for the sender, or for the successor that it names, if the message starts a newer term.
+
+        An unhealthy node does not vote, because that would make it a member.
+        """
+        if self._problem is not None and self.mode is Mode.CANDIDATE:
+            self._see_term(message.term)
+            return
         candidate = message.successor or source
         vote = self._ensure_term_at_least(candidate, message.term)
         if vote is None:
@@ -508,7 +522,7 @@ class Coordinator:
         self._outbox.set_timer("election", settings.election_initial_timeout_s / 2 + self._random() * longest)
 
     def _on_health(self, problem: str | None) -> None:
-        """Record a change of this node's health, and step down if it is an unhealthy master. None means healthy."""
+        """Record a change of this node's health. An unhealthy master steps down, and an unhealthy follower leaves."""
         if problem == self._problem:
             return
         self._problem = problem
@@ -519,6 +533,9 @@ class Coordinator:
         )
         if problem is not None and self._leadership is not None:
             self._step_down = StepDown()
+        elif problem is not None and (leader_id := self.leader_id) is not None:
+            self._become_candidate("this node is unhealthy")
+            self._outbox.send(leader_id, Leave(problem))
 
     def _on_join(self, source: str, vote: Vote, node: NodeInfo) -> None:
         """Count a vote and become master on a quorum. If already master, add the voter to the cluster."""
@@ -527,6 +544,8 @@ class Coordinator:
             if vote.term == self.coordination_state.term:
                 self._leadership.enqueue(NodeJoin(node))
                 self.coordination_state.join(source, vote)
+            return
+        if self._problem is not None:
             return
         has_won = self.coordination_state.join(source, vote)
         self._voters[source] = node
@@ -553,6 +572,9 @@ class Coordinator:
         """Accept and persist a published state and follow its sender, or reply with a rejection."""
         term, version = state.coordination.term, state.version
         self._ensure_term_at_least(source, term)
+        if self._problem is not None:
+            self._outbox.send(source, Leave(self._problem))
+            return
         try:
             self.coordination_state.publish_request(state)
         except Rejected:

@@ -12,7 +12,7 @@ shards of a new table start on several nodes at about the same time, and so need
 
 A command is acknowledged once all reachable nodes have applied its state, so that a client finds the change on
 whichever node it uses next. A node that does not apply a state in time is not waited for by later publications, and is
-removed after the lag timeout.
+removed after the lag timeout. A node that says that it is still writing to its disk gets more time.
 """
 
 from __future__ import annotations
@@ -160,6 +160,8 @@ class Leadership:
         self._failures: dict[str, int] = {}
         self._applied: dict[str, int] = {}
         self._lagging: dict[str, int] = {}
+        #: The lagging nodes that have asked for patience. The next publication waits for them, so that they catch up.
+        self._slow: set[str] = set()
         #: Nodes that are about to be removed. No message to them may renew their leases (:mod:`cratepy.cluster.lease`).
         self._leaving: set[str] = set()
         self._committed: tuple[int, int] | None = None
@@ -459,8 +461,11 @@ class Leadership:
             possible = nodes.keys() - publication.failed
             if not self._kernel.is_publish_quorum(possible):
                 self._fail_publication("too many nodes refused it or are gone")
-        elif all(n in publication.applied or n in publication.failed or n in self._lagging for n in nodes):
+        elif all(n in publication.applied or n in publication.failed or self._is_given_up(n) for n in nodes):
             self._finish_publication()
+
+    def _is_given_up(self, node_id: str) -> bool:
+        return node_id in self._lagging and node_id not in self._slow
 
     def on_publish_timeout(self) -> None:
         """Fail the current publication unless it has been committed."""
@@ -487,6 +492,7 @@ class Leadership:
         publication, self.publication = self.publication, None
         assert publication is not None
         self._outbox.cancel_timer("apply_grace")
+        self._slow.clear()
         version = publication.state.version
         for node_id in publication.state.nodes:
             is_behind = node_id != self._me.id and self._applied.get(node_id, 0) < version
@@ -549,6 +555,25 @@ class Leadership:
             self._outbox.set_timer(f"follower_check:{source}", self._settings.follower_check_interval_s)
         else:
             self._on_check_failed(source, retry_after_s=self._settings.follower_check_interval_s)
+
+    def on_saving(self, source: str) -> None:
+        """Restart the timers that run against a follower whose disk is slow.
+
+        The wait is bounded, because the follower leaves by itself once its write has taken too long.
+        """
+        if source not in self._failures or source in self._leaving:
+            return
+        self._failures[source] = 0
+        if source in self._lagging:
+            self._slow.add(source)
+            self._outbox.set_timer(f"lag:{source}", self._settings.lag_timeout_s)
+        publication = self.publication
+        if publication is None or source in publication.applied or source in publication.failed:
+            return
+        if publication.is_committed:
+            self._outbox.set_timer("apply_grace", self._settings.apply_grace_s)
+        else:
+            self._outbox.set_timer("publication", self._settings.publish_timeout_s)
 
     def on_follower_timeout(self, node_id: str) -> None:
         """Count an unanswered follower check as a failure, with no delay before the retry."""

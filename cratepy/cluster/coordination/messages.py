@@ -158,7 +158,13 @@ class FollowerCheckAnswer(msgspec.Struct, frozen=True, tag_field="$", tag="follo
 
 
 class Leave(msgspec.Struct, frozen=True, tag_field="$", tag="leave"):
-    """Asks the master to remove the sender, which is stopping, without waiting for failure detection."""
+    """Asks the master to remove the sender, which has no lease any more, without waiting for failure detection."""
+
+    reason: str = "stopped"
+
+
+class Saving(msgspec.Struct, frozen=True, tag_field="$", tag="saving"):
+    """Asks the master for patience, because the sender is healthy and is still writing to its disk."""
 
 
 Message = (
@@ -178,6 +184,7 @@ Message = (
     | FollowerCheck
     | FollowerCheckAnswer
     | Leave
+    | Saving
 )
 
 
@@ -254,7 +261,7 @@ class StepDown:
 
 @dataclass(frozen=True, slots=True)
 class HealthChanged:
-    """Reports a change in the health of the node's disk. ``problem`` is None if it is healthy."""
+    """Reports why the node has to stay out of the cluster. ``problem`` is None once it may return."""
 
     problem: str | None
 

@@ -45,6 +45,7 @@ TRANSITIONS: Final = (
             "the connection to the master broke",
             "the master did not answer its checks",
             "the master does not know this node as a member",
+            "it is unhealthy",
             "it learned of a newer term",
         ),
     ),

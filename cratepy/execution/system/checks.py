@@ -546,10 +546,14 @@ def _check_shard_count(state: ClusterState, node_id: str) -> Check:
 
 def _check_disk_health(problem: str | None) -> Check:
     """Build the check of the disk probe, which passes if ``problem`` is None."""
-    text = (
-        "The node's disk should take small durable writes promptly; until it does, the node takes no part in elections."
-    )
+    text = "The node's disk should take small durable writes promptly, or the node may have to leave the cluster."
     return Check(101, HIGH, f"{text} {problem}." if problem else text, problem is None)
+
+
+def _check_health(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check if this node is unhealthy."""
+    if (problem := view.local.health().problem) is not None:
+        yield Check(201, HIGH, f"The node should be a member that reaches all others, but {problem}.", passed=False)
 
 
 def _check_dangling(count: int) -> Check:
@@ -618,6 +622,7 @@ def _node_check_rows(view: SystemView) -> Iterable[Row]:
         dangling=len(local.dangling_tables()),
         reserved=local.state_reserve_bytes(),
     )
+    others = (*_check_cold_files(view), *_check_targets(view), *_check_health(view))
     return [
         {
             "id": check.id,
@@ -627,7 +632,7 @@ def _node_check_rows(view: SystemView) -> Iterable[Row]:
             "passed": check.passed,
             "acknowledged": False,
         }
-        for check in (*checks, _check_tasks(local.task_statuses()), *_check_cold_files(view), *_check_targets(view))
+        for check in (*checks, _check_tasks(local.task_statuses()), *others)
     ]
 
 

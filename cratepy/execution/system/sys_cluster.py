@@ -72,26 +72,34 @@ def nest_settings(settings: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _health(view: SystemView) -> Iterator[Row]:
-    """Yield the rows of ``sys.health``, one for each unpartitioned table and each partition."""
+    """Yield the rows of ``sys.health``, one for each unpartitioned table and each partition.
+
+    An unhealthy node cannot vouch for any table, so all are RED there.
+    """
+    is_healthy = view.local.health().impairment is None
     for definition in entries_with_shards(view.state):
         health = table_health(view.state, definition.uuid)
+        color = health.color if is_healthy else "RED"
         yield {
             "table_schema": definition.name.schema,
             "table_name": definition.name.name,
             "partition_ident": ident_of(definition),
-            "health": health.color,
-            "severity": SEVERITY[health.color],
+            "health": color,
+            "severity": SEVERITY[color],
             "missing_shards": health.missing_primaries,
             "underreplicated_shards": health.missing_replicas,
         }
 
 
 def _cluster_health(view: SystemView) -> Iterable[Row]:
-    """Return the single row of ``sys.cluster_health``. It has the worst table health, or RED without a master."""
+    """Return the single row of ``sys.cluster_health``. It has the worst table health, if this node can tell."""
     healths = [table_health(view.state, definition.uuid) for definition in entries_with_shards(view.state)]
     worst = max((health.color for health in healths), key=lambda color: SEVERITY[color], default="GREEN")
     description = ""
-    if view.state.master_id is None:
+    node = view.local.health()
+    if node.problem is not None and (node.is_outside or view.state.master_id is not None):
+        worst, description = "RED", f"This node is unhealthy: {node.problem}"
+    elif view.state.master_id is None:
         worst, description = "RED", "No master: writes and schema changes are refused until one is elected"
     elif worst == "RED":
         description = "One or more tables are missing shards"

@@ -77,6 +77,17 @@ def tolerated_node_failures(state: ClusterState) -> int:
     return max(0, min((spare_voters, *spare_copies)))
 
 
+def find_nodes_with_only_copies(state: ClusterState) -> set[str]:
+    """Return the ids of the nodes whose loss would make a shard unavailable."""
+    started = (
+        [copy.node_id for copy in shard.copies if copy.state == "started" and copy.node_id is not None]
+        for table in state.tables.values()
+        if not table.definition.is_hidden and not table.definition.is_remote
+        for shard in table.routing
+    )
+    return {node_ids[0] for node_ids in started if len(node_ids) == 1}
+
+
 def wanted_replicas(definition: TableDefinition, machines: int) -> int:
     """Return the number of replicas that a table should have.
 

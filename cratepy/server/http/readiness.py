@@ -12,6 +12,9 @@ Each level includes the ones before it:
 The level ``recovered`` stands beside these. It includes ``master``, and adds that the cluster has recovered from the
 node's own restart (:mod:`cratepy.cluster.recovery_watch`).
 
+An unhealthy node is ready at no level, except that the mere loss of its master leaves it ``joined``. All nodes may have
+lost theirs, and then still serve reads.
+
 The check needs no login, and a proxy makes every caller look local, so a reason never names a table.
 """
 
@@ -19,6 +22,7 @@ from __future__ import annotations
 
 from typing import Final, Protocol
 
+from cratepy.model.cluster.node_health import Impairment, NodeHealth
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_health import table_health
 
@@ -38,7 +42,10 @@ class ClusterFacts(Protocol):
 
     @property
     def refuses_reads(self) -> bool:
-        """Return True if there is no master and ``cluster.no_master_block`` is ``all``."""
+        """Return True if there is no master, and the node answers no query of a table without one."""
+
+    @property
+    def health(self) -> NodeHealth: ...
 
     @property
     def state(self) -> ClusterState: ...
@@ -49,11 +56,16 @@ def unready_reason(cluster: ClusterFacts, level: str) -> str | None:
     wanted = LEVELS.index(level)
     if not cluster.is_joined:
         return "the node has not joined the cluster"
+    impairment = cluster.health.impairment
+    if impairment is not None and impairment is not Impairment.NO_LEASE:
+        return impairment.value
     if cluster.refuses_reads:
         return "no master is known, and cluster.no_master_block refuses reads without one"
     state = cluster.state
     if wanted >= 1 and state.master_id is None:
         return "no master is known"
+    if wanted >= 1 and impairment is not None:
+        return impairment.value
     if level == "recovered":
         return None if cluster.has_recovered else "shard copies are still being recovered: see sys.allocations"
     if wanted >= 2:

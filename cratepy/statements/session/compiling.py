@@ -20,6 +20,7 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError, NotJoined, ParsingError, StatementTooComplex
+from cratepy.model.cluster.node_health import NodeHealth
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.state_reads import StateReads, StateRecorder, identify_state
 from cratepy.model.plan.expressions import Expression
@@ -75,7 +76,10 @@ class ClusterView(StateSource, Protocol):
 
     @property
     def refuses_reads(self) -> bool:
-        """Return True if there is no master and ``cluster.no_master_block`` is ``all``."""
+        """Return True if there is no master, and the node answers no query of a table without one."""
+
+    @property
+    def health(self) -> NodeHealth: ...
 
     @property
     def has_recovered(self) -> bool:

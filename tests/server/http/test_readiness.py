@@ -10,6 +10,7 @@ import pytest
 from cratepy.cluster.allocation.allocation import start_shards
 from cratepy.cluster.metadata.commands import apply
 from cratepy.model.cluster.commands import CreateTable, StartedCopy
+from cratepy.model.cluster.node_health import HEALTHY, Impairment, NodeHealth
 from cratepy.model.cluster.state import ClusterState
 from cratepy.server.http.readiness import LEVELS, unready_reason
 from tests.cluster.states import definition, node, with_nodes
@@ -21,6 +22,7 @@ class Facts:
     is_joined: bool = True
     refuses_reads: bool = False
     has_recovered: bool = True
+    health: NodeHealth = HEALTHY
 
 
 EMPTY = with_nodes(ClusterState(version=1, master_id="a"), node("a"))
@@ -38,6 +40,7 @@ STARTED = start_shards(STARTING, [COPY])
         (Facts(ClusterState(), is_joined=False), 0),
         (Facts(msgspec.structs.replace(STARTED, master_id=None), refuses_reads=True), 0),
         (Facts(msgspec.structs.replace(STARTED, master_id=None)), 1),
+        *((Facts(STARTED, health=NodeHealth(kind)), int(kind is Impairment.NO_LEASE)) for kind in Impairment),
         (Facts(STARTING), 2),
         (Facts(with_nodes(STARTED, node("a"), node("b"))), 3),
         (Facts(STARTED), 4),

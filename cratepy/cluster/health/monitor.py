@@ -1,0 +1,280 @@
+"""Forms a node's verdict on its own health, four times a second.
+
+A node *withdraws* if its disk is bad or the master tells it to: it gives up its lease, fails its checks, and does not
+join again until the fault is over. A node that has lost its lease asks its peers whether the cluster goes on without
+it. Nothing here waits for the disk or for the coordinator, which a hung disk stops.
+
+Time is counted in checks, so that a pause of this process is not mistaken for a slow disk or a silent peer.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Callable, Collection, Mapping
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from cratepy import limits
+from cratepy.cluster.coordination.settings import CoordinationSettings
+from cratepy.cluster.driver import Driver
+from cratepy.cluster.health.broken_links import (
+    COMPLAINT_ACTION,
+    DECISION_ACTION,
+    LINK_MESSAGE_VALID_S,
+    BrokenLinks,
+    Complaint,
+    LinkDecision,
+)
+from cratepy.cluster.health.disk_limits import SYNC_HUNG_S, SYNC_SLOW_S, SYNC_SUSPECT_S, find_sync_limit_s
+from cratepy.cluster.health.disk_probe import DiskProbe
+from cratepy.cluster.health.peer_reports import HEALTH_REPORT_VALID_S, HealthQuery, HealthReport, PeerReports
+from cratepy.cluster.health.peer_silence import PeerSilence
+from cratepy.cluster.health.probation import Probation
+from cratepy.cluster.transport.transport import Transport
+from cratepy.model.cluster.machines import get_machine_id
+from cratepy.model.cluster.node_health import HEALTHY, Impairment, NodeHealth
+from cratepy.model.cluster.state import ClusterState, NodeInfo
+from cratepy.model.cluster.table_health import find_nodes_with_only_copies
+from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.background import Task, TaskSupervisor
+from cratepy.storage.io.filesystem import FileSystem
+
+logger = logging.getLogger(__name__)
+
+#: The interval between a healthy node's pings, and between the queries and complaints of one that has a problem.
+HEALTH_ROUND_S: Final = 1.0
+#: A node without a master closes its connection to a peer that has not answered a ping for this long. It thus knows
+#: less than five seconds after its last contact with the master that it is cut off.
+SILENT_PEER_S: Final = 2.5
+#: The time that the master gets to resolve a broken link after the first complaint.
+LINK_RESOLUTION_S: Final = 10.0
+#: A node is unhealthy after this time without a lease, which is longer than a failover takes.
+LEASE_LAPSE_S: Final = 5.0
+#: The most syncs that one write needs, which is when it starts a new file.
+SYNCS_PER_WRITE_MAX: Final = 4
+
+
+class HealthMonitor:
+    """Keeps ``verdict`` up to date, and calls ``on_change`` when it changes and while the node is cut off."""
+
+    def __init__(
+        self,
+        *,
+        me: NodeInfo,
+        transport: Transport,
+        driver: Driver,
+        directory: Path,
+        files: FileSystem,
+        settings: CoordinationSettings,
+        state: Callable[[], ClusterState],
+        is_quorum: Callable[[Collection[str]], bool],
+        on_change: Callable[[], None],
+    ) -> None:
+        self._me = me
+        self._transport = transport
+        self._driver = driver
+        self._directory = directory
+        self._state = state
+        self._is_quorum = is_quorum
+        self._on_change = on_change
+        #: Followers are as patient with each other as the master is with them.
+        self._unreachable_after_s = settings.follower_check_retries * settings.follower_check_timeout_s
+        self._check_period_s = settings.follower_check_interval_s + settings.follower_check_timeout_s
+        self._now = 0.0
+        self._round_at = 0.0
+        self._without_lease_s = 0.0
+        self._disk = DiskProbe(directory, files, lambda: self._now)
+        self._silence = PeerSilence(transport)
+        self._reports = PeerReports(transport, self._make_report, lambda: self._now)
+        self._broken_links = BrokenLinks()
+        self._probation = Probation()
+        #: Why the node has withdrawn, if it has, and since when.
+        self._withdrawal: tuple[Impairment, str] | None = None
+        self._withdrawn_at = -math.inf
+        #: The nodes that the master's last decision named, and the time of that decision.
+        self._cut_from: tuple[str, ...] = ()
+        self._decided_at = -math.inf
+        self.verdict = HEALTHY
+        transport.register(COMPLAINT_ACTION, Complaint, self._on_complaint)
+        transport.register(DECISION_ACTION, LinkDecision, self._on_decision)
+
+    async def run(self, tasks: TaskSupervisor) -> None:
+        """Probe the disk and update the verdict until cancelled."""
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._disk.run, tasks)
+            await tasks.run_every(Task.ISOLATION_WATCH, limits.ISOLATION_WATCH_S, self._check)
+
+    @property
+    def is_cut_off(self) -> bool:
+        """True if the node cannot expect a newer state: it is outside the cluster, or no master can be elected.
+
+        During an election a majority answers, and statements go on waiting for the new master.
+        """
+        if self.verdict.is_outside:
+            return True
+        if self._without_lease_s < limits.NO_MASTER_PATIENCE_S or self._state().master_id is not None:
+            return False
+        return not self._is_quorum({self._me.id, *self._list_reachable_peers()})
+
+    @property
+    def disk_problem(self) -> str | None:
+        """Describes a disk that fails or is slow, even if the node stays in the cluster."""
+        if self._disk.error is not None:
+            return f"a write to {self._directory} failed: {self._disk.error}"
+        if self._sync_s > SYNC_SLOW_S:
+            return f"a write to {self._directory} takes longer than {SYNC_SLOW_S:g} s"
+        return None
+
+    def find_extra_patience_s(self, node_id: str) -> float:
+        """Return how much longer than usual this node should wait for a late replica before it gives it up.
+
+        If its own disk is slow, all disks may be. If the link is broken, the master may choose this node to leave,
+        and the replica then has to take over. Asking starts a probe of the disk.
+        """
+        self._disk.probe_soon()
+        sync_s = self._disk.longest_recent_s
+        for_disks_s = SYNCS_PER_WRITE_MAX * sync_s if sync_s >= SYNC_SUSPECT_S else 0.0
+        return for_disks_s + (LINK_RESOLUTION_S if node_id in self._silence.silent_s else 0.0)
+
+    def record_joining(self) -> None:
+        """Record that the node has found a master, which outdates what its peers have said about its membership."""
+        if self._withdrawal is None:
+            self._without_lease_s, self.verdict = 0.0, HEALTHY
+
+    # --- measuring ---------------------------------------------------------------------------------------------------
+
+    def _check(self) -> None:
+        self._now += limits.ISOLATION_WATCH_S
+        state = self._state()
+        has_lost_lease = state.version > 0 and not self._driver.has_lease
+        self._without_lease_s = self._without_lease_s + limits.ISOLATION_WATCH_S if has_lost_lease else 0.0
+        if self._driver.saving_s:
+            self._disk.probe_soon()
+        if has_lost_lease:
+            limit_s = SILENT_PEER_S if state.master_id is None else math.inf
+            self._silence.ping(self._transport.connected_peers, self._now, disconnect_after_s=limit_s)
+        if self._now - self._round_at >= HEALTH_ROUND_S:
+            self._round_at = self._now
+            if not has_lost_lease:
+                self._watch_links(state)
+            self._ask_peers_if_in_doubt()
+        self._update_verdict()
+
+    def _watch_links(self, state: ClusterState) -> None:
+        """As a follower, ping the other followers and complain of the silent ones. As the master, decide on that."""
+        is_master = state.master_id == self._me.id
+        followers = [] if is_master else [n for n in state.nodes if n not in (self._me.id, state.master_id)]
+        self._silence.ping(followers, self._now, disconnect_after_s=self._unreachable_after_s + LINK_RESOLUTION_S)
+        if is_master:
+            for node_id, decision in self._broken_links.decide(state, self._now, self._is_responsive).items():
+                self._transport.notify(node_id, DECISION_ACTION, decision)
+        silent = tuple(n for n, silent_s in self._silence.silent_s.items() if silent_s >= self._unreachable_after_s)
+        if silent and state.master_id and self._transport.message_version(state.master_id) >= Capability.HEALTH_REPORTS:
+            self._transport.notify(state.master_id, COMPLAINT_ACTION, Complaint(silent))
+
+    def _is_responsive(self, node_id: str) -> bool:
+        return self._driver.has_answered(node_id, within_s=self._check_period_s)
+
+    def _ask_peers_if_in_doubt(self) -> None:
+        is_disk_slow = self._sync_s >= SYNC_SUSPECT_S
+        if is_disk_slow or self.verdict.impairment is Impairment.BAD_DISK:
+            self._disk.probe_soon()
+        if is_disk_slow or self._withdrawal is not None or self._without_lease_s >= limits.NO_MASTER_PATIENCE_S:
+            self._reports.ask(HealthQuery((self._me.id, *self._cut_from), is_disk_slow))
+
+    @property
+    def _sync_s(self) -> float:
+        return max(self._disk.latest_s, self._driver.saving_s / SYNCS_PER_WRITE_MAX)
+
+    def _list_reachable_peers(self) -> set[str]:
+        return set(filter(self._transport.is_reachable, self._transport.peers))
+
+    # --- messages ----------------------------------------------------------------------------------------------------
+
+    def _make_report(self, query: HealthQuery) -> HealthReport:
+        if query.is_disk_slow:
+            self._disk.probe_soon()
+        return HealthReport(
+            machine_id=get_machine_id(self._me),
+            is_data=self._me.is_data,
+            sync_s=self._disk.longest_recent_s,
+            has_withdrawn=self._withdrawal is not None,
+            members=frozenset(self._state().nodes.keys() & query.node_ids) if self._driver.has_lease else None,
+        )
+
+    def _on_complaint(self, source: str, complaint: Complaint) -> None:
+        if self._state().master_id == self._me.id:
+            self._broken_links.record(source, complaint, self._now)
+
+    def _on_decision(self, source: str, decision: LinkDecision) -> None:
+        if source == self._state().master_id:
+            self._cut_from, self._decided_at = decision.node_ids, self._now
+            if decision.must_leave:
+                self._withdraw(Impairment.BROKEN_LINK, self._describe_links())
+            self._update_verdict()
+
+    def _describe_links(self) -> str:
+        nodes = self._state().nodes
+        return "it has no connection with " + ", ".join(nodes[n].name if n in nodes else n for n in self._cut_from)
+
+    # --- judging -----------------------------------------------------------------------------------------------------
+
+    def _update_verdict(self) -> None:
+        reports = self._reports.list_recent()
+        if self._withdrawal is not None:
+            self._consider_returning(reports)
+        elif (problem := self.disk_problem) is not None and self._is_disk_unfit(reports):
+            self._withdraw(Impairment.BAD_DISK, problem)
+        before, self.verdict = self.verdict, self._form_verdict(reports)
+        if self.verdict.impairment not in (None, before.impairment):
+            logger.warning("%s", self.verdict.problem)
+        if self.verdict != before or self.is_cut_off:
+            self._on_change()
+
+    def _form_verdict(self, reports: Mapping[str, HealthReport]) -> NodeHealth:
+        is_left_out = self._is_no_member(self._me.id, reports)
+        if self._withdrawal is not None:
+            return NodeHealth(*self._withdrawal, is_outdated=is_left_out)
+        if self._without_lease_s >= LEASE_LAPSE_S:
+            return NodeHealth(Impairment.LEFT_OUT if is_left_out else Impairment.NO_LEASE, is_outdated=is_left_out)
+        if self._now - self._decided_at <= LINK_MESSAGE_VALID_S:
+            return NodeHealth(Impairment.PARTIAL_REACH, self._describe_links())
+        self._cut_from = ()
+        return HEALTHY
+
+    def _withdraw(self, impairment: Impairment, detail: str) -> None:
+        self._withdrawal, self._withdrawn_at = (impairment, detail), self._now
+        self._probation.begin(self._now)
+
+    def _consider_returning(self, reports: Mapping[str, HealthReport]) -> None:
+        """End the withdrawal once the probation is over, or at once if the others have no master without this node."""
+        is_linked = all(self._reports.is_in_contact(n) or self._is_no_member(n, reports) for n in self._cut_from)
+        # A disk that is only just within the limit would soon exceed it again.
+        if not is_linked or self._is_disk_unfit(reports, share_of_limit=0.5):
+            self._probation.record_fault(self._now)
+        has_asked = self._now - self._withdrawn_at > HEALTH_REPORT_VALID_S
+        is_masterless = has_asked and all(report.members is None for report in reports.values())
+        is_needed = is_masterless and self._is_vote_needed(reports) and not self._is_disk_unfit(reports)
+        if is_needed or self._probation.is_over(self._now):
+            self._withdrawal = None
+
+    def _is_disk_unfit(self, reports: Mapping[str, HealthReport], *, share_of_limit: float = 1.0) -> bool:
+        """Return True if the disk fails or hangs, or is slow while the cluster can do without this node."""
+        if self._disk.error is not None or self._sync_s > SYNC_HUNG_S:
+            return True
+        if self._sync_s <= share_of_limit * find_sync_limit_s(self._me, reports.values()):
+            return False
+        return not self._is_vote_needed(reports) and self._me.id not in find_nodes_with_only_copies(self._state())
+
+    def _is_vote_needed(self, reports: Mapping[str, HealthReport]) -> bool:
+        """Return True if the reachable nodes that have not withdrawn cannot elect a master without this one."""
+        willing = {n for n in self._list_reachable_peers() if n not in reports or not reports[n].has_withdrawn}
+        return not self._is_quorum(willing) and not self._is_no_member(self._me.id, reports)
+
+    @staticmethod
+    def _is_no_member(node_id: str, reports: Mapping[str, HealthReport]) -> bool:
+        """Return True if a peer with a lease says that the node, which was queried, is not in the cluster."""
+        return any(report.members is not None and node_id not in report.members for report in reports.values())
