@@ -150,7 +150,7 @@ class ClusterService:
         self.http_port = options.http_port
         self.psql_port = options.psql_port
         self._state = ClusterState(cluster_name=options.cluster_name)
-        #: The time that the machines agree on. Whatever deletes by age uses it instead of the node's clock.
+        #: The time that the machines agree on. It is the clock of all services above this one.
         self.time = ClusterTime(clock, self._directory, lambda: self._state)
         self._master = KnownMaster()
         self._recovery = RecoveryWatch(node_id=self.node_id, ephemeral_id=self.transport.ephemeral_id)
@@ -312,6 +312,7 @@ class ClusterService:
                 driver, discovery, health = self._build_components(me)
                 await nursery.start(discovery.run)
                 nursery.start_soon(driver.run)
+                nursery.start_soon(self.time.run, self.tasks)
                 bootstrapping = Bootstrapper(
                     self._options,
                     me=me,

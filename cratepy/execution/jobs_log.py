@@ -95,6 +95,8 @@ class JobsLog:
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
+        #: Returns the time by which entries expire. A node replaces it with the time that its cluster supports.
+        self.expiry_ms = clock.wall_ms
         self.policy = JobsLogPolicy()
         self._entries_max = self.policy.entries_max
         self._rows: deque[FinishedJob] = deque()
@@ -162,7 +164,7 @@ class JobsLog:
     def _find_oldest_ms(self) -> float:
         """Return the earliest end of a statement that has not expired."""
         expiration_ms = self.policy.expiration_ms
-        return self._clock.wall_ms() - expiration_ms if expiration_ms > 0 else -math.inf
+        return self.expiry_ms() - expiration_ms if expiration_ms > 0 else -math.inf
 
     async def run_round(self) -> Pause:
         """Filter the statements that are waiting, and remove expired entries. This is a background task's round."""

@@ -27,6 +27,7 @@ from cratepy.storage.io.tracked_files import DeletedFiles
 from cratepy.support.records import dataclass
 
 if TYPE_CHECKING:
+    from cratepy.cluster.clocks.cluster_time import ClockProblems
     from cratepy.cluster.missing_nodes import MissingNode
     from cratepy.errors import CrateError
     from cratepy.shards.lifecycle.build_problems import CopyProblem
@@ -158,6 +159,7 @@ class LocalView:
     sessions: Callable[[], Sequence[SessionEntry]]
     load_samples: Callable[[], Sequence[Mapping[str, float]]]
     task_statuses: Callable[[], Mapping[Task, TaskStatus]]
+    clock_problems: Callable[[], ClockProblems]
     missing_nodes: Callable[[], Sequence[MissingNode]]
     ingest_counts: Callable[[], Sequence[IngestCount]]
     scheduler: Callable[[], Sequence[Usage]]

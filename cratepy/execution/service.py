@@ -132,6 +132,7 @@ class ExecutionService:
         self.audit_problems: Callable[[], Sequence[str]] = tuple
         self.rule_states: dict[str, GroupState] = {}
         self._jobs = JobRegistry(clock=clock)
+        self._jobs.log.expiry_ms = cluster.time.expiry_ms
         self.external = ExternalData(outside=outside, engine=engine, state=lambda: cluster.state, jobs=self._jobs)
         self._running_queries = running_queries
         self._parts = NodeServices(
@@ -620,6 +621,7 @@ class ExecutionService:
             ignored_settings=self.ignored_settings,
             load_samples=self.load_history.list_samples,
             task_statuses=self._cluster.tasks.list_statuses,
+            clock_problems=self._cluster.time.find_problems,
             missing_nodes=partial(self._missing_nodes.find_missing, self._cluster.state),
             operations=self._jobs.operations if has_stats else tuple,
             operations_log=self._jobs.operations_log if has_stats else tuple,

@@ -25,6 +25,7 @@ from cratepy import limits
 from cratepy.errors import Condition, CrateError, drop_tracebacks, first_cause
 from cratepy.runtime.clock import Clock
 from cratepy.support.records import dataclass
+from cratepy.support.stored_times import is_recent
 
 logger = logging.getLogger(__name__)
 
@@ -44,6 +45,8 @@ class Task(Enum):
 
     # The node
     CERTIFICATE_RELOAD = "Reloads the node's certificate when its files change"
+    CLOCK_RECORD = "Saves the reading of the node's clock, so that a start with a wrong date is noticed"
+    CLOCK_WATCH = "Looks for jumps of the node's clock, and on the master compares the clocks of all machines"
     DISK_PROBE = "Tests that the disk takes small durable writes"
     DISK_WATERMARKS = "Reports to the master which disk watermarks the node exceeds"
     DUMP_HOLDS = "Tells the master which dumps on the node hold back retention"
@@ -402,10 +405,14 @@ class TaskSupervisor:
 
     def list_statuses(self) -> dict[Task, TaskStatus]:
         """Return a copy of each task's status. Work that has not been tried for a long time is no longer failing."""
-        oldest_ms, statuses = self._clock.wall_ms() - TASK_FAILURE_SHOWN_MS, {}
+        now_ms, statuses = self._clock.wall_ms(), {}
         for task, status in self._statuses.items():
             failing = status.failing.copy() if task not in MASTER_TASKS or self._is_master() else {}
-            recent = {subject: failure for subject, failure in failing.items() if failure.at_ms >= oldest_ms}
+            recent = {
+                subject: failure
+                for subject, failure in failing.items()
+                if is_recent(failure.at_ms, now_ms, within_ms=TASK_FAILURE_SHOWN_MS)
+            }
             statuses[task] = replace(status, failing=recent)
         return statuses
 

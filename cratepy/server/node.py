@@ -152,7 +152,7 @@ def run_node(
             cluster,
             ports,
             node_name=node_name,
-            clock=clock,
+            clock=cluster.time,
             rules=rules,
             first_user=user,
             certificates=certificates,
@@ -161,7 +161,7 @@ def run_node(
             assignment=assignment,
             service_manager=service_manager,
         )
-        node.install_statement_hooks(stack, clock)
+        node.install_statement_hooks(stack, cluster.time)
         try:
             trio.run(run_with_priority, LOOP_PRIORITY, node.run)
         except BaseExceptionGroup as group:

@@ -32,6 +32,7 @@ from cratepy.statements.audit.entries import INSERT_ENTRY, TABLE_LAYOUT, Actor, 
 from cratepy.statements.audit.problems import AuditProblems
 from cratepy.statements.audit.saved_entries import SavedEntries
 from cratepy.statements.session.session import Session, SessionServices
+from cratepy.support.stored_times import is_recent
 
 #: The pause in which the next entries gather, the pause after a failure, and the time that one INSERT may take.
 AUDIT_WRITE_INTERVAL_S: Final = 0.2
@@ -195,6 +196,6 @@ class AuditWriter:
         clock, queue, found = self._services.clock, self._queue, []
         if self._stalled_since is not None and clock.monotonic() - self._stalled_since >= AUDIT_STALLED_S:
             found.append(f"cannot write {len(queue)} entries")
-        if queue.last_loss_ms is not None and clock.wall_ms() - queue.last_loss_ms < AUDIT_LOSS_SHOWN_MS:
+        if is_recent(queue.last_loss_ms, clock.wall_ms(), within_ms=AUDIT_LOSS_SHOWN_MS):
             found.append(f"has lost {queue.lost} events")
         self.problems.publish(f"{self._node_name} {' and '.join(found)}" if found else "")

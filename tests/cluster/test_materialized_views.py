@@ -63,10 +63,11 @@ def test_the_staging_table_is_dropped_with_its_view() -> None:
     ("last", "due_ms"),
     [
         (None, 61_000),
-        (Attempt(started_ms=5_000, duration_ms=30_000, failures=0), 155_000),
-        (Attempt(started_ms=5_000, duration_ms=10, failures=1), 7_000),
-        (Attempt(started_ms=5_000, duration_ms=10, failures=1_000), 517_000),
-        (Attempt(started_ms=500, duration_ms=10, failures=3), 61_000),
+        (Attempt(started_ms=5_000, duration_ms=30_000, failures=0, refreshed_ms=1_000), 155_000),
+        (Attempt(started_ms=5_000, duration_ms=10, failures=1, refreshed_ms=1_000), 7_000),
+        (Attempt(started_ms=5_000, duration_ms=10, failures=1_000, refreshed_ms=1_000), 517_000),
+        (Attempt(started_ms=500, duration_ms=10, failures=3, refreshed_ms=100), 61_000),
+        (Attempt(started_ms=500, duration_ms=10, failures=1, refreshed_ms=1_000), 2_500),
     ],
 )
 def test_the_schedule_rests_after_slow_refreshes_and_backs_off_after_failures(last: Attempt, due_ms: int) -> None:

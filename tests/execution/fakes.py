@@ -17,6 +17,7 @@ import msgspec
 import pyarrow as pa
 import trio
 
+from cratepy.cluster.clocks.cluster_time import ClockProblems
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.transport.transport import Transport
@@ -142,6 +143,7 @@ class FakeCluster:
         self.transport = transport
         self.is_cut_off = False
         self.tasks = make_supervisor()
+        self.time = SimpleNamespace(expiry_ms=lambda: 0, find_problems=ClockProblems)
         self.state = ClusterState()
         self.appliers: list[Callable[[ClusterState, ClusterState], None]] = []
         self.announcements: list[Callable[[Iterable[TableState], int], None]] = []

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 
+from cratepy.cluster.clocks.cluster_time import ClockProblems
 from cratepy.execution.local_view import LocalView
 from cratepy.model.cluster.node_health import HEALTHY
 
@@ -12,6 +13,7 @@ make_local_view = partial(
     sessions=tuple,
     load_samples=tuple,
     task_statuses=dict,
+    clock_problems=ClockProblems,
     missing_nodes=tuple,
     ingest_counts=tuple,
     scheduler=tuple,

@@ -33,4 +33,5 @@ class FutureRecords:
 
     def list_latest(self, now_s: int) -> dict[str, int]:
         """Return the times that still lie ahead, by the full name of their table."""
-        return {name: time_s for name, time_s in self._latest_s.items() if time_s > now_s}
+        last_s = now_s + FUTURE_RECORD_LEAD_S_MAX
+        return {name: time_s for name, time_s in self._latest_s.items() if now_s < time_s <= last_s}

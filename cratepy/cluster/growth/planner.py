@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from cratepy.cluster.growth.future_records import FUTURE_RECORD_LEAD_S_MAX
 from cratepy.cluster.growth.loads import Load, ShardId
 from cratepy.cluster.growth.pacing import ResizePace
 from cratepy.cluster.growth.sizing import GROWTH_FACTOR_MIN, Sizing
@@ -19,6 +20,7 @@ from cratepy.model.cluster.commands import AdjustShards, AdvanceResize, BeginRes
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.write_delays import get_write_delay_ms
 from cratepy.support.records import dataclass
+from cratepy.support.stored_times import is_in_future, is_recent
 
 #: The automatic resizes that run in a cluster at the same time.
 GROWTH_RESIZES_MAX: Final = 2
@@ -141,7 +143,11 @@ class GrowthPlanner:
         if shards < entry.shards * GROWTH_FACTOR_MIN:
             return "so few further shards are not worth copying all rows"
         failed = entry.resize
-        if failed is not None and not failed.was_rewrite and now.wall_ms - failed.started_ms < GROWTH_RETRY_MS:
+        if (
+            failed is not None
+            and not failed.was_rewrite
+            and is_recent(failed.started_ms, now.wall_ms, within_ms=GROWTH_RETRY_MS)
+        ):
             return f"the last resize has failed: {failed.failure}"
         if entry.settings.get("blocks.metadata") is True:
             return "blocks.metadata is set"
@@ -200,7 +206,10 @@ def _extend_id_layouts(
 
     Each of those is given with the number of shards that it has or is getting.
     """
-    layouts = table.id_layouts
+    # A layout begins at most this long after it was chosen. One that a wrong clock has dated would block all others.
+    lead_s = FUTURE_RECORD_LEAD_S_MAX + ID_LAYOUT_LEAD_S
+    first, *others = table.id_layouts
+    layouts = (first, *(other for other in others if not is_in_future((other.from_s - lead_s) * 1000, now.wall_ms)))
     last = layouts[-1]
     now_s = now.wall_ms // 1000
     if not written or last.from_s > now_s:

@@ -46,9 +46,10 @@ from cratepy.model.cluster.view_dependencies import (
     list_ownerless_views,
 )
 from cratepy.model.cluster.watermarks import levels_reached
-from cratepy.model.settings.cluster_settings import AUDIT_ENABLED, BACKUP_WARN_AFTER
+from cratepy.model.settings.cluster_settings import AUDIT_ENABLED, BACKUP_WARN_AFTER, CONFIRMED_DATE
 from cratepy.runtime.background import Task, TaskStatus
 from cratepy.support.records import dataclass
+from cratepy.support.stored_times import find_age_ms
 
 #: A subscription that lags by more than this is reported.
 SUBSCRIPTION_LAG_WARNING_MS: Final = 60_000
@@ -439,6 +440,23 @@ def _check_rules(view: SystemView) -> Iterator[Check]:
         yield _report(131, HIGH, "Every receiver should exist and accept its alerts; see sys.receivers.", failing)
 
 
+def _check_clocks(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check if clocks disagree, and one if that or a jump holds back something that deletes by age."""
+    problems, state = view.local.clock_problems(), view.whole_state
+    if wrong := [
+        f"{clock.machine} ({_format_duration(abs(clock.ahead_ms))} {'ahead' if clock.ahead_ms > 0 else 'behind'})"
+        for clock in problems.wrong
+    ]:
+        yield _report(132, HIGH, "The clocks of all machines should agree within a minute.", wrong)
+    if problems.held_back_ms and (state.snapshot_policies or any(list_retention(state))):
+        text = (
+            f"Retention and snapshot policies are {_format_duration(problems.held_back_ms)} behind the clock, because "
+            "it has jumped, the cluster was off, or clocks disagree. If a clock is wrong, correct it now. Otherwise "
+            f"they catch up within a day, or when you set {CONFIRMED_DATE} to today's date in UTC."
+        )
+        yield Check(133, MEDIUM, text, passed=False)
+
+
 def _report(check_id: int, severity: int, rule: str, failing: Sequence[str]) -> Check:
     """Build a check with the description ``rule`` that fails, and lists what is in ``failing``, if that has any."""
     return Check(check_id, severity, f"{rule} Affected: {_list_names(failing)}." if failing else rule, not failing)
@@ -447,7 +465,9 @@ def _report(check_id: int, severity: int, rule: str, failing: Sequence[str]) -> 
 def _describe_backup(name: str, outcomes: BackupOutcomes, now_ms: int) -> str:
     if outcomes.last_good is None:
         return f"{name} (no good snapshot)"
-    return f"{name} (last good snapshot {_format_duration(now_ms - outcomes.last_good.started_ms)} ago)"
+    if (age_ms := find_age_ms(outcomes.last_good.started_ms, now_ms)) is None:
+        return f"{name} (last good snapshot dated in the future)"
+    return f"{name} (last good snapshot {_format_duration(age_ms)} ago)"
 
 
 def _format_duration(duration_ms: int) -> str:
@@ -471,7 +491,7 @@ def _cluster_check_rows(view: SystemView) -> Iterator[Row]:
     background = background_checks(view.whole_state, view.state, view.context.now_ms, view.context.user)
     by_access = (*_check_stored_settings(view), *_check_segment_builds(view), *_check_retention_losses(view))
     others = (*_check_audit_log(view), *_check_rules(view), *_check_rollup_values(view), *_check_new_shards(view))
-    for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *others):
+    for check in (*cluster_checks(view.state), *redundancy, *background, *by_access, *others, *_check_clocks(view)):
         yield {
             "id": check.id,
             "severity": check.severity,

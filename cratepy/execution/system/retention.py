@@ -34,6 +34,8 @@ def _retention(view: SystemView) -> Iterator[Row]:
         }
         if is_off:
             yield {**row, "state": "WAITING", "reason": "cluster.retention.interval is 0"}
+        elif progress.delay is None and view.local.clock_problems().held_back_ms:
+            yield {**row, "state": "WAITING", "reason": "The clock is not trusted yet; see sys.checks"}
         elif (delay := progress.delay) is None:
             yield {**row, "state": "IDLE"}
         elif delay.cause == "error":

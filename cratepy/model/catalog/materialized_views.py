@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.rollups import RollupProgress
+from cratepy.support.stored_times import find_age_ms
 
 #: The name under which the statements of a refresh read and write the view's rows. No other session can use it.
 MAINTAINED: Final = RelationName("sys", "maintained_view")
@@ -107,8 +108,8 @@ class MaterializedView(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
         return "".join(part if isinstance(part, str) else part.sql for part in self.query)
 
     def compute_lag_ms(self, now_ms: int) -> int | None:
-        """Return the age of the oldest write that the stored rows may lack, or None if the view has no data."""
-        return None if self.refreshed_ms is None else max(0, now_ms - self.refreshed_ms)
+        """Return the age of the oldest write that the stored rows may lack, or None if it is not known."""
+        return find_age_ms(self.refreshed_ms, now_ms)
 
     def prepare_for_restore(self, new_names: Mapping[RelationName, RelationName], owner: str) -> MaterializedView:
         """Return the record of the view as it is restored for ``owner``, with the relations in ``new_names``."""

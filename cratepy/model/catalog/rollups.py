@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.model.catalog.expiry import Boundary
+from cratepy.support.stored_times import is_recent
 from cratepy.types.time_spans import ALL_TIMES, EARLIEST, Spans, subtract
 
 #: The rows that a refresh of a rollup has replaced stay this long for queries that are being planned, unless those of
@@ -121,8 +122,8 @@ class RollupProgress(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_d
 
     def start_generation(self, now_ms: int, *, revises: bool = False) -> RollupProgress:
         """Return the progress with the generations of a new refresh, which may delete the rows that no longer count."""
-        is_recent = 0 <= now_ms - self.replaced_ms < ROLLUP_REPLACED_KEPT_MS
-        keeps_rows = is_recent and len(self.replaced) < ROLLUP_REPLACED_GENERATIONS_MAX
+        may_be_read = is_recent(self.replaced_ms, now_ms, within_ms=ROLLUP_REPLACED_KEPT_MS)
+        keeps_rows = may_be_read and len(self.replaced) < ROLLUP_REPLACED_GENERATIONS_MAX
         return replace(
             self,
             started=self.started + limits.ROLLUP_WRITE_ATTEMPTS_MAX,

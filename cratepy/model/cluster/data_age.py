@@ -11,6 +11,7 @@ from typing import Final
 from cratepy.model.cluster.machines import count_machines
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.settings.cluster_settings import BACKUP_WARN_AFTER
+from cratepy.support.stored_times import is_in_future
 
 #: The default of ``cluster.backups.warn_after``.
 NO_BACKUP_WARNING_MS: Final = 2 * 24 * 3_600_000
@@ -22,7 +23,7 @@ def find_data_since_ms(state: ClusterState, now_ms: int) -> int | None:
         return None
     if state.data_since_ms is None and count_machines(state.nodes.values()) > 1:
         return now_ms
-    return state.data_since_ms
+    return now_ms if is_in_future(state.data_since_ms, now_ms) else state.data_since_ms
 
 
 def find_time_without_backup_ms(state: ClusterState, now_ms: int) -> int | None:

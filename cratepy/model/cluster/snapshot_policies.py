@@ -7,6 +7,7 @@ other snapshot has a random id, so the name and id alone prove whether a snapsho
 from __future__ import annotations
 
 import hashlib
+import itertools
 import uuid
 from collections.abc import Iterable
 from datetime import UTC, datetime
@@ -19,12 +20,15 @@ from cratepy.errors import SQLParseError
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.retention import parse_age_ms
 from cratepy.model.cluster.schedules import find_next_slot
+from cratepy.support.stored_times import is_in_future
 
 #: The delay before a policy repeats failed work. It doubles with every further failure, up to the maximum.
 SNAPSHOT_POLICY_RETRY_FIRST_MS: Final = 10_000
 SNAPSHOT_POLICY_RETRY_MAX_MS: Final = 15 * 60_000
 #: How long after two missed runs a policy is reported as overdue.
 SNAPSHOT_POLICY_GRACE_MS: Final = 10_000
+#: The number of a policy's newest good snapshots that never expire together.
+LAST_SNAPSHOTS_GUARDED: Final = 3
 #: The number of digits of a policy's id in the names of its snapshots. The number of the execution follows them.
 _ID_DIGITS: Final = 6
 
@@ -133,6 +137,8 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
             return now_ms
         if not self.options.enabled:
             return None
+        if is_in_future(self.last_run_ms, now_ms):
+            return now_ms
         if self.outcomes.failures and self.outcomes.failed_ms is not None:
             return min(self.next_slot_ms, self.outcomes.failed_ms + compute_retry_delay_ms(self.outcomes.failures))
         return self.next_slot_ms
@@ -143,6 +149,8 @@ class SnapshotPolicy(msgspec.Struct, frozen=True, kw_only=True):
         since_ms = self.first_run_ms if last_good is None else last_good.started_ms
         if since_ms is None or not self.options.enabled:
             return False
+        if is_in_future(since_ms, now_ms):
+            return self.outcomes.failures > 0
         try:
             missed_ms = self.options.find_next_slot(since_ms)
             return now_ms > self.options.find_next_slot(missed_ms) + SNAPSHOT_POLICY_GRACE_MS
@@ -183,6 +191,29 @@ def find_last_good(snapshots: Iterable[OwnSnapshot]) -> OwnSnapshot | None:
     return max(
         (snapshot for snapshot in snapshots if snapshot.is_good), key=lambda candidate: candidate.number, default=None
     )
+
+
+def correct_starts(snapshots: Iterable[OwnSnapshot], now_ms: int) -> list[OwnSnapshot]:
+    """Return the snapshots in the order of their executions, with starts that do not contradict that order.
+
+    A snapshot that a clock has dated last year is no older than the one before it. One that is dated in the future
+    gets the start of the next, or it would be kept until that date.
+    """
+    ordered = sorted(snapshots, key=lambda snapshot: snapshot.number)
+    starts = [snapshot.started_ms for snapshot in ordered]
+    for index in reversed(range(len(starts) - 1)):
+        if is_in_future(starts[index], now_ms):
+            starts[index] = min(starts[index], starts[index + 1])
+    return [
+        msgspec.structs.replace(snapshot, started_ms=started_ms)
+        for snapshot, started_ms in zip(ordered, itertools.accumulate(starts, max), strict=True)
+    ]
+
+
+def list_last_few(snapshots: Iterable[OwnSnapshot], options: PolicyOptions) -> list[OwnSnapshot]:
+    """Return the newest good snapshots, which age may take only one at a time. ``keep_count`` is not held up."""
+    good = sorted((snapshot for snapshot in snapshots if snapshot.is_good), key=lambda snapshot: -snapshot.number)
+    return good[:LAST_SNAPSHOTS_GUARDED][: options.keep_count]
 
 
 def select_expired(snapshots: Iterable[OwnSnapshot], options: PolicyOptions, now_ms: int) -> list[OwnSnapshot]:

@@ -38,6 +38,7 @@ SCHEMA_ORDER: Final = "promql.schema_order"
 REPLICA_LABEL: Final = "promql.replica_label"
 GROUPED_TARGETS: Final = "ingest.grouped_targets"
 PROMOTED_ATTRIBUTES: Final = "promql.promote_resource_attributes"
+CONFIRMED_DATE: Final = "cluster.clock.confirmed_date"
 BACKUP_WARN_AFTER: Final = "cluster.backups.warn_after"
 AUDIT_ENABLED: Final = "audit.enabled"
 AUDIT_SLOW_THRESHOLD: Final = "audit.slow_statement_threshold"
@@ -115,6 +116,10 @@ _DECLARATIONS: Final = (
     _declare(
         "cluster.materialized_views.refresh_timeout", "time", "1h",
         "How long a refresh of a materialized view may take if a schedule or retention has started it. 0 is no limit.",
+    ),
+    _declare(
+        CONFIRMED_DATE, "text", "",
+        "Today's date in UTC, such as '2027-03-15'. A clock that has jumped to this date is trusted without a wait.",
     ),
     _declare(
         "cluster.cold.cache_size", "size", "10gb",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import re
+from datetime import date
 from typing import Any, Final
 
 from cratepy import limits
@@ -13,6 +14,7 @@ from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.settings.cluster_settings import (
     CLUSTER_PREFIXES,
     CLUSTER_SETTINGS,
+    CONFIRMED_DATE,
     EXTERNAL_LABELS,
     EXTERNAL_URL,
     SHARDS_OF_SCHEMA,
@@ -74,6 +76,8 @@ def parse_cluster_value(name: str, value: Any) -> SettingValue:
         return value if value is None else text_value(value)
     if name in (EXTERNAL_LABELS, EXTERNAL_URL) and value not in (None, ""):
         _check_alert_setting(name, text_value(value))
+    if name == CONFIRMED_DATE and value not in (None, ""):
+        return _parse_date(name, text_value(value))
     if known.keywords:
         return _parse_cluster_keyword(known, value)
     match known.type:
@@ -110,6 +114,13 @@ def _check_alert_setting(name: str, text: str) -> None:
     pairs = (pair.partition("=") for pair in text.split(",") if name == EXTERNAL_LABELS)
     if not all(label.isascii() and label.strip().isidentifier() and value.strip() for label, _, value in pairs):
         raise SQLParseError(f"Setting [{name}] must list labels like 'cluster=eu,env=prod'")
+
+
+def _parse_date(name: str, text: str) -> str:
+    try:
+        return date.fromisoformat(text).isoformat()
+    except ValueError:
+        raise SQLParseError(f"Setting [{name}] must be a date like '2027-03-15'") from None
 
 
 def _find_declaration(name: str) -> Setting | None:

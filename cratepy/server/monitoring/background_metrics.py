@@ -15,6 +15,7 @@ from cratepy.execution.system.shown_names import ShownNames
 from cratepy.model.cluster.snapshot_policies import BackupOutcomes
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.view_dependencies import find_awaited_rollups, is_locked_out
+from cratepy.support.stored_times import find_age_ms
 
 #: The help text of each metric. Those that end in ``_total`` are counters, and the others are gauges.
 _DESCRIPTIONS: Final = {
@@ -118,4 +119,6 @@ def _sample_rewrites(state: ClusterState, now_ms: int) -> Iterator[_Sample]:
 
 
 def _compute_age_s(time_ms: int, now_ms: int) -> float:
-    return max(0, now_ms - time_ms) / 1000
+    """Return the age of an event. An unknown age is infinite, so that an alert on it does not stay silent."""
+    age_ms = find_age_ms(time_ms, now_ms)
+    return float("inf") if age_ms is None else age_ms / 1000

@@ -141,6 +141,7 @@ class Metrics:
         yield from _collect_client_memory(self._services.for_sessions.client_memory)
         yield from _collect_cache_counters()
         yield from self._collect_view_gauges()
+        yield from self._collect_clock_gauges()
         yield from collect_task_metrics(self._cluster.tasks.list_statuses())
         yield from collect_background_metrics(self._cluster.state, self._services.for_sessions.clock.wall_ms(), user)
         yield from collect_cold_metrics(self._cluster.state, self._services.store.cold)
@@ -190,9 +191,23 @@ class Metrics:
         for table, view in list_materialized_views(self._cluster.state) if self._cluster.is_master else ():
             failed.add_metric([str(table.oid)], bool(view.error))
             if view.refreshed_ms is not None:
-                lag.add_metric([str(table.oid)], (view.compute_lag_ms(now_ms) or 0) / 1000)
+                lag_ms = view.compute_lag_ms(now_ms)
+                lag.add_metric([str(table.oid)], float("inf") if lag_ms is None else lag_ms / 1000)
                 refreshed.add_metric([str(table.oid)], view.refreshed_ms / 1000)
         yield from (lag, refreshed, failed)
+
+    def _collect_clock_gauges(self) -> Iterator[Any]:
+        """Yield the gauges of wrong clocks and of the time for deleting."""
+        from prometheus_client.core import GaugeMetricFamily
+
+        problems = self._cluster.time.find_problems()
+        text = "How far a wrong clock is ahead of the others, or behind them if negative"
+        errors = GaugeMetricFamily("cratepy_clock_error_seconds", text, labels=["machine"])
+        for clock in problems.wrong:
+            errors.add_metric([clock.machine], clock.ahead_ms / 1000)
+        yield errors
+        text = "How far the time for deleting by age is behind the clock"
+        yield GaugeMetricFamily("cratepy_clock_held_back_seconds", text, problems.held_back_ms / 1000)
 
     def _collect_cluster_gauges(self) -> Iterator[tuple[str, str, float]]:
         """Yield the name, help text and value of each gauge about the cluster."""

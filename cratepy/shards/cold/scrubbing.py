@@ -28,6 +28,7 @@ from cratepy.storage.manifest import decode_payload
 from cratepy.storage.repository import cold_files
 from cratepy.storage.repository.layout import data_names
 from cratepy.support.records import dataclass
+from cratepy.support.stored_times import find_age_ms
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -93,9 +94,10 @@ class ColdScrubber:
         return max(earliest, min(read_at, visits.looked_at + limits.SCRUB_INTERVAL_S))
 
     def _compute_read_wait_s(self, cold: ColdTier, interval_s: float) -> float:
-        """Return the seconds until all files are to be read. A time in the future comes from a clock that was wrong."""
+        """Return the seconds until all files are to be read."""
         scrubbed_ms = self._visits[cold.holder].scrubbed_ms or cold.scrubbed_ms
-        return interval_s - abs(self._clock.wall_ms() - scrubbed_ms) / 1000
+        age_ms = find_age_ms(scrubbed_ms, self._clock.wall_ms())
+        return -interval_s if age_ms is None else interval_s - age_ms / 1000
 
     async def _scrub(self, cold: ColdTier, *, reads_all: bool) -> None:
         store = (await self._identities.open(cold.repository)).store

@@ -32,6 +32,7 @@ class Claim:
         self._key = f"{CLAIMS}/{kind}-{id}"
         #: The time just before the claim was last written.
         self._written_at: float | None = None
+        self._written_ms = 0
         self._was_late = False
         #: The repository's time when :meth:`other_claims` last wrote the claim.
         self.store_time_s = 0.0
@@ -41,17 +42,21 @@ class Claim:
 
         If the claim may have expired meanwhile it stays invalid, because a cleanup may have run.
         """
-        begun_at = self._clock.monotonic()
+        begun_at, begun_ms = self._clock.monotonic(), self._clock.wall_ms()
         self._was_late = self._was_late or self._is_late
         self._store.put(self._key, [b"claimed"], len(b"claimed"))
-        self._written_at = begun_at
+        self._written_at, self._written_ms = begun_at, begun_ms
 
     @property
     def _is_late(self) -> bool:
         """Return True if the claim could expire before a request that starts now has finished."""
         # Allow for a request that starts now and is still in flight when it times out.
         good_s = limits.REPOSITORY_CLAIM_S - limits.REPOSITORY_RETRY_S - limits.REPOSITORY_REQUEST_S
-        return self._written_at is not None and self._clock.monotonic() - self._written_at >= good_s
+        if self._written_at is None:
+            return False
+        # A directory on this machine dates its files by the wall clock, so a jump of that clock expires the claim.
+        wall_s = (self._clock.wall_ms() - self._written_ms) / 1000
+        return max(self._clock.monotonic() - self._written_at, wall_s) >= good_s
 
     @property
     def is_due(self) -> bool:

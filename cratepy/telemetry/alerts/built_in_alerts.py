@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from cratepy.cluster.clocks.cluster_time import ClockProblems
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.cluster.rule_states import NO_RULE_STATE, Alert, RuleState
 from cratepy.protocols.promql.alerts import print_time
@@ -41,6 +42,17 @@ def describe_silent_sender(group: RuleGroup, source: str, sender: SilentSender, 
         f"The rules that read the schema {source} are late, or run without its data."
     )
     return _make("CratepySenderSilent", labels, summary, now_ms)
+
+
+def describe_clocks(group: RuleGroup, problems: ClockProblems, now_ms: int) -> Iterator[Alert]:
+    """Yield an alert for each wrong clock, or else one for a jump. They are the same for all groups of a schema."""
+    labels = {"schema": group.name.schema}
+    for clock in problems.wrong:
+        summary = f"The clock of {clock.machine} disagrees with the other machines. See sys.checks."
+        yield _make("CratepyClockWrong", labels | {"node": clock.machine}, summary, now_ms)
+    if problems.held_back_ms and not problems.wrong:
+        summary = "The date has jumped forward. If it is wrong, correct it before rows expire by it. See sys.checks."
+        yield _make("CratepyClockJumped", labels | {"severity": "warning"}, summary, now_ms)
 
 
 def describe_stop(*, schema: str, node: str, reason: str, now_ms: int) -> Alert:

@@ -31,6 +31,7 @@ from cratepy.model.masking import mask_prose
 from cratepy.model.plan.promql import NAME_LABEL
 from cratepy.runtime.background import describe_error
 from cratepy.statements.session.session import Session
+from cratepy.support.stored_times import is_in_future
 from cratepy.telemetry.alerts.completeness import is_disk_full, is_withheld, list_failed_recordings
 from cratepy.telemetry.alerts.final_results import FinalResults
 from cratepy.telemetry.alerts.profiles import Profile
@@ -50,6 +51,7 @@ from cratepy.telemetry.alerts.transitions import (
     make_alerts,
     make_series,
     measure_alert,
+    redate_alerts,
     select_unfired,
 )
 from cratepy.telemetry.api.api_calls import run_step
@@ -177,6 +179,9 @@ class Evaluation:
         """Run a rule's query, decide whether the result is complete, and apply it to the rule's series or alerts."""
         profile = self._profiles[key]
         rule = profile.rule
+        if is_in_future(old.answered_ms, self._wall_ms):
+            redate = partial(redate_alerts, old.alerts, wall_ms=self._wall_ms, now_ms=self._now_ms)
+            old = replace(old, alerts=await trio.to_thread.run_sync(redate), ahead_ms=0, seen_ahead=())
         answer = await self._query(profile, old, turn)
         checksum = zlib.crc32(repr((rule.query, self._group.sources)).encode())
         # PromQL leaves out a table that is dropped, closed or forbidden, where SQL fails.

@@ -28,8 +28,9 @@ from cratepy.outbound.receivers import post
 from cratepy.runtime.background import Pause
 from cratepy.statements.session.session import SessionServices
 from cratepy.support.records import dataclass
+from cratepy.support.stored_times import is_in_future
 from cratepy.telemetry.alerts import notifier
-from cratepy.telemetry.alerts.built_in_alerts import describe_rule_problems, describe_silent_sender
+from cratepy.telemetry.alerts.built_in_alerts import describe_clocks, describe_rule_problems, describe_silent_sender
 from cratepy.telemetry.alerts.evaluation import Evaluation, WrittenSeries
 from cratepy.telemetry.alerts.group_sources import GroupSources
 from cratepy.telemetry.alerts.placement import choose_node
@@ -39,7 +40,7 @@ from cratepy.telemetry.alerts.recorders import RecorderCache
 from cratepy.telemetry.alerts.sender_watch import SenderWatch, has_majority, read_sender_wait_ms
 from cratepy.telemetry.alerts.store import StateStore
 from cratepy.telemetry.alerts.timing import Backlog, Timing, Turn, is_still_ahead
-from cratepy.telemetry.alerts.transitions import LabelSet, Transitions, measure_alert, to_label_set
+from cratepy.telemetry.alerts.transitions import LabelSet, Transitions, measure_alert, redate_alerts, to_label_set
 from cratepy.telemetry.api.api_calls import run_step
 from cratepy.telemetry.ingest.calls import IngestLoad
 
@@ -149,7 +150,7 @@ class GroupRunner:
         await self._sources.update(group)
         state = self._store.get(group.id)
         now_ms = self._clock.wall_ms()
-        if checksum not in (state.checksum, self._changed_checksum):
+        if checksum not in (state.checksum, self._changed_checksum) or is_in_future(self._changed_ms, now_ms):
             self._changed_checksum = checksum
             self._changed_ms = now_ms
         has_ended_series = not self._written.keys() <= self._sources.profiles.keys()
@@ -211,10 +212,12 @@ class GroupRunner:
         """Return the built-in alerts that should fire for a state."""
         now_ms = self._clock.wall_ms()
         alerts = list(describe_rule_problems(group, self._sources.profiles, state.rules, now_ms))
-        for source, sender in self._sources.list_silent():
-            alert = describe_silent_sender(group, source, sender, now_ms)
-            if any(known.labels == alert.labels for known in state.built_in) or not self._is_raised_elsewhere(alert):
-                alerts.append(alert)
+        silent = (describe_silent_sender(group, *found, now_ms) for found in self._sources.list_silent())
+        alerts += (
+            alert
+            for alert in (*silent, *describe_clocks(group, self._cluster.time.find_problems(), now_ms))
+            if any(known.labels == alert.labels for known in state.built_in) or not self._is_raised_elsewhere(alert)
+        )
         return {to_label_set(alert.labels): alert for alert in alerts}
 
     def _is_raised_elsewhere(self, alert: Alert) -> bool:
@@ -396,7 +399,8 @@ def _conclude(
         history = _keep_newest((*history, *changes.events), GROUP_HISTORY_BYTES_MAX)
         resolved = _keep_newest((*resolved, *changes.resolved), limits.GROUP_ALERT_BYTES_MAX)
     problems = Transitions(before.evaluations + 1, now_ms)
-    firing = problems.advance(_BUILT_IN_RULE, before.built_in, built_in, is_complete=True)
+    known = redate_alerts(before.built_in, wall_ms=now_ms, now_ms=now_ms)
+    firing = problems.advance(_BUILT_IN_RULE, known, built_in, is_complete=True)
     if problems.resolved:
         resolved = _keep_newest((*resolved, *problems.resolved), limits.GROUP_ALERT_BYTES_MAX)
     return replace(

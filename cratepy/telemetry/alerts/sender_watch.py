@@ -25,6 +25,7 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.background import Pause
 from cratepy.runtime.clock import Clock
 from cratepy.support.decoders import make_msgpack_decoder
+from cratepy.support.stored_times import is_in_future, is_recent
 from cratepy.telemetry.alerts.senders import Progress, Sender, Senders, assess_deferral
 from cratepy.telemetry.alerts.state_files import StateFiles
 from cratepy.telemetry.ingest.receipts import Deferral, Receipt, Receipts
@@ -116,6 +117,10 @@ class SenderWatch:
         if not has_majority(self._cluster):
             self._is_out = True
             return Pause(limits.SENDER_EXCHANGE_S)
+        if is_in_future(self._watched_ms, self._clock.wall_ms()):
+            # The senders would vouch for samples that are yet to be taken, and would never be missed.
+            self._senders, self._saved, self._watched_ms = Senders(), SavedSenders(), 0
+            self._receipts.written_ms.clear()
         # A process that was suspended has had an outage too.
         if self._is_out or self._clock.wall_ms() - self._watched_ms > limits.RULE_GAP_MS:
             await self._resume()
@@ -146,7 +151,7 @@ class SenderWatch:
         await trio.to_thread.run_sync(lambda: self._senders.excuse(since_ms=self._watched_ms, now_ms=self.resumed_ms))
 
     async def _adopt(self, saved: SavedSenders) -> None:
-        if saved.watched_ms > self._watched_ms:
+        if saved.watched_ms > self._watched_ms and not is_in_future(saved.watched_ms, self._clock.wall_ms()):
             decoder = make_msgpack_decoder(list[Sender])
             self._senders = await trio.to_thread.run_sync(lambda: Senders(decoder.decode(saved.senders)))
             self._saved = saved
@@ -154,9 +159,10 @@ class SenderWatch:
 
     def _update(self, receipts: list[Receipt], state: ClusterState, now_ms: int) -> dict[RelationName, Progress]:
         for receipt in sorted(receipts, key=lambda receipt: receipt.arrived_ms):
-            self._senders.add(receipt)
+            if not is_in_future(receipt.arrived_ms, now_ms):
+                self._senders.add(receipt)
         has_senders = bool(self._senders.list_all()) or not self._saved.is_empty
-        if abs(now_ms - self._saved.watched_ms) >= SENDERS_SAVED_MS and has_senders:
+        if has_senders and not is_recent(self._saved.watched_ms, now_ms, within_ms=SENDERS_SAVED_MS):
             self._senders.forget_old(now_ms)
             self._saved = SavedSenders(now_ms, msgspec.msgpack.encode(self._senders.list_all()))
             with suppress(OSError):  # Alerts have to work on a full disk.
@@ -171,8 +177,11 @@ class SenderWatch:
     def _note_deferrals(self, reported: list[Deferral]) -> None:
         """Keep each deferral for a while after its last report, in which the agents send what they have held."""
         now_ms = self._clock.wall_ms()
-        oldest_ms = now_ms - limits.SENDER_SETTLE_MS
-        self._deferrals = {table: known for table, known in self._deferrals.items() if known.last_ms > oldest_ms}
+        self._deferrals = {
+            table: known
+            for table, known in self._deferrals.items()
+            if is_recent(known.last_ms, now_ms, within_ms=limits.SENDER_SETTLE_MS)
+        }
         for deferral in reported:
             self._deferrals[deferral.table] = replace(self._deferrals.get(deferral.table, deferral), last_ms=now_ms)
 

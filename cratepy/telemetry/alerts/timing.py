@@ -18,6 +18,7 @@ from cratepy import limits
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.cluster.rule_states import NO_GROUP_STATE, NO_RULE_STATE, GroupState, RuleState
 from cratepy.support.records import dataclass
+from cratepy.support.stored_times import is_in_future, is_recent
 from cratepy.telemetry.alerts.placement import find_next_slot
 from cratepy.telemetry.alerts.profiles import Profile
 from cratepy.telemetry.alerts.senders import Progress
@@ -112,10 +113,10 @@ class Timing:
 
     def _must_pause(self, profile: Profile, state: RuleState, last_ms: int) -> bool:
         """Return True shortly after an evaluation has failed, or after the node has come back from an outage."""
-        if state.is_retrying and 0 <= self.now_ms - (state.evaluated_ms or 0) < 1000 * limits.RULE_RETRY_MAX_S:
+        if state.is_retrying and is_recent(state.evaluated_ms, self.now_ms, within_ms=1000 * limits.RULE_RETRY_MAX_S):
             return True
         # Agents retry after a pause, and not all of them are known as senders.
-        has_just_resumed = 0 <= self.now_ms - self.resumed_ms < limits.RULE_RESUME_MS
+        has_just_resumed = is_recent(self.resumed_ms, self.now_ms, within_ms=limits.RULE_RESUME_MS)
         return profile.reads_agents and has_just_resumed and max(last_ms, self.changed_ms) < self.resumed_ms
 
     def _choose_time(self, profile: Profile, *, last_ms: int, ready_ms: int) -> tuple[int, int]:
@@ -136,7 +137,7 @@ class Timing:
         """Return the time for which a rule was evaluated last, unless that came from a clock that was far ahead."""
         state = self._get_state(group, key)
         last_ms = state.scheduled_ms or state.evaluated_ms
-        return None if last_ms is None or last_ms > self.now_ms + limits.RULE_GAP_MS else last_ms
+        return None if is_in_future(last_ms, self.now_ms) else last_ms
 
     def _bound_by_recorders(self, profile: Profile, earlier: Mapping[str, Turn]) -> float:
         """Return the time up to which the rules have come whose series a rule reads.
@@ -218,7 +219,7 @@ class Backlog:
         self.is_overloaded = False
         if behind_ms <= 0:
             self._start = None
-        elif self._start is None:
+        elif self._start is None or is_in_future(self._start[0], now_ms):
             self._start = now_ms, behind_ms
         elif now_ms - self._start[0] >= limits.RULE_GAP_MS:
             self.is_overloaded = behind_ms >= self._start[1]

@@ -19,6 +19,7 @@ from cratepy.functions.templates.template import parse_template
 from cratepy.model.catalog.rules import Rule
 from cratepy.model.cluster.rule_states import Alert, AlertEvent, Identity, RuleState
 from cratepy.model.plan.promql import NAME_LABEL
+from cratepy.support.stored_times import is_in_future
 
 #: The sorted names and values of the labels of an alert or series.
 LabelSet = tuple[tuple[str, str], ...]
@@ -236,6 +237,20 @@ class Transitions:
             # Another node's clock may be ahead, and Alertmanager refuses an alert that ends before it starts.
             resolved_ms = max(self._now_ms, alert.fired_ms)
             self.resolved.append(replace(alert, resolved_ms=resolved_ms, resolved_in=self._evaluation))
+
+
+def redate_alerts(alerts: Iterable[Alert], *, wall_ms: int, now_ms: int) -> tuple[Alert, ...]:
+    """Return the alerts with ``now_ms`` in place of the times that lie in the future of the clock's ``wall_ms``.
+
+    Otherwise a pending alert would not fire until that date, and Alertmanager would refuse a firing one.
+    """
+    redated = []
+    for old in alerts:
+        alert = old
+        if is_in_future(old.active_ms + old.paused_ms, wall_ms):  # A jump forward has counted as a pause.
+            alert = replace(old, active_ms=now_ms, paused_ms=0)
+        redated.append(replace(alert, fired_ms=now_ms) if is_in_future(alert.fired_ms, wall_ms) else alert)
+    return tuple(redated)
 
 
 def select_unfired(before: Iterable[Alert], found: Mapping[LabelSet, Alert]) -> dict[LabelSet, Alert]:

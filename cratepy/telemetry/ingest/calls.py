@@ -35,6 +35,7 @@ from cratepy.resources.scheduler import CURRENT_USER, Lane, Scheduler
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.statements.client_memory import ClientMemory
 from cratepy.statements.session.session import Session
+from cratepy.support.stored_times import is_in_future
 from cratepy.telemetry.decoders.compression import decompress
 from cratepy.telemetry.decoders.series_cache import KnownSeries, SeriesCache
 from cratepy.telemetry.decoders.slices import is_quick_to_plan, plan_write
@@ -118,6 +119,8 @@ class IngestLoad:
 
         The caller may use ``span_us`` microseconds from then on.
         """
+        if is_in_future(self._last_arrival_us // 1000, now_ms):
+            self._last_arrival_us = 0
         first_us = max(self._last_arrival_us + 1, now_ms * 1000)
         self._last_arrival_us = first_us + span_us - 1
         return first_us

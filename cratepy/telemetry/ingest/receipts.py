@@ -23,6 +23,7 @@ from cratepy.protocols.decoding.batches import TIME_COLUMN, Batch, Outcome, Tupl
 from cratepy.protocols.decoding.decoded_rows import SERIES_ID, DecodedSeries
 from cratepy.protocols.http.requests import Request
 from cratepy.statements.session.session import Session
+from cratepy.support.stored_times import is_recent
 from cratepy.types.fixed_width import view_numbers
 
 #: The length of the address in a receipt.
@@ -135,7 +136,8 @@ class Receipts:
 
     def list_deferrals(self, now_ms: int) -> list[Deferral]:
         """Return the deferrals whose agents may still try again."""
-        current = [known for known in self.deferrals.values() if now_ms - known.last_ms < 2 * limits.RULE_RESUME_MS]
+        kept_ms = 2 * limits.RULE_RESUME_MS
+        current = [known for known in self.deferrals.values() if is_recent(known.last_ms, now_ms, within_ms=kept_ms)]
         self.deferrals = {known.table: known for known in current}
         return current
 

@@ -31,6 +31,7 @@ from cratepy.storage.repository.layout import (
     snapshot_name_of,
 )
 from cratepy.storage.repository.object_store import ObjectDamaged, ObjectMissing
+from cratepy.support.stored_times import is_in_future
 
 
 class Inventory:
@@ -94,6 +95,8 @@ class Inventory:
         }
         is_intact = functools.cache(self._make_damage_test(repository, library))
         complete = sorted(((ms, key) for key, ms in self._starts.items() if ms is not None), reverse=True)
+        now_ms = self._cluster.time.wall_ms()
+        complete.sort(key=lambda start: is_in_future(start[0], now_ms))  # Those would hide all newer snapshots.
         cluster_uuid = self._cluster.state.coordination.cluster_uuid
 
         def find(policy: SnapshotPolicy | None) -> GoodSnapshot | None:

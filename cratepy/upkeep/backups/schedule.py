@@ -37,8 +37,6 @@ logger = logging.getLogger(__name__)
 
 #: The longest time for which a policy sleeps without looking at the wall clock, which may be set meanwhile.
 SNAPSHOT_POLICY_SLEEP_MAX_S: Final = 10.0
-#: If a policy is due this much later than its schedule allows, a wrong clock has scheduled it, and it is due now.
-SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS: Final = 2 * 3_600_000
 #: How long a policy that is due waits for a cleanup that earlier snapshots have postponed.
 SNAPSHOT_POLICY_CLEANUP_WAIT_S: Final = 60.0
 #: How often the master lists a repository's snapshots to keep the age of the last good one true.
@@ -118,8 +116,6 @@ class BackupSchedule:
         due_ms = policy.find_next_execution(now_ms)
         if due_ms is None or policy.running_id is not None:
             return math.inf
-        if due_ms > policy.options.find_next_slot(now_ms) + SNAPSHOT_POLICY_CLOCK_SKEW_MAX_MS:
-            return 0
         return (due_ms - now_ms) / 1000
 
     async def _begin_execution(self, policy: SnapshotPolicy) -> None:

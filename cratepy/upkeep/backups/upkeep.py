@@ -15,6 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from cratepy import limits
+from cratepy.cluster.clocks.cluster_time import CLOCK_WATCH_S
 from cratepy.cluster.service import ClusterService, until_state
 from cratepy.errors import CrateError, RepositoryFailed
 from cratepy.model.catalog.names import quoted_name
@@ -24,7 +25,9 @@ from cratepy.model.cluster.snapshot_policies import (
     SnapshotPolicy,
     Upkeep,
     compute_retry_delay_ms,
+    correct_starts,
     find_last_good,
+    list_last_few,
     select_expired,
 )
 from cratepy.model.cluster.state import ClusterState
@@ -32,12 +35,17 @@ from cratepy.runtime.background import Pause
 from cratepy.shards.snapshots.cleanups import RepositoryCleaner
 from cratepy.statements.session.nested_statements import run_text
 from cratepy.statements.session.session import Session, SessionServices
+from cratepy.support.stored_times import is_in_future
 from cratepy.upkeep.backups.inventory import Inventory
 
 logger = logging.getLogger(__name__)
 
 #: The longest time between two looks at a policy's snapshots.
 SNAPSHOT_POLICY_UPKEEP_MAX_MS: Final = 15 * 60_000
+#: The same while the time for deleting is held back, because it can catch up at any moment.
+SNAPSHOT_POLICY_HELD_UPKEEP_MS: Final = 60_000
+#: One of the last few good snapshots expires no sooner than this after another, or ``keep_for`` if that is shorter.
+LAST_SNAPSHOTS_PAUSE_MS: Final = 12 * 3_600_000
 
 
 class PolicyUpkeep:
@@ -53,8 +61,10 @@ class PolicyUpkeep:
         policy_id: str,
     ) -> None:
         self._cluster, self._services, self._inventory, self._policy_id = cluster, services, inventory, policy_id
-        self._cleaner, self._clock = cleaner, services.clock
+        self._cleaner, self._clock = cleaner, cluster.time
         self._failures = 0
+        #: When a good snapshot was last dropped. The previous master may have dropped one just now.
+        self._dropped_at = self._clock.monotonic()
 
     async def run_round(self) -> Pause:
         """Look at the snapshots. That is due again after the policy's next execution, an expiry or a verification."""
@@ -105,7 +115,10 @@ class PolicyUpkeep:
         interval_ms = policy.options.verify_interval_ms
         if interval_ms is None:
             return math.inf
-        return 0 if upkeep.verified_ms is None or upkeep.verification_error else upkeep.verified_ms + interval_ms
+        last_ms = upkeep.verified_ms
+        if last_ms is None or upkeep.verification_error or is_in_future(last_ms, self._clock.wall_ms()):
+            return 0
+        return last_ms + interval_ms
 
     async def _verify(self, policy: SnapshotPolicy, upkeep: Upkeep, snapshot: OwnSnapshot) -> Upkeep:
         """Verify a snapshot, and record and return the outcome. Raises CrateError if there is no verdict."""
@@ -124,17 +137,28 @@ class PolicyUpkeep:
 
     async def _drop_expired(self, policy: SnapshotPolicy, snapshots: list[OwnSnapshot]) -> float:
         """Drop the expired snapshots that are not being restored. Return the milliseconds until the next expires."""
-        now_ms = self._clock.wall_ms()
+        if not self._clock.is_known:
+            return CLOCK_WATCH_S * 1000
+        now_ms, keep_for_ms = self._clock.expiry_ms(), policy.options.keep_for_ms
+        snapshots = correct_starts(snapshots, max(now_ms, self._clock.wall_ms()))
+        last_few = list_last_few(snapshots, policy.options)
+        wait_ms = SNAPSHOT_POLICY_HELD_UPKEEP_MS if self._clock.find_problems().held_back_ms else math.inf
         for snapshot in select_expired(snapshots, policy.options, now_ms):
             current = self._cluster.state.find_policy(policy.id)
             if current is None or current.options != policy.options:
                 return 0
+            rested_ms = (self._clock.monotonic() - self._dropped_at) * 1000
+            pause_ms = math.ceil(min(keep_for_ms or 0, LAST_SNAPSHOTS_PAUSE_MS) - rested_ms)
+            if snapshot in last_few and pause_ms > 0:
+                wait_ms = min(wait_ms, pause_ms)
+                break
             if snapshot.name not in _list_restored(self._cluster.state, policy):
                 await self._execute(policy, "DROP", snapshot)
+                if snapshot.is_good:
+                    self._dropped_at = self._clock.monotonic()
                 logger.info("snapshot policy [%s] has dropped snapshot [%s]", policy.name, snapshot.name)
-        keep_for_ms = policy.options.keep_for_ms
         expiries = () if keep_for_ms is None else (kept.started_ms + keep_for_ms + 1 for kept in snapshots)
-        wait_ms = min((ms for ms in expiries if ms > now_ms), default=math.inf) - self._clock.wall_ms()
+        wait_ms = min([wait_ms, *(ms - self._clock.expiry_ms() for ms in expiries if ms > now_ms)])
         return min(wait_ms, compute_retry_delay_ms(1)) if _list_restored(self._cluster.state, policy) else wait_ms
 
     async def _execute(self, policy: SnapshotPolicy, verb: str, snapshot: OwnSnapshot) -> None:

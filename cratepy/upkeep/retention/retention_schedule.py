@@ -6,6 +6,8 @@ Otherwise a DELETE is run, which appears in ``sys.jobs`` like any other. Either 
 (:mod:`cratepy.upkeep.views.downsampling`). Work that is left unfinished is in the cluster state, so a new master
 simply continues. What was removed and what has to wait is recorded there too, for ``sys.retention``.
 
+Ages are measured by ``expiry_ms`` (:mod:`cratepy.cluster.clocks.cluster_time`), never by one clock alone.
+
 A limit on a table's size only chooses partitions (:mod:`cratepy.model.catalog.size_limits`). They are then dropped or
 moved in the same way as old ones.
 
@@ -68,6 +70,7 @@ from cratepy.runtime.background import Pause, Task, describe_error
 from cratepy.sql.compiler import compile_partition_columns
 from cratepy.statements.session.session import Session, SessionServices
 from cratepy.support.records import dataclass
+from cratepy.support.stored_times import is_in_future
 from cratepy.types.temporal import MICROS, MILLIS
 from cratepy.upkeep.retention.partition_sizes import (
     ShardSizes,
@@ -128,7 +131,7 @@ class RetentionSchedule:
     def __init__(self, cluster: ClusterService, services: SessionServices, refresher: ViewRefresher) -> None:
         self._cluster = cluster
         self._services = services
-        self._clock = services.clock
+        self._clock = cluster.time
         self._downsampler = Downsampler(cluster, services, refresher)
         #: The progress by table oid, which is ahead of the cluster state, and the master's term that it belongs to.
         self._progress: dict[str, RetentionProgress] = {}
@@ -160,7 +163,7 @@ class RetentionSchedule:
 
     async def _do_due_work(self, nursery: trio.Nursery) -> Pause:
         interval_s = _read_interval_s(self._cluster.state)
-        is_round = 0 < interval_s <= self._clock.monotonic() - self._last_round_at
+        is_round = self._clock.is_known and 0 < interval_s <= self._clock.monotonic() - self._last_round_at
         await self._finish_begun_work(nursery, is_round=is_round)
         if is_round:
             await self._run_round(nursery)
@@ -231,7 +234,7 @@ class RetentionSchedule:
         settled = find_relation(self._cluster.state, table.oid)
         if is_paused or policy is None or policy.period_ms is None or settled is None or settled.seal is None:
             return
-        is_covered = boundary.to_ticks(MILLIS) <= self._clock.wall_ms() - policy.period_ms
+        is_covered = boundary.to_ticks(MILLIS) <= self._clock.expiry_ms() - policy.period_ms
         if is_covered and boundary.column == policy.column.name and settled.seal.is_lasting:
             if _find_exemption(settled) is None and self._find_wait(settled) is None:
                 await self._expire_rows(settled, boundary)
@@ -255,7 +258,7 @@ class RetentionSchedule:
         above = find_awaited_rollups(state, table.name)
         if above and any(state.is_being_saved(definition.uuid) for definition in (table, *above)):
             return "snapshot", "A snapshot is reading the table or one of its rollups"
-        if is_held_by_dump(state, table, self._clock.wall_ms()):
+        if is_held_by_dump(state, table, self._clock.expiry_ms()):
             return "snapshot", "A dump is reading the table or one of its rollups"
         return None
 
@@ -310,14 +313,14 @@ class RetentionSchedule:
         delay, excess = None, None
         try:
             if policy.period_ms is not None:
-                delay = await self._remove_old_rows(table, policy, self._clock.wall_ms() - policy.period_ms)
+                delay = await self._remove_old_rows(table, policy, self._clock.expiry_ms() - policy.period_ms)
             excess, size_delay = await self._limit_size(table, policy)
             delay = delay or size_delay
         except VersionConflict:  # A dump or a snapshot may have begun during the handover.
             if (delay := self._find_wait(table)) is None:
                 raise
         if policy.read_only_after_ms is not None and table.rollup is None:
-            await self._block_old_partitions(table, policy, self._clock.wall_ms() - policy.read_only_after_ms)
+            await self._block_old_partitions(table, policy, self._clock.expiry_ms() - policy.read_only_after_ms)
         if policy.cold_after_ms is not None or policy.max_local_bytes is not None:
             await self._move_partitions(table, policy, excess)
         return delay
@@ -374,7 +377,7 @@ class RetentionSchedule:
         if (entry := state.tables.get(table.uuid)) is None or entry.definition.settings != table.settings:
             return None
         columns = compile_partition_columns(table, state=state, fold=fold, new_id=self._clock.new_id)
-        periods = group_by_period(state, table.uuid, columns, policy.column, self._clock.wall_ms())
+        periods = group_by_period(state, table.uuid, columns, policy.column, self._clock.expiry_ms())
         if periods is None:
             raise SQLParseError(
                 f"The size cannot be limited: the partition values do not determine the time in {policy.column.name}"
@@ -400,7 +403,7 @@ class RetentionSchedule:
         """Drop the partitions above ``retention.max_size`` as if they had expired. Return what that waits for."""
         if not excess.to_drop:
             return None
-        arguments = self._cluster.state, table, policy.column, excess.to_drop, self._clock.wall_ms()
+        arguments = self._cluster.state, table, policy.column, excess.to_drop, self._clock.expiry_ms()
         end_ms = (await trio.to_thread.run_sync(find_end_of_partitions, *arguments)).to_ticks(MILLIS)
         bound_ms = wait_for_whole_buckets(self._cluster.state, table, policy.column.name, end_ms)
         uuids = {partition.uuid for partition in excess.to_drop}
@@ -429,7 +432,7 @@ class RetentionSchedule:
         """Start moving the old and the excess partitions to the policy's repository, once they are not written."""
         old: list[TableDefinition] | None = []
         if policy.cold_after_ms is not None:
-            old = self._find_old_partitions(table, policy.column, self._clock.wall_ms() - policy.cold_after_ms)
+            old = self._find_old_partitions(table, policy.column, self._clock.expiry_ms() - policy.cold_after_ms)
         if old is None:
             raise SQLParseError(
                 f"No partition can become cold: the partition values do not determine the time in {policy.column.name}"
@@ -497,7 +500,9 @@ class RetentionSchedule:
         delay, known = None, progress.delay
         if found is not None:
             cause, reason = found
-            since_ms = known.since_ms if known is not None and known.cause == cause else self._clock.wall_ms()
+            since_ms = self._clock.wall_ms()
+            if known is not None and known.cause == cause and not is_in_future(known.since_ms, since_ms):
+                since_ms = known.since_ms
             delay = RetentionDelay(cause=cause, reason=reason, since_ms=since_ms)
         if delay != known:
             self._progress[str(table.oid)] = replace(progress, delay=delay)

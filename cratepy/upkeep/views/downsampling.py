@@ -304,7 +304,7 @@ class Downsampler:
         if not view.materialized.is_populated:
             return
         rollup = describe_rollup(view, self._cluster.state, fold)
-        progress, start = rollup.progress, find_view_start(rollup, self._services.clock.wall_ms())
+        progress, start = rollup.progress, find_view_start(rollup, self._cluster.time.expiry_ms())
         end = find_handover_end(self._cluster.state, rollup, start)
         is_handed = progress.has_expired_rows and not progress.removed and await self._has_expired_before(view, end)
         passes_all = await self._may_pass_earlier_rows(rollup)

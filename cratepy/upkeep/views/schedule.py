@@ -22,12 +22,14 @@ from cratepy.errors import JobKilled
 from cratepy.model.catalog.names import SUPERUSER
 from cratepy.model.catalog.refresh_schedule import refresh_interval_ms
 from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.rollup_sources import find_relation
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_changes import TableFindings
 from cratepy.model.settings.session_values import duration_ms, read_user_settings
 from cratepy.runtime.background import Pause, Task
 from cratepy.statements.session.session import SessionServices
 from cratepy.support.records import dataclass
+from cratepy.support.stored_times import is_in_future
 from cratepy.upkeep.views.refresh import ViewRefresher, is_busy
 from cratepy.upkeep.views.supervision import Supervised, find_time_limit_s
 from cratepy.upkeep.views.turns import Turn, Waiting, choose_turn, has_long_turn
@@ -51,6 +53,8 @@ class Attempt:
     failures: int
     #: The settings and privileges under which it ran.
     configuration: tuple[object, ...] = ()
+    #: The time of the view's last refresh when the attempt ended. Any other time there is that of a later refresh.
+    refreshed_ms: int | None = None
 
 
 def find_due_time_ms(view: TableDefinition, last: Attempt | None) -> int | None:
@@ -73,7 +77,7 @@ def _find_last_attempt(view: TableDefinition, known: Attempt | None) -> Attempt:
     record = view.materialized
     assert record is not None
     assert record.refreshed_ms is not None
-    if known is None or known.started_ms < record.refreshed_ms:
+    if known is None or known.refreshed_ms != record.refreshed_ms:
         return Attempt(started_ms=record.refreshed_ms, duration_ms=record.duration_ms or 0, failures=0)
     return known
 
@@ -147,16 +151,21 @@ class RefreshSchedule:
         if last is not None and last.failures > 1 and last.configuration != _get_configuration(state, view):
             last = self._attempts[view.oid] = replace(last, failures=1)
         due_ms = find_due_time_ms(view, last)
-        if due_ms is None or due_ms > now_ms or view.oid in self._running or is_busy(state, view):
+        if due_ms is None:
+            return None
+        last = _find_last_attempt(view, last)
+        if is_in_future(last.started_ms + last.duration_ms, now_ms):
+            due_ms = now_ms - VIEW_REST_MS_MAX  # It must not wait behind every view that is a little overdue.
+        if due_ms > now_ms or view.oid in self._running or is_busy(state, view):
             return None
         assert view.materialized is not None
-        is_slow = _find_last_attempt(view, last).duration_ms >= VIEW_SHORT_TURN_MS
+        is_slow = last.duration_ms >= VIEW_SHORT_TURN_MS
         return Waiting(oid=view.oid, owner=view.materialized.owner, overdue_ms=now_ms - due_ms, is_slow=is_slow)
 
     async def _take_turn(self, view: TableDefinition, turn: Turn) -> None:
         """Refresh one view and remember the attempt. The refresh itself records an error in the view."""
         started_ms, last = self._clock.wall_ms(), _find_last_attempt(view, self._attempts.get(view.oid))
-        configuration = _get_configuration(self._cluster.state, view)
+        started_at, configuration = self._clock.monotonic(), _get_configuration(self._cluster.state, view)
         refresh = partial(self._refresh, view, turn)
         try:
             error = await self._cluster.tasks.try_once(Task.VIEW_REFRESH, refresh, _describe(view))
@@ -164,9 +173,15 @@ class RefreshSchedule:
             del self._running[view.oid]
             self._has_ended.set()
         failures = 0 if error is None else last.failures + 1
-        took_ms = self._clock.wall_ms() - started_ms
+        took_ms = round((self._clock.monotonic() - started_at) * 1000)
+        record = (find_relation(self._cluster.state, view.oid) or view).materialized
+        assert record is not None
         self._attempts[view.oid] = Attempt(
-            started_ms=started_ms, duration_ms=took_ms, failures=failures, configuration=configuration
+            started_ms=started_ms,
+            duration_ms=took_ms,
+            failures=failures,
+            configuration=configuration,
+            refreshed_ms=record.refreshed_ms,
         )
 
     async def _refresh(self, view: TableDefinition, turn: Turn) -> None:

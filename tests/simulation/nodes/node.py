@@ -10,12 +10,15 @@ from __future__ import annotations
 import contextvars
 import uuid
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
+from unittest import mock
 
 import trio
 
+from cratepy.cluster import service
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, first_cause
@@ -33,6 +36,7 @@ from cratepy.types.data_types import DataType
 from tests.crash.disk import FIRST_DRAWN, KILLED, Image, SimulatedDisk
 from tests.named_limits import limits
 from tests.simulation.nodes.engine_loop import SimulatedLoop
+from tests.simulation.nodes.skipped_days import TimeWithSkippedDays
 from tests.simulation.nodes.sockets import HostNetwork
 
 if TYPE_CHECKING:
@@ -86,12 +90,13 @@ class Process:
         self.disk.watcher = self._take_time
         self.network = HostNetwork(world.network, name)
         clock = _Clock(world, name, self._chance)
-        self.cluster = ClusterService(self._options(), clock=clock, files=self.disk, network=self.network)
+        with mock.patch.object(service, "ClusterTime", partial(TimeWithSkippedDays, lambda: world.skipped_ms)):
+            self.cluster = ClusterService(self._options(), clock=clock, files=self.disk, network=self.network)
         self.statements = StatementServices(
             self.cluster,
             path=HOME / "nodes" / "0",
             spill_path=world.spill_path,
-            clock=clock,
+            clock=self.cluster.time,
             memory_bytes=_MEMORY_BYTES,
             files=self.disk,
             places=RepositoryLocations((HOME / "repositories",), files=world.shared_disk),

@@ -59,7 +59,7 @@ class LocalNode:
             self.cluster,
             path=path / "nodes" / "0",
             spill_path=path / "spill",
-            clock=clock,
+            clock=self.cluster.time,
             memory_bytes=1024 * limits.MIB,
             places=RepositoryLocations((path / "repositories",)),
         )

@@ -115,6 +115,11 @@ class World:
         """Return the simulated time in seconds. This may be called from any thread."""
         return self.clock.current_time()
 
+    @property
+    def skipped_ms(self) -> int:
+        """The time that the script has let pass by raising ``first_wall_ms``."""
+        return self.first_wall_ms - FIRST_WALL_MS
+
     def capture_logs(self) -> None:
         """Add the nodes' log output to the event log."""
         handler = logging.Handler()
