@@ -20,6 +20,13 @@ groups:
           severity: critical
         annotations:
           summary: "{{ $labels.instance }} knows no master, and refuses writes."
+      - alert: CratepyUnhealthyNode
+        expr: cratepy_is_healthy == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has a bad disk or cannot reach other nodes. See its sys.node_checks."
       - alert: CratepyMissingReplicas
         expr: max by (job) (cratepy_missing_replicas) > 0
         for: 10m

@@ -54,7 +54,7 @@ class Task(Enum):
     ENGINE_PRELOAD = "Loads the query engine once the cluster has a table"
     EVENT_LOOP_PROBE = "Measures how late the event loop's timers fire"
     FIRST_USER = "Creates the user that the environment names"
-    ISOLATION_WATCH = "Finds out whether the node is cut off from the cluster"
+    ISOLATION_WATCH = "Judges the node's health from its lease, its disk and the peers that it reaches"
     LOAD_HISTORY = "Takes the samples of sys.load_history"
     MEMORY_RELEASE = "Returns freed memory to the operating system"
     MEMORY_SWEEP = "Drops what is cached about dropped tables and unused plans"

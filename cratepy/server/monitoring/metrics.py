@@ -219,6 +219,7 @@ class Metrics:
         yield "missing_replicas", "Replicas that are configured but not started", missing_replicas
         yield "nodes", "Nodes of the cluster", len(state.nodes)
         yield "has_master", "1 if this node knows a master", cluster.has_master
+        yield "is_healthy", "1 unless node check 201 fails on this node", cluster.health.impairment is None
         yield "is_master", "1 on the master", cluster.is_master
         yield "term", "The election term of the cluster", state.coordination.term
         yield "state_version", "Version of the applied cluster state", state.version
