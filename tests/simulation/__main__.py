@@ -1,12 +1,14 @@
 """``python -m tests.simulation`` runs the simulations at any scale, and replays single seeds with their event log.
 
     python -m tests.simulation                      everything, SCALE times what `make test-long` does (default 100)
-    python -m tests.simulation kernel|cluster|trio|replication|nodes|workers|mutants|nodes-mutants|determinism …
+    python -m tests.simulation kernel|cluster|trio|replication|nodes|workers|machines …
+    python -m tests.simulation mutants|nodes-mutants|determinism
     python -m tests.simulation replay SEED [MUTANT] one history of the cluster simulation, with all events
     python -m tests.simulation kernel-replay SEED [MUTANT]
     python -m tests.simulation nodes-replay SEED SECONDS [RULE]
                                                     one history of whole nodes, with logs; RULE names a mutant
     python -m tests.simulation workers-replay SEED SECONDS [RULE]
+    python -m tests.simulation machines-replay SEED 0 [RULE]
     python -m tests.simulation digests FIRST COUNT  the digests that the determinism check compares
 
 It uses all cores. It ends with a line of statistics and ``N passed, N failed``, and exits with 1 if anything failed.
@@ -35,6 +37,7 @@ from tests.simulation.runs import (
     cause_of,
     explore_cluster,
     explore_kernel,
+    explore_machines,
     explore_nodes,
     explore_replication,
     explore_trio,
@@ -54,6 +57,7 @@ _EXPLORERS: Final = {
     "replication": (explore_replication, 10_000),
     "nodes": (explore_nodes, 6),
     "workers": (explore_workers, 2),
+    "machines": (explore_machines, 20),
 }
 _CHECKS: Final = {
     "mutants": find_mutants,
@@ -70,7 +74,7 @@ def main(arguments: Sequence[str]) -> int:
             return _replay(int(arguments[1]), _mutant(arguments[2:]))
         case "kernel-replay":
             return _replay_kernel(int(arguments[1]), _mutant(arguments[2:]))
-        case "nodes-replay" | "workers-replay":
+        case "nodes-replay" | "workers-replay" | "machines-replay":
             explorer = command.removesuffix("-replay")
             return _replay_nodes(explorer, int(arguments[1]), float(arguments[2]), " ".join(arguments[3:]))
         case "digests":

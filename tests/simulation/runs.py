@@ -10,6 +10,7 @@ import os
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass, field
@@ -22,6 +23,8 @@ from tests.simulation import replication
 from tests.simulation.cluster import SimulatedCluster
 from tests.simulation.history import History, explore, nodes_of
 from tests.simulation.kernel import KernelExplorer
+from tests.simulation.machines import history as machines
+from tests.simulation.machines.mutants import MACHINE_MUTANTS
 from tests.simulation.mutants import MUTANTS, Mutant
 from tests.simulation.nodes import history as nodes_history
 from tests.simulation.nodes import mutants as nodes_mutants
@@ -42,7 +45,7 @@ NODES_S: Final = 30.0
 #: The number of seeds within which each explorer must find a mutant.
 MUTANT_SEEDS_MAX: Final = {"kernel": 3_000, "cluster": 60, "nodes": 300}
 #: The kinds of histories of whole nodes.
-NODES_EXPLORERS: Final = {"nodes": nodes_history.explore, "workers": workers.explore}
+NODES_EXPLORERS: Final = {"nodes": nodes_history.explore, "workers": workers.explore, "machines": machines.explore}
 _REPLAY: Final = "python -m tests.simulation"
 _ROOT: Final = Path(__file__).parents[2]
 
@@ -124,8 +127,11 @@ def detect_nodes_mutant(name: str, seeds: int) -> tuple[int | None, str]:
     """Return the first seed that detects a whole-node mutant and its error, or (None, "")."""
     logging.disable()
     explore_history = workers.explore if name in STATEMENT_MUTANTS else nodes_history.explore
+    chosen = range(seeds)
+    if name in MACHINE_MUTANTS:
+        explore_history, chosen = machines.explore, machines.list_seeds(MACHINE_MUTANTS[name][0], seeds)
     with nodes_mutants.broken(name) as disk_faults:
-        for seed in range(seeds):
+        for seed in chosen:
             try:
                 if name in RACES:
                     run_scenario(RACES[name], seed=seed)
@@ -254,6 +260,17 @@ def explore_workers(seeds: int, *, first: int = 0, seconds: float = NODES_S, is_
         f"workers {seeds:,} seeds, {shapes} of {len(SHAPES)} shapes, {statuses}, "
         f"{sum(h.failovers for h in histories):,} failovers, {sum(h.resizes for h in histories):,} resizes"
     )
+    return tally
+
+
+def explore_machines(seeds: int, *, first: int = 0, is_verbose: bool = False) -> Summary:
+    """Simulate whole nodes of which one has a wrong clock, a bad disk or a bad link."""
+    tally, faults = Summary(), Counter[str]()
+    every = range(first, first + seeds), [0] * seeds, ["machines"] * seeds
+    for fault, failure in _on_all_cores(_nodes_seed, *every, is_verbose=is_verbose, what="machines seeds"):
+        _count(tally, failure, is_verbose=is_verbose)
+        faults[fault or "failed"] += 1
+    tally.figures = ", ".join([f"machines {seeds:,} seeds", *(f"{fault} {count:,}" for fault, count in faults.items())])
     return tally
 
 

@@ -59,10 +59,11 @@ class Client:
             if ready:
                 node = self._chance.choice(ready)
                 if not self._world.freezer.is_frozen(node.name) or self._chance.random() < _SENT_TO_FROZEN:
-                    await self._act(node)
+                    await self.act(node)
             await trio.sleep(self._chance.expovariate(rate))
 
-    async def _act(self, node: Process) -> None:
+    async def act(self, node: Process) -> None:
+        """Run a random statement, which may fail."""
         row = self._chance.choice([row for row in self._ledger.rows if row >= 0])
         # Clients must often meet on one row, however many rows have been inserted.
         shared_row = self._chance.randrange(HOT_ROWS)

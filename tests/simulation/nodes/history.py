@@ -75,7 +75,7 @@ def explore(world: World, *, seconds: float) -> History:
         states.append(world.living[0].cluster.state)
 
     world.run(script)
-    _compare_copies(world, states[0], ledger, operator)
+    compare_copies(world, states[0], ledger, operator)
     return History(
         seed=world.seed,
         digest=world.digest,
@@ -152,7 +152,7 @@ async def _require_progress(world: World, ledger: Ledger) -> None:
             raise Violation(f"{process.name} does not write to the healed cluster")
 
 
-def _compare_copies(world: World, state: ClusterState, ledger: Ledger, operator: Operator) -> None:
+def compare_copies(world: World, state: ClusterState, ledger: Ledger, operator: Operator) -> None:
     """Check that all copies have the same rows, seq_nos, terms and versions, and that they match what clients saw."""
     stores = {
         process.cluster.node_id: ShardStore(

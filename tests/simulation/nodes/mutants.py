@@ -23,6 +23,7 @@ from cratepy.storage.replica.follower import ShardFollower
 from cratepy.storage.shard import Shard
 from cratepy.storage.term_history import TermHistory
 from tests.crash.disk import Faults
+from tests.simulation.machines.mutants import MACHINE_MUTANTS
 from tests.simulation.replication_mutants import RULE_MUTANTS
 from tests.workers.mutants import STATEMENT_MUTANTS
 
@@ -109,6 +110,7 @@ CODE_MUTANTS: Final[dict[str, tuple[_Patch, ...]]] = {
         (Updater, "_are_durable_as_read", _waits_without_comparing_rows),
     ),
     **{name: (patch,) for name, patch in (RULE_MUTANTS | STATEMENT_MUTANTS).items()},
+    **{name: (patch,) for name, (_, patch) in MACHINE_MUTANTS.items()},
 }
 
 #: Mutants in which the disk skips syncs that a guarantee depends on.

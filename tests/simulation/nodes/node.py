@@ -136,8 +136,15 @@ class Process:
         """Delay the calling thread before a disk call, which lets other threads run."""
         if call in ("sync", "sync_directory"):
             self.world.threads.sleep(self._chance.uniform(0.0002, self.world.sync_s))
+            self._wait_for_slow_disk()
         elif call in ("create", "rename", "unlink", "write", "append"):
             self.world.threads.sleep(self._chance.uniform(0, 0.0005))
+
+    def _wait_for_slow_disk(self) -> None:
+        waited_s = 0.0
+        while self.is_alive and (left_s := self.world.slow_syncs_s.get(self.name, 0.0) - waited_s) > 0:
+            self.world.threads.sleep(min(left_s, 1.0))
+            waited_s += 1.0
 
     async def run(self) -> None:
         """Run the node until it dies or is stopped."""

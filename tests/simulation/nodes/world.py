@@ -85,6 +85,8 @@ class World:
         self.disk_faults = Faults() if disk_faults is None else disk_faults
         #: The maximum duration of a sync.
         self.sync_s = weather.choice((0.004, 0.05))
+        #: The further time that each sync takes on the nodes with a slow disk. A change also affects running syncs.
+        self.slow_syncs_s: dict[str, float] = {}
         self.images: dict[str, Image] = {}
         #: The disk of the repositories, which outlives the nodes.
         self.shared_disk = SimulatedDisk(None)
@@ -94,6 +96,10 @@ class World:
         self.crashes = 0
         #: The number of cluster states that have taken a primary from its node.
         self.failovers = 0
+        #: The names of the nodes that masters have removed, in order.
+        self.departures: list[str] = []
+        #: With a single contact, three nodes connect on demand like those of a large cluster.
+        self.has_one_contact = seed % 2 == 1
         self.freezer = Freezer()
         #: The newest state that any node has seen, and a callback for the names of the nodes whose primaries it
         #: demotes.
@@ -184,6 +190,7 @@ class World:
         if state.version <= self._newest.version:
             return
         before, self._newest = self._newest, state
+        self.departures += [node.name for node in before.nodes.values() if node.id not in state.nodes]
         deposed = {
             before.nodes[old.primary.node_id].name
             for uuid, table in before.tables.items()
@@ -245,7 +252,7 @@ class World:
             jump()
 
         self.clock._autojump = checked_jump  # type: ignore[method-assign]
-        with deterministic_scheduling(self.chance), _small_limits(self.seed), _simulated_repositories(self.now):
+        with deterministic_scheduling(self.chance), _small_limits(self), _simulated_repositories(self.now):
             try:
                 trio.run(main, clock=self.clock)
             except trio.TrioInternalError as error:
@@ -290,11 +297,10 @@ def _leader(routing: ShardRouting) -> str | None:
 
 
 @contextmanager
-def _small_limits(seed: int) -> Iterator[None]:
+def _small_limits(world: World) -> Iterator[None]:
     with (
         mock.patch.multiple(limits, **_LIMITS),
-        # With a single contact, three nodes connect on demand like those of a large cluster.
-        mock.patch.object(limits, "DISCOVERY_CONTACTS", 1 if seed % 2 else limits.DISCOVERY_CONTACTS),
+        mock.patch.object(limits, "DISCOVERY_CONTACTS", 1 if world.has_one_contact else limits.DISCOVERY_CONTACTS),
         mock.patch.multiple(machine, processors=lambda: 2, processor_seconds=lambda: (0.0, 0.0)),
     ):
         yield

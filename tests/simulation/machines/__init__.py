@@ -1,0 +1,1 @@
+"""Simulates one half-broken machine among three. Start with ``history.py``."""
