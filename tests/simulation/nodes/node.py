@@ -85,6 +85,7 @@ class Process:
     def __init__(self, world: World, name: str, image: Image | None) -> None:
         self.world = world
         self.name = name
+        self.is_alive = True
         self._chance = world.chance.stream(f"process {name}")
         self.disk = SimulatedDisk(image, faults=world.disk_faults.copy())
         self.disk.watcher = self._take_time
@@ -107,7 +108,6 @@ class Process:
         )
         self.cluster.add_applier(world.on_state)
         self.cluster.tasks.record_failure = self._record_task_failure
-        self.is_alive = True
         self.is_ready = False
         self._scope = trio.CancelScope()
         self._has_ended = trio.Event()
