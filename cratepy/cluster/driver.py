@@ -14,7 +14,6 @@ key without asking another node (``cluster.lease``). Start at ``Driver._advance`
 
 from __future__ import annotations
 
-import heapq
 import itertools
 import logging
 import math
@@ -57,7 +56,6 @@ from cratepy.cluster.coordination.messages import (
     Send,
     SetTimer,
     StartJoin,
-    TimerFired,
 )
 from cratepy.cluster.lease import Lease, Request
 from cratepy.cluster.packets import (
@@ -73,6 +71,7 @@ from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
 from cratepy.cluster.state.features import find_unknown_feature
 from cratepy.cluster.state.state_log import StateLogFull
 from cratepy.cluster.state.state_saver import Done
+from cratepy.cluster.timers import Timers
 from cratepy.cluster.transport.transport import Transport
 from cratepy.model.cluster.state import ClusterState, NodeInfo, TableState
 from cratepy.protocols.node.capabilities import Capability
@@ -180,7 +179,7 @@ class Driver:
         self._is_disk_full = False
         #: The state most recently published or received, and its diff, kept until the state is saved.
         self._change: tuple[ClusterState, StateDiff] | None = None
-        self._timers: list[tuple[float, int, str]] = []
+        self._timers = Timers(transport)
         #: Packets from nodes that this node is not yet connected to. They wait until it can reply.
         self._held: dict[str, list[QueuedPacket]] = {}
         # A publication goes to many nodes, so its diff is computed once and cached.
@@ -388,7 +387,7 @@ class Driver:
             return -math.inf
         if self._is_saving:
             return self._heartbeats.due_at if self._unsaved is None else self._retry_at
-        return self._timers[0][0] if self._timers else math.inf
+        return self._timers.due_at
 
     def _set_alarm(self) -> None:
         """Move the driver's alarm to the time at which it must next wake up."""
@@ -398,9 +397,8 @@ class Driver:
     def _next_event(self) -> Event | None:
         """Dequeue the next event, or a timer that is due. Return None if there is none."""
         while True:
-            if not self._delayed_events and self._timers and self._timers[0][0] <= trio.current_time():
-                _, generation, name = heapq.heappop(self._timers)
-                return TimerFired(name, generation)
+            if not self._delayed_events and (fired := self._timers.pop_due(self._core.leader_id)) is not None:
+                return fired
             if not self._events:
                 return None
             event = self._events.popleft()
@@ -420,8 +418,8 @@ class Driver:
                 self._save(term, state)
             case Send(target, message):
                 self._send(target, message, check_number=self._received_check)
-            case SetTimer(name, delay_s, generation):
-                heapq.heappush(self._timers, (trio.current_time() + delay_s, generation, name))
+            case SetTimer():
+                self._timers.add(effect)
             case Apply(state):
                 self._on_apply(state)
                 self._is_current = True

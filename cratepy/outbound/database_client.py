@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import os
 import ssl
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from dataclasses import field
 from pathlib import Path
 from typing import Any, Final
@@ -103,3 +103,32 @@ def _tls_context(address: DatabaseAddress) -> ssl.SSLContext:
     if address.sslmode == "verify-full":
         context.load_default_certs()
     return context
+
+
+@contextlib.asynccontextmanager
+async def limit_silence(connection: Any, timeout_s: float) -> AsyncIterator[None]:
+    """Raise TimeoutError if the server sends nothing for ``timeout_s``, however long its whole reply takes.
+
+    The connection must be closed after any error.
+    """
+    transport = connection._transport  # asyncpg has no public way to tell that bytes arrive.
+    protocol = transport.get_protocol()
+    async with asyncio.timeout(timeout_s) as timeout:
+        transport.set_protocol(_WatchedProtocol(protocol, timeout, timeout_s))
+        yield
+        transport.set_protocol(protocol)
+
+
+class _WatchedProtocol:
+    """Wraps an asyncio protocol, and starts a timeout again whenever bytes arrive."""
+
+    def __init__(self, protocol: asyncio.Protocol, timeout: asyncio.Timeout, timeout_s: float) -> None:
+        self._protocol, self._timeout, self._timeout_s = protocol, timeout, timeout_s
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._protocol, name)
+
+    def data_received(self, data: bytes) -> None:
+        with contextlib.suppress(RuntimeError):  # The timeout has expired, or its block has ended with an error.
+            self._timeout.reschedule(asyncio.get_running_loop().time() + self._timeout_s)
+        self._protocol.data_received(data)

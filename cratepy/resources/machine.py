@@ -32,7 +32,7 @@ from typing import Final
 from cratepy.runtime import portability
 
 #: File descriptors that are reserved for translogs, segments and node connections; at most a quarter of the limit.
-DESCRIPTORS_KEPT: Final = 64
+DESCRIPTORS_KEPT: Final = 192
 #: The limits on open files that are tried if the hard limit is refused, as macOS refuses an unlimited one.
 DESCRIPTOR_LIMITS_TRIED: Final = (61_440, 24_576, 10_240)
 

@@ -197,6 +197,19 @@ class Network:
             *("rate", f"{kilobits}kbit", "burst", "16kb", "latency", "300ms"),
         )
 
+    def limit_rate(self, *, megabits: int, queue_s: float) -> None:
+        """Limit the bandwidth from each node. All its connections share one queue, which holds ``queue_s`` of data."""
+        for index in range(len(self.nodes)):
+            _run(
+                *("tc", "-n", self._namespace(index), "qdisc", "replace", "dev", "eth0", "root", "tbf"),
+                *("rate", f"{megabits}mbit", "burst", "32kb", "latency", f"{queue_s}s"),
+            )
+
+    def count_sent_bytes(self) -> int:
+        """Return the bytes that all nodes have sent."""
+        counters = (f"/sys/class/net/{self._tag}v{index}/statistics/rx_bytes" for index in range(len(self.nodes)))
+        return sum(int(Path(counter).read_text()) for counter in counters)
+
     def heal(self) -> None:
         """Remove all network faults."""
         for index in range(len(self.nodes)):

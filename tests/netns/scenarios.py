@@ -15,6 +15,7 @@ from typing import Final
 
 from harness.processes import Node, SqlError
 from tests.netns.network import Network, network
+from tests.netns.thin_links import thin_links
 
 #: The limits promised with default settings: to replace a silent node, for a minority to refuse, and to re-form the
 #: cluster.
@@ -282,6 +283,7 @@ SCENARIOS: Final[tuple[Scenario, ...]] = (
     zones_of_three,
     zones_uneven,
     paused_master,
+    thin_links,
     rolling_restart,
     full_restart_on_other_ports,
     five_in_parallel,

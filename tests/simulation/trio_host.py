@@ -129,6 +129,13 @@ class _Transport:
     def retry_now(self, node_id: str) -> None:
         """Do nothing: simulated connections need no retries."""
 
+    @property
+    def connected_peers(self) -> list[str]:
+        return []  # The driver only asks these for slow transfers, which this network does not have.
+
+    def measure_silence(self, node_id: str, waited_s: float, *, is_coordination: bool) -> float:
+        return waited_s
+
     def notify(self, target: str, action: str, packet: Any) -> bool:
         return self._cluster.send(self.node_id, target, action, packet)
 

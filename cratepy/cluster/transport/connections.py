@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import inspect
 import logging
+import math
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
@@ -32,7 +33,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.transport.held_replies import HeldReplies, ReplyGroup
-from cratepy.cluster.transport.progress import Progress
+from cratepy.cluster.transport.progress import PROGRESS_GAP_S, Progress
 from cratepy.cluster.transport.streams import Batch, StreamReceiver, StreamRegistry, StreamSender
 from cratepy.cluster.transport.wire import Wire, WireBroken
 from cratepy.cluster.transport.wire_set import COORDINATION_ACTIONS, SMALL_MESSAGE_BYTES_MAX, WireSet
@@ -437,6 +438,7 @@ class IncomingConnection:
         self.peer_id = peer_id
         self.wires = wires
         self._progress = progress
+        self._delay_reported_at = -math.inf
         self._actions = actions
         self._registry = streams
         self._now = now
@@ -468,8 +470,9 @@ class IncomingConnection:
             self._streams.clear()
 
     def report_delay(self) -> None:
-        """Tell the peer that this node takes part in a slow transfer, if the peer is waiting for a handler."""
-        if self._running:
+        """Tell the peer that this node takes part in a slow transfer: promptly if it waits for a handler."""
+        if self._running or trio.current_time() - self._delay_reported_at >= PROGRESS_GAP_S:
+            self._delay_reported_at = trio.current_time()
             self.wires.send_control(Kind.DELAYED)
 
     async def _serve(self, wire: Wire, nursery: trio.Nursery) -> None:

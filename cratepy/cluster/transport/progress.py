@@ -16,26 +16,40 @@ import trio
 
 #: A transfer is slow once it has kept its connection busy for this long. It is then reported at this interval.
 PROGRESS_INTERVAL_S: Final = 0.25
+#: A transfer that has not advanced for this long has ended or stalled.
+PROGRESS_GAP_S: Final = 1.0
 #: The most that slow transfers add to a timeout. A handler that hangs during a long recovery must time out in the end.
 PROGRESS_EXTENSION_MAX_S: Final = 900.0
+#: Slow transfers with a shorter pause between them count as one backlog.
+_BACKLOG_GAP_S: Final = 5.0
 
 
 class Progress:
     """The time at which a slow transfer last advanced, and the timeouts that depend on it."""
 
     def __init__(self) -> None:
-        self._advanced_at = -math.inf
+        self._advanced_at = self._busy_since = -math.inf
         self._timeouts: dict[trio.CancelScope, tuple[float, float]] = {}
 
     def record(self) -> None:
         """Note that a slow transfer has advanced, and start the timeouts again."""
-        now = self._advanced_at = trio.current_time()
+        now = trio.current_time()
+        if now - self._advanced_at > _BACKLOG_GAP_S:
+            self._busy_since = now - PROGRESS_INTERVAL_S
+        self._advanced_at = now
         for scope, (begun, timeout_s) in self._timeouts.items():
             scope.deadline = min(now, begun + PROGRESS_EXTENSION_MAX_S) + timeout_s
 
     def measure_silence(self, waited_s: float) -> float:
         """Return how many seconds of a wait that began ``waited_s`` ago count towards its timeout."""
         return max(min(waited_s, trio.current_time() - self._advanced_at), waited_s - PROGRESS_EXTENSION_MAX_S)
+
+    def measure_backlog(self) -> float:
+        """Return for how many seconds slow transfers may have held up a message that arrives now."""
+        now = trio.current_time()
+        return (
+            0.0 if now - self._advanced_at > _BACKLOG_GAP_S else min(now - self._busy_since, PROGRESS_EXTENSION_MAX_S)
+        )
 
     def move_on_after(self, timeout_s: float, scope: trio.CancelScope | None = None) -> _Timeout:
         """Return a context manager like ``trio.move_on_after`` that counts silence. It enters ``scope`` if given."""

@@ -382,6 +382,10 @@ class Transport:
         progress = peer.connection.coordination_progress if is_coordination else peer.connection.progress
         return progress.measure_silence(waited_s)
 
+    def measure_silence_of_all(self, waited_s: float) -> float:
+        """Do what :meth:`measure_silence` does for a wait that may depend on any node."""
+        return min((self.measure_silence(node_id, waited_s) for node_id in self._peers), default=waited_s)
+
     def _on_progress(self, connection: IncomingConnection | OutgoingConnection, wire: Wire) -> None:
         """Extend the timeouts that may depend on a slow transfer, here and on the nodes that wait for this one."""
         peer = self._peers.get(connection.peer_id)

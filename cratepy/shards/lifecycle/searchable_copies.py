@@ -58,11 +58,11 @@ class SearchableCopies:
         The files that a replica recovers from may hold operations above the global checkpoint. Raise CopiesBehind on
         timeout.
         """
-        with trio.move_on_after(limits.CONFIRMED_WAIT_S):
-            while not copy.replication.is_fully_replicated:  # noqa: ASYNC110 - brief, and set on any thread
-                await trio.sleep(limits.HANDOVER_POLL_S)
-            return
-        raise CopiesBehind(f"{copy} has operations that the other in-sync copies have not confirmed")
+        begun = trio.current_time()
+        while not copy.replication.is_fully_replicated:
+            if self._cluster.transport.measure_silence_of_all(trio.current_time() - begun) >= limits.CONFIRMED_WAIT_S:
+                raise CopiesBehind(f"{copy} has operations that the other in-sync copies have not confirmed")
+            await trio.sleep(limits.HANDOVER_POLL_S)
 
     async def wait_until_replicated(self, copies: Iterable[Shard]) -> None:
         """Wait until all operations visible in these shard copies are replicated to every in-sync copy.

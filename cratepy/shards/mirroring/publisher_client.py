@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import base64
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
@@ -12,13 +11,13 @@ import msgspec
 
 from cratepy.errors import MissingPrivilege, PublisherUnreachable, RemoteFailed, SubscriptionRefused
 from cratepy.model.cluster.publications import PublishedTables, PublisherAddress
-from cratepy.outbound.database_client import DatabaseAddress, connect
+from cratepy.outbound.database_client import DatabaseAddress, connect, limit_silence
 from cratepy.runtime.loop_thread import LoopThread
 from cratepy.shards.mirroring.change_requests import ReadChanges, ShardChanges
 from cratepy.shards.mirroring.publisher import ListTables
 from cratepy.support.decoders import make_msgpack_decoder
 
-#: The time for connecting to a publisher, and for one request to it.
+#: The time for connecting to a publisher, and for which it may be silent during a request.
 PUBLISHER_CONNECT_S: Final = 10.0
 PUBLISHER_REQUEST_S: Final = 60.0
 
@@ -88,7 +87,7 @@ class PublisherClient:
         is_usable = False
         try:
             # Avoid asyncpg's own timeout, which waits for the server to confirm the cancellation.
-            async with asyncio.timeout(PUBLISHER_REQUEST_S):
+            async with limit_silence(connection, PUBLISHER_REQUEST_S):
                 answer: str = await connection.fetchval("READ PUBLICATION $1", request)
             is_usable = not self._is_closed
             return answer

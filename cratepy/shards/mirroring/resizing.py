@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import math
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import trio
 from msgspec.structs import replace
@@ -31,6 +31,9 @@ if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
 logger = logging.getLogger(__name__)
+
+#: The longest seal while the last changes may be crossing a thin link. Writes wait twice as long before they fail.
+RESIZE_SLOW_SEAL_S: Final = 30.0
 
 
 class Resizer:
@@ -76,6 +79,8 @@ class Resizer:
         or to unseal it after a timeout. ``waited_s`` is the time spent in the current step.
         """
         failure, missing = find_resize_failure(state, source), describe_resize_wait(state, source)
+        if resize.is_sealed and waited_s < RESIZE_SLOW_SEAL_S:
+            waited_s = self._cluster.transport.measure_silence_of_all(waited_s)
         is_late = waited_s >= limits.RESIZE_SEAL_S
         is_copied = not missing and (resize.step == 0 or is_late)
         command = AdvanceResize(mirror_uuid=resize.mirror_uuid, step=resize.step, failure=failure)

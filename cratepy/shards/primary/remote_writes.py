@@ -304,8 +304,12 @@ class RemoteWrites:
             outcome.fail(error)
 
     def _may_have_forgotten(self, request: ShardWrite, copy: Shard) -> bool:
-        since = self._clock.monotonic() - request.sent_ms_ago / 1000
-        return bool(request.sent_ms_ago) and copy.replication.may_have_forgotten(request.op_id, since=since)
+        if not request.sent_ms_ago:
+            return False
+        # On a thin link, the retry has aged on its way.
+        age_s = request.sent_ms_ago / 1000 + self._cluster.transport.progress.measure_backlog()
+        since = self._clock.monotonic() - age_s
+        return copy.replication.may_have_forgotten(request.op_id, since=since)
 
     async def _wait_ready(self, request: ShardWrite) -> Shard:
         """Return a write's primary once it has started and has the sender's definition. Raises StaleRouting."""

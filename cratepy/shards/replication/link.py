@@ -62,6 +62,8 @@ REPLICA_RETRY_MAX_S: Final = 1.0
 REPLICA_NEWS_S: Final = 0.05
 #: The same for a table of logs. Its shippers would otherwise cause a second message for nearly every request.
 REPLICA_LOG_NEWS_S: Final = 0.3
+#: A slow transfer of a replica's node explains its delay if the transfer has advanced within this time.
+REPLICA_PROGRESS_S: Final = 2.0
 #: Bytes of operations sent to a replica in one frame. A larger operation is sent alone.
 REPLICA_FRAME_BYTES: Final = 1 * limits.MIB
 #: Files of one recovery that are sent concurrently, and the size of one file chunk.
@@ -121,10 +123,22 @@ class ReplicaLink:
         self._wakeup = trio.Event()
         #: True while a message is in flight whose reply is handled by a callback instead of the task.
         self._is_sending = False
+        #: The operations that such a callback has read, but has left to the task because the connection was congested.
+        self._unsent: LogBatch | None = None
         #: The error that such a message ended with.
         self._failure: Exception | None = None
         #: The last global checkpoint that the replica has received.
         self._sent_checkpoint = -1
+        #: True from the time at which the replica can take operations until the attempt ends.
+        self._takes_operations = False
+
+    @property
+    def is_slowed_by_network(self) -> bool:
+        """True if nothing is known to be wrong with the replica, and its operations may wait for a slow transfer."""
+        return (
+            self._takes_operations
+            and self._transport.measure_silence(self.node_id, 2 * REPLICA_PROGRESS_S) < REPLICA_PROGRESS_S
+        )
 
     def wake(self) -> None:
         """Wake the link's task because writes are waiting for replication, unless a message is already in flight."""
@@ -152,6 +166,7 @@ class ReplicaLink:
             self._on_failed(self)
         except Exception as error:  # Writes wait for this link, so it keeps its own short backoff.
             self.problem, bug = f"internal error: {error!r}", error
+        self._takes_operations = False
         pause_s, self._pause_s = self._pause_s, min(self._pause_s * 2, REPLICA_RETRY_MAX_S)
         return Pause(pause_s, error=bug)
 
@@ -167,6 +182,7 @@ class ReplicaLink:
         self.visible_seq_no = -1
         async with self._retain_history() as manifest:
             reached = await self._start_recovery(manifest)
+            self._takes_operations = True
             reader = self.group.shard.replication.log_reader(after=reached)
             reader.format = _find_translog_format(self._transport.message_version(self.node_id))
             complete_at: int | None = None
@@ -193,7 +209,7 @@ class ReplicaLink:
         Consecutive messages are sent from reply callbacks, without waking this task. The task sends the first message,
         and a checkpoint update after the last.
         """
-        self._sent_checkpoint, self._is_sending, self._failure = -1, False, None
+        self._sent_checkpoint, self._is_sending, self._failure, self._unsent = -1, False, None, None
         if self._transport.message_version(self.node_id) >= Capability.SERIES_REFERENCES:
             reader.references_after = reader.after
         # A refresh sends the checkpoint at once. Only PromQL, and the first query of an idle copy, depend on the delay.
@@ -203,7 +219,7 @@ class ReplicaLink:
             if self._failure is not None:
                 raise self._failure
             if not self._is_sending:
-                frame = await self._read_next_batch(reader)
+                frame, self._unsent = self._unsent or await self._read_next_batch(reader), None
                 if (frame is not None or self._is_visibility_behind) and not self._send_nowait(frame, reader):
                     await self._send(frame, reader)
                     continue
@@ -242,7 +258,8 @@ class ReplicaLink:
                 if frame is not None or self._is_visibility_behind:
                     is_sending = self._send_nowait(frame, reader)
                     if not is_sending:
-                        raise _Interrupted(f"the send queue to node [{self.node_id}] is full")
+                        self._unsent = frame
+                        self._wakeup.set()
             except HistoryTrimmed:
                 self._wakeup.set()  # The task will read the operations on a thread.
             except Exception as failure:  # the task raises it

@@ -40,6 +40,7 @@ from cratepy.shards.replication.growth import GrowthService
 from cratepy.shards.replication.history_guard import HistoryGuard
 from cratepy.shards.replication.link import ReplicaLink
 from cratepy.shards.replication.recovery_throttle import RecoveryThrottle
+from cratepy.shards.replication.replica_wait import ReplicaWait
 from cratepy.shards.replication.replicas import RecoveryProgress, ReplicaHost
 from cratepy.shards.replication.reports import CopyReports
 from cratepy.shards.replication.stale_copies import StaleCopyCleaner
@@ -52,7 +53,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger(__name__)
 
-#: A primary removes a replica from the in-sync set if it has not accepted an operation for this long.
+#: A primary removes a replica from the in-sync set if it has not accepted an operation for this long. Like the
+#: next limit, it does not count the time in which data is crossing a thin link.
 REPLICA_PATIENCE_S: Final = 5.0
 #: A write that is not replicated within this time fails with an unknown outcome.
 CONFIRMED_TIMEOUT_S: Final = 30.0
@@ -119,7 +121,7 @@ class Replicator:
         #: The primaries on which a caller may be waiting for replicas.
         self._awaited: dict[_Key, None] = {}
         #: For each of those, the seq_no that has been awaited for longest, and since when.
-        self._awaited_since: dict[_Key, tuple[int, float]] = {}
+        self._awaited_since: dict[_Key, ReplicaWait] = {}
         #: Links whose task has not started yet, and demoted copies that have to be closed.
         self._new_links: list[ReplicaLink] = []
         self._demoted: list[Shard] = []
@@ -363,7 +365,7 @@ class Replicator:
         longer the primary. Raises CopiesBehind on timeout.
         """
         key, seq_no = (copy.table_uuid, copy.shard), copy.visible_seq_no
-        begun = self._clock.monotonic()
+        wait = ReplicaWait(seq_no, self._clock.monotonic())
         while (primary_state := self._primaries.get(key)) is not None and primary_state.group.shard is copy:
             links = primary_state.links
             late = [
@@ -373,10 +375,10 @@ class Replicator:
             ]
             if not late:
                 return True
-            waited_s = self._clock.monotonic() - begun
-            if self._is_overdue(waited_s):
+            silences = self._measure_silences(wait, primary_state, late)
+            if self._is_overdue(max(silences.values())):
                 raise CopiesBehind(f"[{copy.definition.name}][{copy.shard}]: {len(late)} replicas do not answer")
-            for name in late:
+            for name, waited_s in silences.items():
                 if name not in links and name not in primary_state.leaving:
                     self._report_stale(primary_state.group, name, "its node is gone")
                 elif name in links and waited_s >= REPLICA_PATIENCE_S:
@@ -387,6 +389,11 @@ class Replicator:
         return copy.is_primary
 
     # --- waiting -----------------------------------------------------------------------------------------------------
+
+    def _measure_silences(self, wait: ReplicaWait, primary_state: _Primary, late: list[str]) -> dict[str, float]:
+        """Return the seconds of a wait that count against each of the late replicas."""
+        now = self._clock.monotonic()
+        return {name: wait.measure_silence(name, primary_state.links.get(name), now) for name in late}
 
     def _is_overdue(self, waited_s: float) -> bool:
         """Return True if it is time to stop waiting for replicas.
@@ -482,25 +489,30 @@ class Replicator:
         writes.
         """
         now = self._clock.monotonic()
-        before, since, is_cut_off = self._awaited_since, dict[_Key, tuple[int, float]](), self._cluster.is_cut_off
+        before, since, is_cut_off = self._awaited_since, dict[_Key, ReplicaWait](), self._cluster.is_cut_off
         for key in list(self._awaited):
             primary_state = self._primaries.get(key)
             if primary_state is None or primary_state.group.confirmation.last_awaited < 0:
                 del self._awaited[key]
                 continue
             group, links = primary_state.group, primary_state.links
+            lagging = group.find_lagging_replicas()
+            if any(name in links and links[name].is_slowed_by_network for name in lagging):
+                group.confirmation.extend_waits()
             awaited = group.confirmation.first_awaited
             if awaited < 0 and is_cut_off:
                 awaited = group.confirmation.last_awaited  # A refresh on a thread would also wait in vain.
             if awaited < 0:
                 continue
-            begun, at = before.get(key, (awaited, now))
-            since[key] = (begun, at) if begun == awaited else (awaited, now)
-            waited_s = now - since[key][1]
-            if self._is_overdue(waited_s):
+            since[key] = before[key] if key in before and before[key].seq_no == awaited else ReplicaWait(awaited, now)
+            # A replica that lacks only later writes is not the one that holds this write up.
+            late = [name for name in lagging if group.get_local_checkpoint(name) < awaited]
+            silences = self._measure_silences(since[key], primary_state, late)
+            if self._is_overdue(max(silences.values(), default=now - since[key].begun)):
                 group.confirmation.fail_waiters(primary_changed_error(group.shard))
-            elif waited_s >= REPLICA_PATIENCE_S:
-                for name in group.find_lagging_replicas():
+                continue
+            for name, waited_s in silences.items():
+                if waited_s >= REPLICA_PATIENCE_S:
                     problem = links[name].problem if name in links else "its node is gone"
                     self._report_stale(group, name, f"it took no write for {waited_s:.1f} s: {problem}")
         self._awaited_since = since

@@ -17,6 +17,9 @@ from cratepy.errors import CopiesBehind, PrimaryResigned
 
 #: The checkpoint of a primary that has no replica to wait for. It is higher than any seq_no.
 NO_REPLICAS: Final = 2**63 - 1
+#: The length of one extension of a thread's wait, and the most extensions that it gets.
+CONFIRMED_EXTENSION_S: Final = 1.0
+CONFIRMED_EXTENSIONS_MAX: Final = 900
 
 CheckpointCallback = Callable[[BaseException | None], None]
 
@@ -42,6 +45,7 @@ class GlobalCheckpoint:
         self._failure: BaseException | None = None
         #: The number of calls to :meth:`fail_waiters`, so that blocked threads can detect one.
         self._times_given_up = 0
+        self._times_extended = 0
 
     @property
     def has_ended(self) -> bool:
@@ -119,11 +123,15 @@ class GlobalCheckpoint:
         for callback in callbacks:
             callback(failure)
 
+    def extend_waits(self) -> None:
+        """Let the blocked threads wait a little longer, because the replicas are slow but not silent."""
+        self._times_extended += 1
+
     def wait(self, seq_no: int) -> None:
         """Block until the checkpoint reaches ``seq_no``.
 
-        If it does not, raises CopiesBehind after ``CONFIRMED_WAIT_S``, when :meth:`fail_waiters` is called, or
-        immediately if called on the event loop. Raises PrimaryResigned instead if the copy is no longer the primary.
+        If it does not, raises CopiesBehind after ``CONFIRMED_WAIT_S`` and any extensions, when :meth:`fail_waiters` is
+        called, or immediately on the event loop. Raises PrimaryResigned instead if the copy is no longer the primary.
         """
         if self.seq_no >= seq_no:
             return
@@ -131,15 +139,23 @@ class GlobalCheckpoint:
             self._awaited_in_threads.append(seq_no)
             try:
                 self._on_wanted()
-                with self._advanced:
-                    before = self._times_given_up
-                    self._advanced.wait_for(
-                        lambda: self.seq_no >= seq_no or self._failure is not None or self._times_given_up > before,
-                        timeout=limits.CONFIRMED_WAIT_S,
-                    )
+                self._block(seq_no)
             finally:
                 self._awaited_in_threads.remove(seq_no)
         if self.seq_no < seq_no:
             if self.has_ended:
                 raise PrimaryResigned(f"the primary was demoted before operation {seq_no} was replicated")
             raise CopiesBehind(f"replicas have operations up to {self.seq_no}, not {seq_no}")
+
+    def _block(self, seq_no: int) -> None:
+        with self._advanced:
+            given_up, timeout_s = self._times_given_up, limits.CONFIRMED_WAIT_S
+            for _ in range(CONFIRMED_EXTENSIONS_MAX):
+                extended = self._times_extended
+                has_ended = self._advanced.wait_for(
+                    lambda: self.seq_no >= seq_no or self._failure is not None or self._times_given_up > given_up,
+                    timeout=timeout_s,
+                )
+                if has_ended or self._times_extended == extended:
+                    return
+                timeout_s = CONFIRMED_EXTENSION_S

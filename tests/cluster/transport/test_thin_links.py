@@ -15,6 +15,8 @@ import trio.testing
 
 from cratepy.cluster.discovery.discovery import PEERS_ACTION
 from cratepy.cluster.driver import ACTION, LEAVE_ACTION
+from cratepy.cluster.health.broken_links import COMPLAINT_ACTION, DECISION_ACTION
+from cratepy.cluster.health.peer_reports import QUERY_ACTION, REPORT_ACTION
 from cratepy.cluster.transport.transport import Transport
 from cratepy.errors import PeerUnavailable, RequestTimeout
 from cratepy.protocols.node import frames
@@ -23,6 +25,7 @@ from tests.named_limits import limits
 from tests.simulation.nodes.scenarios import wait_until
 from tests.simulation.nodes.sockets import HostNetwork, Network, Stream
 
+_COORDINATION = (ACTION, LEAVE_ACTION, PEERS_ACTION, COMPLAINT_ACTION, DECISION_ACTION, QUERY_ACTION, REPORT_ACTION)
 _RATE = 500_000
 #: This takes ten seconds.
 _LARGE = bytes(10 * _RATE)
@@ -54,7 +57,7 @@ class Nodes:
         self.handled: list[int] = []
         self.lost: list[str] = []
         self.a.on_disconnect(self.lost.append)
-        for action in ("work", ACTION, LEAVE_ACTION, PEERS_ACTION):
+        for action in ("work", *_COORDINATION):
             self.b.register(action, Message, self._answer)
         self.b.register("hang", Message, lambda *_: trio.Event().wait())
         self.ask = partial(self.a.request, "b", reply_type=Message, timeout_s=1)
@@ -133,7 +136,7 @@ def test_a_distant_fast_link_is_not_held_to_the_smallest_window() -> None:
     _run(check)
 
 
-@pytest.mark.parametrize("action", [ACTION, LEAVE_ACTION, PEERS_ACTION])
+@pytest.mark.parametrize("action", _COORDINATION)
 def test_coordination_is_answered_while_all_handlers_are_busy(action: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "TRANSPORT_HANDLERS_MAX", 1)
 
@@ -153,6 +156,16 @@ def test_a_request_waits_for_a_slow_transfer_between_two_other_nodes() -> None:
         nodes.a.register("forward", Message, lambda *_: nodes.ask("work", Message(_LARGE)))
         await nodes.c.request("a", "forward", Message(), timeout_s=1)
         await nodes.c.request_nowait("a", "forward", Message(), reply_type=Message, timeout_s=1).wait()
+
+    _run(check)
+
+
+def test_a_receiver_knows_how_long_a_request_may_have_been_on_its_way() -> None:
+    async def check(nodes: Nodes) -> None:
+        await nodes.ask("work", Message(_LARGE))
+        assert nodes.b.progress.measure_backlog() == pytest.approx(10, abs=0.5)
+        await trio.sleep(10)
+        assert nodes.b.progress.measure_backlog() == 0
 
     _run(check)
 

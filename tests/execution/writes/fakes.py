@@ -20,6 +20,7 @@ import trio
 import trio.testing
 
 from cratepy.cluster.metadata.commands import apply
+from cratepy.cluster.transport.progress import Progress
 from cratepy.errors import (
     Condition,
     CrateError,
@@ -175,6 +176,8 @@ class FakeTransport:
         #: Called when the receiving node dies before its reply is sent.
         self.on_death: Callable[[], None] = lambda: None
         self.requests: list[tuple[str, str, Any]] = []
+        self.progress = Progress()
+        self.measure_silence_of_all = self.progress.measure_silence
         network[node_id] = self
 
     def register(self, action: str, request_type: type, handler: Handler, **_: bool) -> None:

@@ -49,7 +49,7 @@ from cratepy.storage.io.schema_cache import SchemaCache
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.support.records import dataclass
 
-#: The safety margin added to the age of a retried write. It is far longer than a message takes to arrive.
+#: The safety margin added to the age of a retried write. The primary adds the delay of a thin link.
 WRITE_REPEAT_MARGIN_S: Final = 1.0
 
 WAIT_FOR_ACTIVE: Final = "write.wait_for_active_shards"
@@ -187,7 +187,7 @@ class RetryingWrite:
         self._deliver = deliver
         self._shard_batch = shard_batch
         self._op_id = op_id or clock.new_id()
-        self._deadline = clock.monotonic() + limits.WRITE_RETRY_TIMEOUT_S
+        self._begun = clock.monotonic()
         self._pause_s = limits.WRITE_RETRY_FIRST_S
         self._master_seen = clock.monotonic()
         #: The last time that the shard had a primary, or one was being opened.
@@ -235,7 +235,9 @@ class RetryingWrite:
         match error:
             case PeerUnavailable(sent=True) | RequestTimeout():
                 self._mark_sent(sent_at)
-            case StaleRouting() | PeerUnavailable():
+            case StaleRouting():
+                self._primary_seen = self._clock.monotonic()  # The attempt may have spent long on a thin link.
+            case PeerUnavailable():
                 pass
             case ShardFailed() if self._first_sent is not None:
                 pass  # The failed copy may have applied the write. Another copy is about to be promoted.
@@ -318,7 +320,8 @@ class RetryingWrite:
         self._master_seen = now if self._cluster.has_master else self._master_seen
         is_cut_off = now - self._master_seen >= limits.NO_MASTER_PATIENCE_S
         is_missing = now - self._primary_seen >= limits.WRITE_MISSING_PRIMARY_S
-        if now >= self._deadline or is_missing or is_cut_off:
+        is_overdue = self._cluster.transport.measure_silence_of_all(now - self._begun) >= limits.WRITE_RETRY_TIMEOUT_S
+        if is_overdue or is_missing or is_cut_off:
             if self._first_sent is not None:
                 raise self._unknown_outcome_error()
             if is_cut_off:

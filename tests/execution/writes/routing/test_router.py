@@ -371,7 +371,8 @@ def test_reads_wait_for_a_shard_that_is_being_opened(tmp_path: Path, monkeypatch
     trio.run(main, clock=trio.testing.MockClock(autojump_threshold=0.5))
 
 
-def test_a_retry_of_a_forgotten_request_is_not_executed_again(tmp_path: Path, monkeypatch: Any) -> None:
+@pytest.mark.parametrize("transit_s", [0, 40])
+def test_a_retry_of_a_forgotten_request_is_not_executed_again(tmp_path: Path, monkeypatch: Any, transit_s: int) -> None:
     monkeypatch.setattr(limits, "WRITE_OPERATIONS_REMEMBERED", 1)
 
     async def main() -> None:
@@ -383,7 +384,8 @@ def test_a_retry_of_a_forgotten_request_is_not_executed_again(tmp_path: Path, mo
             old = cluster.first.transport.requests[-1][2]
             for number in range(2, 9):
                 await cluster.first.writes.insert(values_plan([(number, "x", 1)], cluster.definition), context())
-            second.clock.advance(1)
+            second.clock.advance(1 + transit_s)
+            monkeypatch.setattr(second.transport.progress, "measure_backlog", lambda: transit_s)
             repeat = msgspec.structs.replace(old, sent_ms_ago=5_000)
             assert (await handler("n1", repeat)).status == "unknown"
             assert request_type is type(old)
