@@ -228,6 +228,18 @@ def test_snapshots_that_a_clock_has_dated_last_year_are_kept() -> None:
     _run(script)
 
 
+def test_a_snapshot_that_is_dated_in_the_future_ages_from_the_correction() -> None:
+    async def script(world: World) -> None:
+        world.clock_offsets_ms["n0"] = _YEAR_MS
+        await _sql(world, _PLAIN, _REPOSITORY, _POLICY.replace("7 days", "30 seconds"))
+        await trio.sleep(40)
+        world.clock_offsets_ms.clear()
+        assert await _read_later(world, _SNAPSHOTS, 25) == 2
+        assert await _read_later(world, _SNAPSHOTS, 25) == 1
+
+    _run(script)
+
+
 @pytest.mark.parametrize("query", ["AS SELECT count(*) AS n FROM t", _GROUPS])
 def test_views_are_refreshed_after_the_clock_is_corrected(query: str) -> None:
     async def script(world: World) -> None:

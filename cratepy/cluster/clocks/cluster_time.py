@@ -113,19 +113,23 @@ class ClusterTime:
             await tasks.run_every(Task.CLOCK_WATCH, CLOCK_WATCH_S, self._compare)
 
     def _compare(self) -> None:
-        """Come to a new verdict, unless the master sends its own."""
-        own, state = self.make_report(), self._get_state()
-        reports: dict[str, ClockReport | None] = {self._directory.node_id: own}
+        """Come to a new verdict, unless the master sends its own_report."""
+        own_report, state = self.make_report(), self._get_state()
+        reports: dict[str, ClockReport | None] = {self._directory.node_id: own_report}
         for node_id, (report, arrived_ms) in list(self._reports.items()):
             if (age_ms := self._read_at_ms - arrived_ms) > CLOCK_REPORT_KEPT_MS:
                 del self._reports[node_id]
             else:
                 reports[node_id] = report and ClockReport(report.wall_ms + age_ms, report.unproven_ms)
         if state.master_id == self._directory.node_id:
-            if (verdict := judge_clocks(state, reports, own.verdict)) is not None:
+            if (verdict := judge_clocks(state, reports, own_report.verdict)) is not None:
                 self._adopt(verdict)
         elif state.master_id in reports and reports[state.master_id] is None:
-            self._adopt(Verdict(expiry_ms=own.wall_ms - own.unproven_ms, wall_ms=own.wall_ms, is_alone=True))
+            self._adopt(
+                Verdict(
+                    expiry_ms=own_report.wall_ms - own_report.unproven_ms, wall_ms=own_report.wall_ms, is_alone=True
+                )
+            )
 
     def _adopt(self, verdict: Verdict) -> None:
         """Take a verdict for the moment at which the clock was last read, and judge that clock by it."""

@@ -7,9 +7,8 @@ other snapshot has a random id, so the name and id alone prove whether a snapsho
 from __future__ import annotations
 
 import hashlib
-import itertools
 import uuid
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from typing import Final
 
@@ -193,21 +192,18 @@ def find_last_good(snapshots: Iterable[OwnSnapshot]) -> OwnSnapshot | None:
     )
 
 
-def correct_starts(snapshots: Iterable[OwnSnapshot], now_ms: int) -> list[OwnSnapshot]:
-    """Return the snapshots in the order of their executions, with starts that do not contradict that order.
+def correct_starts(snapshots: Iterable[OwnSnapshot], noticed_ms: Mapping[str, int]) -> list[OwnSnapshot]:
+    """Return the snapshots with the times from which their ages count.
 
-    A snapshot that a clock has dated last year is no older than the one before it. One that is dated in the future
-    gets the start of the next, or it would be kept until that date.
+    One that a clock has dated last year is no older than the one before it. One that is dated in the future ages from
+    when that was noticed, which ``noticed_ms`` gives by its name.
     """
-    ordered = sorted(snapshots, key=lambda snapshot: snapshot.number)
-    starts = [snapshot.started_ms for snapshot in ordered]
-    for index in reversed(range(len(starts) - 1)):
-        if is_in_future(starts[index], now_ms):
-            starts[index] = min(starts[index], starts[index + 1])
-    return [
-        msgspec.structs.replace(snapshot, started_ms=started_ms)
-        for snapshot, started_ms in zip(ordered, itertools.accumulate(starts, max), strict=True)
-    ]
+    corrected, latest_ms = [], 0
+    for snapshot in sorted(snapshots, key=lambda snapshot: snapshot.number):
+        if snapshot.name not in noticed_ms:
+            latest_ms = max(latest_ms, snapshot.started_ms)
+        corrected.append(msgspec.structs.replace(snapshot, started_ms=noticed_ms.get(snapshot.name, latest_ms)))
+    return corrected
 
 
 def list_last_few(snapshots: Iterable[OwnSnapshot], options: PolicyOptions) -> list[OwnSnapshot]:

@@ -65,6 +65,8 @@ class PolicyUpkeep:
         self._failures = 0
         #: When a good snapshot was last dropped. The previous master may have dropped one just now.
         self._dropped_at = self._clock.monotonic()
+        #: The monotonic time since which each snapshot has been seen to be dated in the future, by its name.
+        self._noticed_at: dict[str, float] = {}
 
     async def run_round(self) -> Pause:
         """Look at the snapshots. That is due again after the policy's next execution, an expiry or a verification."""
@@ -140,7 +142,7 @@ class PolicyUpkeep:
         if not self._clock.is_known:
             return CLOCK_WATCH_S * 1000
         now_ms, keep_for_ms = self._clock.expiry_ms(), policy.options.keep_for_ms
-        snapshots = correct_starts(snapshots, max(now_ms, self._clock.wall_ms()))
+        snapshots = correct_starts(snapshots, self._note_future_starts(snapshots, now_ms))
         last_few = list_last_few(snapshots, policy.options)
         wait_ms = SNAPSHOT_POLICY_HELD_UPKEEP_MS if self._clock.find_problems().held_back_ms else math.inf
         for snapshot in select_expired(snapshots, policy.options, now_ms):
@@ -160,6 +162,13 @@ class PolicyUpkeep:
         expiries = () if keep_for_ms is None else (kept.started_ms + keep_for_ms + 1 for kept in snapshots)
         wait_ms = min([wait_ms, *(ms - self._clock.expiry_ms() for ms in expiries if ms > now_ms)])
         return min(wait_ms, compute_retry_delay_ms(1)) if _list_restored(self._cluster.state, policy) else wait_ms
+
+    def _note_future_starts(self, snapshots: list[OwnSnapshot], now_ms: int) -> dict[str, int]:
+        """Return for each snapshot that is dated in the future when that was noticed, counting back from ``now_ms``."""
+        now, wall_ms = self._clock.monotonic(), self._clock.wall_ms()
+        names = [snapshot.name for snapshot in snapshots if is_in_future(snapshot.started_ms, wall_ms)]
+        self._noticed_at = {name: self._noticed_at.get(name, now) for name in names}
+        return {name: now_ms - round((now - noticed_at) * 1000) for name, noticed_at in self._noticed_at.items()}
 
     async def _execute(self, policy: SnapshotPolicy, verb: str, snapshot: OwnSnapshot) -> None:
         session = Session(self._services, user=policy.owner, aborts_transactions=False, protocol="snapshot policy")
