@@ -26,6 +26,7 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.clocks.cluster_time import ClusterTime
+from cratepy.cluster.coordination.ancestry import lacks_election
 from cratepy.cluster.coordination.coordinator import Coordinator
 from cratepy.cluster.coordination.messages import (
     Answered,
@@ -574,6 +575,8 @@ class Driver:
                 return self._unpack(QueuedPacket(arrived.source, plain))
             case PublishDiff(change):
                 try:
+                    if lacks_election(self._core.coordination_state.accepted.coordination, change.coordination):
+                        raise BaseMismatch("its base is from another master, even if term and version are equal")
                     state = patch(self._core.coordination_state.accepted, change)
                 except BaseMismatch:
                     wanted = FullStateRequest(change.coordination.term, change.version)

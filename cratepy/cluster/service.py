@@ -32,6 +32,7 @@ from cratepy.cluster.health.monitor import HealthMonitor
 from cratepy.cluster.master_requests import KnownMaster, MasterRequests, outcome_unknown
 from cratepy.cluster.options import ClusterOptions
 from cratepy.cluster.recovery_watch import RecoveryWatch
+from cratepy.cluster.state.lost_states import keep_lost_state
 from cratepy.cluster.state.node_directory import NodeDirectory
 from cratepy.cluster.state.state_saver import StateSaver
 from cratepy.cluster.state.tools import RECOVERY_FILE, recover_from_file
@@ -128,6 +129,9 @@ class ClusterService:
             raise
         if voters is not None:
             logger.warning("the voting configuration is %s now, as %s said", ", ".join(voters), RECOVERY_FILE)
+        self._log.before_write = lambda old, new: keep_lost_state(
+            self._directory.files, self._directory.path, old, new, self._state.version
+        )
         self.node_id = self._directory.node_id
         self.location = self._directory.location
         earlier = self._log.state.nodes.get(self.node_id)

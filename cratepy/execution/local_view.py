@@ -175,6 +175,8 @@ class LocalView:
     health: Callable[[], NodeHealth]
     #: The uuids of tables that have files on this node but are not in the cluster state.
     dangling_tables: Callable[[], Sequence[str]]
+    #: The names of the shard copies and cluster states that this node keeps because the cluster has lost them.
+    kept_names: Callable[[], Sequence[str]]
     #: The number of cluster state changes queued on this node as master.
     pending_changes: Callable[[], int]
     #: The number of open connections to and from other nodes.

@@ -639,6 +639,7 @@ class ExecutionService:
             disk_problem=lambda: self._cluster.disk_problem,
             health=lambda: self._cluster.health,
             dangling_tables=self._dangling_tables,
+            kept_names=lambda: [path.name for path in self._store.list_kept()],
             state_reserve_bytes=lambda: self._cluster.state_reserve_bytes,
             pending_changes=lambda: self._cluster.pending_changes,
             transport_connections=lambda: self._cluster.transport.connection_count,

@@ -9,6 +9,7 @@ can be read without a cluster:
 from __future__ import annotations
 
 import itertools
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -17,19 +18,28 @@ import msgspec
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.io.filesystem import FileSystem
 
+TABLES_DIRECTORY: Final = "indices"
 KEPT_DIRECTORY: Final = "kept"
 _DEFINITION: Final = "table.json"
 
 
-def keep_copy(files: FileSystem, directory: Path, kept: Path, definition: TableDefinition, shard: int) -> Path:
-    """Durably move the directory of a closed copy into ``kept``, and return its new path. Raises OSError."""
-    file = files.create(directory / _DEFINITION)
-    try:
-        file.write(msgspec.json.encode(definition))
+def find_copy_path(node_path: Path, table_uuid: str, shard: int, allocation_id: str) -> Path:
+    """Return the directory that a copy has while the cluster uses it."""
+    return node_path / TABLES_DIRECTORY / table_uuid / str(shard) / allocation_id
+
+
+def write_kept_file(files: FileSystem, path: Path, data: bytes) -> None:
+    """Create or overwrite a file durably. Raises OSError."""
+    with closing(files.create(path)) as file:
+        file.write(data)
         file.sync()
-    finally:
-        file.close()
-    files.sync_directory(directory)
+    files.sync_directory(path.parent)
+
+
+def keep_copy(files: FileSystem, node_path: Path, definition: TableDefinition, shard: int, allocation_id: str) -> Path:
+    """Durably move a closed copy among the kept ones, and return its new directory. Raises OSError."""
+    directory, kept = find_copy_path(node_path, definition.uuid, shard, allocation_id), node_path / KEPT_DIRECTORY
+    write_kept_file(files, directory / _DEFINITION, msgspec.json.encode(definition))
     files.make_directory(kept)
     paths = (kept / f"{definition.uuid}-{shard}-{number}" for number in itertools.count(1))
     target = next(path for path in paths if not files.exists(path))

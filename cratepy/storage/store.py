@@ -27,7 +27,7 @@ from cratepy.storage.cold.reader import ColdReader
 from cratepy.storage.copy_history import CopyHistory, read_copy_history
 from cratepy.storage.io.filesystem import FileSystem, RealFileSystem
 from cratepy.storage.io.tracked_files import DeletedFiles, TrackedFiles
-from cratepy.storage.kept_copies import KEPT_DIRECTORY, keep_copy
+from cratepy.storage.kept_copies import KEPT_DIRECTORY, TABLES_DIRECTORY, keep_copy
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.replica.follower import PrimaryHistory
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
@@ -40,7 +40,6 @@ SHARD_BUFFER_BYTES_MIN: Final = 1 * limits.MIB
 #: The quota of a write buffer with a head, however few such buffers there are.
 HEAD_BYTES_MAX: Final = 256 * limits.MIB
 
-_DIRECTORY: Final = "indices"
 _COLD_CACHE: Final = "cold-cache"
 
 
@@ -53,7 +52,7 @@ class ShardStore:
         """Create the store. Write buffers and the column cache each use at most an eighth of ``memory_bytes``, the
         process's memory limit.
         """
-        self._path = path / _DIRECTORY
+        self._path = path / TABLES_DIRECTORY
         self._memory_quota = None if memory_bytes is None else memory_bytes // 8
         self._clock = clock
         self._files = TrackedFiles(RealFileSystem() if files is None else files)
@@ -378,8 +377,7 @@ class ShardStore:
             copy = self.copy(definition.uuid, shard)
             if copy is not None and copy.allocation_id == allocation_id:
                 self._close_shard(definition.uuid, shard)
-            directory = self._path / definition.uuid / str(shard) / allocation_id
-            return keep_copy(self._files, directory, self.path / KEPT_DIRECTORY, definition, shard)
+            return keep_copy(self._files, self.path, definition, shard, allocation_id)
 
     def list_kept(self) -> list[Path]:
         """Return the paths of all that is kept for an operator (:mod:`cratepy.storage.kept_copies`)."""

@@ -24,6 +24,7 @@ make_local_view = partial(
     disk_problem=lambda: None,
     health=lambda: HEALTHY,
     dangling_tables=tuple,
+    kept_names=tuple,
     pending_changes=int,
     transport_connections=int,
     state_reserve_bytes=int,

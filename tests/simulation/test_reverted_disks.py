@@ -2,15 +2,29 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
+from unittest import mock
 
 import pytest
 import trio
 
+from cratepy.cluster.state.state_log import StateDamaged
+from cratepy.errors import CrateError, first_cause
+from cratepy.runtime.clock import SystemClock
+from cratepy.server.cli.commands.kept_rows import export_kept_rows
 from cratepy.shards.replication.history_guard import ABSENT_COPIES_WAIT_S
-from tests.crash.disk import KILLED, Image
+from cratepy.shards.replication.link import ReplicaLink
+from tests.crash.disk import KILLED, Image, SimulatedDisk
 from tests.simulation.nodes.node import Process
-from tests.simulation.nodes.scenarios import find_table, run_scenario, wait_all_started, wait_members, wait_until
+from tests.simulation.nodes.scenarios import (
+    find_table,
+    isolate,
+    run_scenario,
+    wait_all_started,
+    wait_members,
+    wait_until,
+)
 from tests.simulation.nodes.world import World
 
 
@@ -53,6 +67,16 @@ def _list_kept(world: World) -> list[tuple[Process, Path]]:
     return [(node, path) for node in world.living for path in node.statements.store.list_kept()]
 
 
+def _read_kept_ids(world: World) -> list[list[int]]:
+    """Return the rows of each kept copy."""
+    exports = (
+        export_kept_rows(SimulatedDisk(_take_image(world, node.name)), path, SystemClock())
+        for node, path in _list_kept(world)
+        if not path.suffix
+    )
+    return sorted(sorted(json.loads(line)["id"] for line in lines) for lines in exports)
+
+
 async def _expect(world: World, ids: list[int], *, kept_on: tuple[str, ...] = ()) -> None:
     """Let the cluster settle, and check the rows that each node reads and the nodes that keep files."""
     await wait_all_started(world)
@@ -60,7 +84,7 @@ async def _expect(world: World, ids: list[int], *, kept_on: tuple[str, ...] = ()
     await wait_all_started(world)
     for node in world.living:
         assert await _read_ids(node) == ids
-    assert tuple(node.name for node, _ in _list_kept(world)) == kept_on
+    assert tuple({node.name: None for node, _ in _list_kept(world)}) == kept_on
 
 
 async def _revert_and_stop(world: World, name: str) -> None:
@@ -134,7 +158,150 @@ def test_a_newer_copy_that_returns_late(is_written: bool, role: int, away_s: int
         await _start(world, names[1 - role])
         if is_written:
             await _expect(world, [1, 3], kept_on=(names[1 - role],))
+            assert _read_kept_ids(world) == [[1, 2]]
         else:
             await _expect(world, [1, 2])
+
+    run_scenario(script)
+
+
+async def _hang(*_: object) -> None:
+    await trio.sleep_forever()
+
+
+def test_a_reverted_replica_that_has_not_caught_up_is_promoted_only_by_force() -> None:
+    async def script(world: World) -> None:
+        primary, replica, other = await _create_table(world)
+        image = _take_image(world, replica)
+        await _insert(world, 2)
+        world.crash(replica, is_power_cut=False)
+        world.images[replica] = image
+        with mock.patch.multiple(ReplicaLink, _read_next_batch=_hang, _send_files=_hang):
+            await _start(world, replica)
+            await trio.sleep(5)
+            world.crash(primary, is_power_cut=False)
+        await trio.sleep(2 * ABSENT_COPIES_WAIT_S)
+        node = world.processes[other]
+        with pytest.raises(CrateError):
+            await node.sql("SELECT id FROM t")
+        await node.sql(f"ALTER TABLE t REROUTE PROMOTE REPLICA SHARD 0 ON '{replica}' WITH (accept_data_loss = true)")
+        assert await _read_ids(node) == [1]
+        await _start(world, primary)
+        await _expect(world, [1], kept_on=(primary,))
+
+    run_scenario(script)
+
+
+@pytest.mark.parametrize("durability", ["REQUEST", "ASYNC"])
+def test_a_write_that_a_power_failure_may_lose_raises_no_alarm(durability: str) -> None:
+    async def script(world: World) -> None:
+        primary, replica, other = await _create_table(world, f"\"translog.durability\" = '{durability}'")
+        image = _take_image(world, replica)
+        if durability == "REQUEST":
+            isolate(world, replica)
+        with trio.move_on_after(2):
+            await world.processes[primary].sql("INSERT INTO t VALUES (2)")
+            await world.processes[primary].sql("OPTIMIZE TABLE t")
+        _stop_all(world)
+        world.images[replica] = image
+        world.cut({})
+        await _start(world, replica, other)
+        assert await _read_ids(world.living[0]) == [1]
+        await _insert(world, 3)
+        await _start(world, primary)
+        await _expect(world, [1, 3])
+
+    run_scenario(script)
+
+
+async def _leave_one_node_with_the_newest_state(world: World, *, creates_table: bool = True) -> list[str]:
+    """Write while one node is away, and revert another. Return the sound node, which still runs, and those two."""
+    sound, lagging, reverted = await _create_table(world)
+    world.crash(lagging, is_power_cut=False)
+    await wait_members(world, 2)
+    await trio.sleep(1)
+    image = _take_image(world, reverted)
+    await _insert(world, 2)
+    if creates_table:
+        await world.living[0].sql("CREATE TABLE u (id INT) CLUSTERED INTO 1 SHARDS")
+        await world.living[0].sql("INSERT INTO u VALUES (7)")
+    await trio.sleep(2)
+    world.crash(reverted, is_power_cut=False)
+    world.images[reverted] = image
+    return [sound, lagging, reverted]
+
+
+def test_restarted_nodes_wait_for_the_voter_with_the_newest_state() -> None:
+    async def script(world: World) -> None:
+        sound, *others = await _leave_one_node_with_the_newest_state(world)
+        _stop_all(world)
+        for name in others:
+            world.start(name)
+        await trio.sleep(1.5)
+        await _start(world, sound)
+        await _expect(world, [1, 2])
+        assert await world.living[0].sql("SELECT id FROM u") == [(7,)]
+
+    run_scenario(script)
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("creates_table", [False, True])
+def test_what_a_master_with_an_older_state_lacks_is_kept(creates_table: bool, seed: int) -> None:
+    async def script(world: World) -> None:
+        sound, *others = await _leave_one_node_with_the_newest_state(world, creates_table=creates_table)
+        _stop_all(world)
+        await _start(world, *others)
+        assert await _read_ids(world.living[0]) == [1]
+        await _insert(world, 3)
+        await _start(world, sound)
+        await _expect(world, [1, 3], kept_on=(sound,))
+        assert _read_kept_ids(world) == ([[1, 2], [7]] if creates_table else [[1, 2]])
+        if creates_table:
+            (state,) = (json.loads(node.disk.read(path)) for node, path in _list_kept(world) if path.suffix)
+            assert len(state["tables"]) == 2
+
+    run_scenario(script, seed=seed)
+
+
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_a_term_that_two_masters_have_won_is_not_mistaken_for_one_history(seed: int) -> None:
+    async def script(world: World) -> None:
+        sound, lagging, reverted = await _create_table(world)
+        _stop_all(world)
+        image = world.images[reverted]
+        await _start(world, sound, reverted)
+        await _read_ids(world.living[0])
+        await _insert(world, 2)
+        for number in range(50):
+            await world.living[0].sql(f"CREATE VIEW v{number} AS SELECT 1")
+        _stop_all(world)
+        world.images[reverted] = image
+        await _start(world, lagging, reverted)
+        await _read_ids(world.living[0])
+        await _insert(world, 3)
+        await _start(world, sound)
+        await _expect(world, [1, 3], kept_on=(sound,))
+        assert _read_kept_ids(world) == [[1, 2]]
+
+    run_scenario(script, seed=seed)
+
+
+def test_a_running_node_stops_instead_of_going_back_to_an_older_state() -> None:
+    async def script(world: World) -> None:
+        sound, *others = await _leave_one_node_with_the_newest_state(world)
+        isolate(world, sound)
+        for name in others:
+            world.start(name)
+        await trio.sleep(8)
+        errors: list[BaseException] = []
+        with mock.patch.object(world, "fail", errors.append):
+            world.cut({})
+            await wait_until(lambda: errors)
+        assert isinstance(first_cause(errors[0]), StateDamaged)
+        world.crash(sound, is_power_cut=False)
+        await _start(world, sound)
+        await _expect(world, [1, 2], kept_on=(sound,))
+        assert _read_kept_ids(world) == [[7]]
 
     run_scenario(script)

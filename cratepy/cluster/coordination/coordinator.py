@@ -18,6 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import assert_never
 
+from cratepy.cluster.coordination.ancestry import has_other_master
 from cratepy.cluster.coordination.coordination_state import CoordinationState, Rejected, Vote
 from cratepy.cluster.coordination.leadership import BecomeLeader, Leadership, NodeJoin
 from cratepy.cluster.coordination.messages import (
@@ -56,6 +57,7 @@ from cratepy.cluster.coordination.messages import (
     TimerFired,
 )
 from cratepy.cluster.coordination.outbox import Outbox
+from cratepy.cluster.coordination.restart_wait import RestartWait
 from cratepy.cluster.coordination.settings import CoordinationSettings
 from cratepy.cluster.coordination.transitions import Mode as Mode
 from cratepy.cluster.coordination.transitions import is_allowed
@@ -94,6 +96,7 @@ class Coordinator:
         self._max_term = term
         self._attempt = 0
         self._round = 0
+        self._restart_wait = RestartWait(me.id, accepted)
         self._pre_votes: set[str] | None = None
         #: The last vote cast, with the id of the node that received it.
         self._vote: tuple[str, Vote] | None = None
@@ -328,6 +331,8 @@ class Coordinator:
     def _set_mode(self, mode: Mode) -> None:
         assert mode is self.mode or is_allowed(self.mode, mode), f"invalid mode transition from {self.mode} to {mode}"
         self.mode = mode
+        if mode is not Mode.CANDIDATE:
+            self._restart_wait.end()
 
     def _see_term(self, term: int) -> None:
         """Record the highest term that any node has mentioned."""
@@ -373,6 +378,7 @@ class Coordinator:
         """Start a pre-vote round: ask all connected nodes whether they know a master or would vote for this node."""
         assert self.mode is Mode.CANDIDATE
         self._round += 1
+        self._restart_wait.begin_round()
         self._pre_votes = set()
         for node_id in self._connected:
             self._outbox.send(node_id, PreVote(self.coordination_state.term, self._round))
@@ -382,9 +388,9 @@ class Coordinator:
     def _on_pre_vote(self, source: str, message: PreVote) -> None:
         """Answer a pre-vote with this node's term, last accepted state, known master and willingness to vote."""
         self._see_term(message.term)
-        last_term, last_version = self.coordination_state.accepted_at
+        last_term, last_version = max(self.coordination_state.accepted_at, self._restart_wait.newest)
         leader_id = self.leader_id if self.leader_id != source else None
-        is_willing = self._problem is None
+        is_willing = not self._restart_wait.is_waiting and self._problem is None
         self._outbox.send(
             source,
             PreVoteAnswer(self.coordination_state.term, last_term, last_version, leader_id, message.round, is_willing),
@@ -395,6 +401,7 @@ class Coordinator:
         self._see_term(message.term)
         if self.mode is not Mode.CANDIDATE or message.leader_id == self.me.id:
             return
+        self._restart_wait.record_answer(source, (message.last_term, message.last_version))
         if message.leader_id is not None:
             self._ask_to_join(message.leader_id)
         elif message.is_willing and message.round == self._round and self._pre_votes is not None:
@@ -422,6 +429,8 @@ class Coordinator:
         if (
             self.me.is_master_eligible
             and self._problem is None
+            and not self._restart_wait.is_waiting
+            and self._restart_wait.newest <= self.coordination_state.accepted_at
             and self.coordination_state.is_election_quorum(self._pre_votes)
         ):
             self._pre_votes = None
@@ -575,6 +584,9 @@ class Coordinator:
         if self._problem is not None:
             self._outbox.send(source, Leave(self._problem))
             return
+        if has_other_master(self.coordination_state.accepted.coordination, state.coordination):
+            # Versions of this term are ambiguous. The rejection makes the sender seek election in a new one.
+            self._ensure_term_at_least(source, term + 1)
         try:
             self.coordination_state.publish_request(state)
         except Rejected:

@@ -28,6 +28,7 @@ import msgspec
 
 from cratepy import limits
 from cratepy.cluster.allocation.allocation import change_nodes, shard_counts
+from cratepy.cluster.coordination.ancestry import record_election
 from cratepy.cluster.coordination.coordination_state import CoordinationState, Rejected, choose_voting_config
 from cratepy.cluster.coordination.deduplication import ChangeDeduplicator
 from cratepy.cluster.coordination.messages import (
@@ -359,6 +360,7 @@ class Leadership:
                 coordination,
                 term=self._kernel.term,
                 cluster_uuid=coordination.cluster_uuid or self._new_id(),
+                elections=record_election(base, self._kernel.term, self._me.ephemeral_id),
             ),
         )
         try:

@@ -28,6 +28,7 @@ from __future__ import annotations
 
 import re
 import struct
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
@@ -128,6 +129,8 @@ class StateLog:
         self._path = path
         self._files = RealFileSystem() if files is None else files
         self._is_usable = True
+        #: Called with the saved state and the next one before each write. An error prevents the write.
+        self.before_write: Callable[[ClusterState, ClusterState], None] = lambda _old, _new: None
         names = self._files.names(path)
         for name in names:
             if name.endswith(".tmp"):
@@ -225,6 +228,7 @@ class StateLog:
         """
         assert self._is_usable, "the state log has failed; the node should have stopped"
         assert term >= self.term
+        self.before_write(self.state, state)
         base = (self.state.coordination.term, self.state.version)
         assert change is None or change.base == base
         if change is None and state is not self.state and state != self.state:

@@ -99,7 +99,8 @@ def remove_settings(log: StateLog, patterns: Sequence[str]) -> list[str]:
     names = matching_settings(log, patterns)
     state = log.state
     kept = {name: value for name, value in state.settings_persistent.items() if name not in names}
-    log.save(log.term, replace(state, version=state.version + 1, settings_persistent=kept))
+    coordination = replace(state.coordination, elections=())  # No master has published this version.
+    log.save(log.term, replace(state, version=state.version + 1, settings_persistent=kept, coordination=coordination))
     return names
 
 

@@ -629,6 +629,16 @@ def _check_targets(view: SystemView) -> Iterator[Check]:
         yield _report(106, MEDIUM, rule, targets)
 
 
+def _check_kept_files(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check if the node keeps files with acknowledged writes that the cluster has lost."""
+    if names := view.local.kept_names():
+        rule = (
+            "The cluster should have all acknowledged writes, but has gone on from an older copy. This node keeps the "
+            "newer data in nodes/0/kept. Get its rows with `cratepy node export-kept`, and then delete it."
+        )
+        yield _report(210, HIGH, rule, names)
+
+
 def _node_check_rows(view: SystemView) -> Iterable[Row]:
     """Return this node's rows of ``sys.node_checks``."""
     local = view.local
@@ -642,7 +652,7 @@ def _node_check_rows(view: SystemView) -> Iterable[Row]:
         dangling=len(local.dangling_tables()),
         reserved=local.state_reserve_bytes(),
     )
-    others = (*_check_cold_files(view), *_check_targets(view), *_check_health(view))
+    others = (*_check_cold_files(view), *_check_targets(view), *_check_kept_files(view), *_check_health(view))
     return [
         {
             "id": check.id,

@@ -125,6 +125,13 @@ class TableState(msgspec.Struct, frozen=True, gc=False):
     routing: tuple[ShardRouting, ...]
 
 
+class Election(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """A hash of a term and the process that won it, and the first version that this master published."""
+
+    id: int
+    first_version: int
+
+
 class Coordination(msgspec.Struct, frozen=True, kw_only=True):
     """The election term, voting configurations and cluster uuid, which the two-phase publication keeps in the state."""
 
@@ -136,6 +143,8 @@ class Coordination(msgspec.Struct, frozen=True, kw_only=True):
     is_cluster_uuid_committed: bool = False
     #: The nodes that no longer vote because they are being decommissioned.
     retired: tuple[str, ...] = ()
+    #: The latest elections that led to this state, oldest first. A master of an earlier version drops them.
+    elections: tuple[Election, ...] = ()
 
 
 class AppliedChange(msgspec.Struct, frozen=True, gc=False, array_like=True):

@@ -208,6 +208,9 @@ def _add_node_parser(commands: argparse._SubParsersAction[argparse.ArgumentParse
         tool.add_argument("--yes", "-y", action="store_true", help="do not ask for confirmation")
         if name == "remove-settings":
             tool.add_argument("patterns", metavar="SETTING", nargs="+", help="a name, or a pattern with *")
+    help_text = "print the rows of a kept shard copy as JSON lines; the node may be running"
+    export = tools_of_node.add_parser("export-kept", help=help_text, description=help_text)
+    export.add_argument("directory", type=Path, metavar="DIR", help="a directory in nodes/0/kept")
 
 
 def _list_settings(word: str) -> int:

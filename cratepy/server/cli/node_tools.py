@@ -1,7 +1,7 @@
 """Implements ``cratepy node …``, the tools that repair a stopped node after asking the operator for confirmation.
 
 They take the same settings as ``start`` and print what they did. The exit status is 0, or 1 if nothing was changed.
-Each tool takes the node's directory lock, so it refuses to work on a running node. The repairs are in
+Each repair takes the node's directory lock, so it refuses to work on a running node. The repairs are in
 :mod:`cratepy.cluster.state.tools`. Names and meanings follow CrateDB's ``crate-node``.
 """
 
@@ -22,6 +22,7 @@ from cratepy.errors import CrateError
 from cratepy.model.settings.node_settings import NodeConfig, load_config
 from cratepy.runtime.clock import Clock
 from cratepy.server.processes.layout import find_further_processes, get_process_path
+from cratepy.storage.io.filesystem import RealFileSystem
 
 _Tool = Callable[["_ToolContext"], None]
 
@@ -65,6 +66,11 @@ class _ToolContext:
 def run_tool(parsed: argparse.Namespace, clock: Clock) -> int:
     """Run the tool that the parsed command line names on every process of the machine, and return the exit status."""
     try:
+        if parsed.tool == "export-kept":
+            from cratepy.server.cli.commands.kept_rows import export_kept_rows  # imports all of storage
+
+            sys.stdout.buffer.writelines(export_kept_rows(RealFileSystem(), parsed.directory, clock))
+            return 0
         config = load_config(parsed.settings, file=parsed.config, data=parsed.data)
         if not NodeDirectory.exists(config.path_data / "nodes" / "0"):
             raise ToolError(f"there is no node in {config.path_data}")

@@ -12,6 +12,7 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import field
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -169,7 +170,7 @@ class Replicator:
             nursery.start_soon(DiskReporter(cluster=self._cluster, workers=self._workers, store=self._store).run)
             nursery.start_soon(self._stale_copy_cleaner.run)
             nursery.start_soon(FoundCopyReporter(cluster=self._cluster, store=self._store, workers=self._workers).run)
-            nursery.start_soon(tasks.run_every, Task.REPLICA_WATCH, REPLICA_WATCH_S, self._check_slow_replicas)
+            nursery.start_soon(tasks.run_every, Task.REPLICA_WATCH, REPLICA_WATCH_S, self._watch_primaries)
             await tasks.repeat(Task.REPLICATION_ROLES, partial(self._start_new_tasks, nursery))
 
     async def _start_new_tasks(self, nursery: trio.Nursery) -> Pause:
@@ -483,6 +484,14 @@ class Replicator:
                 attempt=link.attempt,
             )
         )
+
+    def _watch_primaries(self) -> None:
+        """Look for slow replicas, and record the global checkpoints that no message to a replica has recorded."""
+        self._check_slow_replicas()
+        for copy in self._store.active_shards() if len(self._cluster.state.nodes) > 1 else ():
+            if copy.is_primary:
+                with suppress(CrateError, StaleRouting):  # The refresher reports a copy that has failed.
+                    copy.replication.record_own_checkpoint()
 
     def _check_slow_replicas(self) -> None:
         """Look for writes that wait too long for a replica: first report the replica as stale, and in the end fail the

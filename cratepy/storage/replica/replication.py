@@ -124,6 +124,11 @@ class ShardReplication:
         finally:
             core.write_lock.release()
 
+    def record_own_checkpoint(self) -> None:
+        """Note what this primary knows to be replicated, even if it has no replica left. Raises ShardFailed."""
+        core = self._core
+        self.record_checkpoint(core.role.replicated_up_to(core.log.synced[1]), may_buffer=False)
+
     def log_reader(self, *, after: int) -> LogReader:
         """Return a reader of the operations after seq_no ``after``, for a replica.
 

@@ -160,6 +160,8 @@ def compare_copies(world: World, state: ClusterState, ledger: Ledger, operator: 
         )
         for process in world.ended
     }
+    if kept := [path.name for store in stores.values() for path in store.list_kept()]:
+        raise Violation(f"nodes report lost writes, and keep {kept}")
     tables: dict[str, dict[int, str]] = {}
     for table in state.tables.values():
         found = tables[table.definition.name.name] = {}

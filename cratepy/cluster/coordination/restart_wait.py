@@ -1,0 +1,51 @@
+"""Holds a restarted node back from elections for a moment, so that the voter with the newest state wins.
+
+Normally any majority has every committed state. A node on an older image of its disk and a node that was away do not,
+and neither can tell. They therefore wait for the third. The wait is limited, because that one may be gone for good.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from cratepy.model.cluster.state import ClusterState
+
+#: The rounds of pre-votes for which a restarted node waits for more voters. They take about 3.5 seconds.
+RESTART_WAIT_ROUNDS: Final = 5
+#: The rounds for which it supports only the newest state. The node with that state may have begun its own wait later.
+NEWEST_STATE_ROUNDS: Final = 2 * RESTART_WAIT_ROUNDS + 1
+
+
+class RestartWait:
+    """What a node has heard from the other voters between its start and its first master."""
+
+    def __init__(self, node_id: str, accepted: ClusterState) -> None:
+        voters = accepted.coordination.accepted_config if accepted.version else ()
+        #: The term and version of the state that each other voter has accepted, or None before its first answer.
+        self._heard: dict[str, tuple[int, int] | None] = {voter: None for voter in voters if voter != node_id}
+        #: One voter more than a majority makes up for one that has forgotten.
+        self._unheard_max = max(len(voters) - (len(voters) // 2 + 2), 0)
+        self._round = 0
+
+    @property
+    def is_waiting(self) -> bool:
+        """True if more voters have yet to answer."""
+        return self._round <= RESTART_WAIT_ROUNDS and [*self._heard.values()].count(None) > self._unheard_max
+
+    @property
+    def newest(self) -> tuple[int, int]:
+        """The term and version that a candidate must have reached to get this node's support."""
+        return max(filter(None, self._heard.values()), default=(0, 0))
+
+    def begin_round(self) -> None:
+        self._round += 1
+        if self._round > NEWEST_STATE_ROUNDS:
+            self.end()
+
+    def record_answer(self, node_id: str, accepted_at: tuple[int, int]) -> None:
+        if node_id in self._heard:
+            self._heard[node_id] = accepted_at
+
+    def end(self) -> None:
+        """Stop waiting, because there is a master or the time is up."""
+        self._heard.clear()
