@@ -146,6 +146,11 @@ class ReplicaLink:
             self._transport.announce_request(self.node_id)
             self._wakeup.set()
 
+    def wake_for_checkpoint(self) -> None:
+        """Have the link send a global checkpoint that has advanced without a write. Queries may be waiting for it."""
+        if self._sent_checkpoint < self.group.global_checkpoint:
+            self._wakeup.set()
+
     async def run(self, tasks: TaskSupervisor) -> None:
         """Replicate until ``scope`` is cancelled, and retry with exponential backoff after each error."""
         subject = f"copy {self.allocation_id} of {self.group.shard}"

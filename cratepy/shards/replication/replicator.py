@@ -304,6 +304,8 @@ class Replicator:
         primary_state.leaving.update(leaving)
         self._update_links(primary_state, others)
         primary_state.group.update(in_sync, others)
+        for link in primary_state.links.values():
+            link.wake_for_checkpoint()
         if others or in_sync:
             self._report_unassigned_copies(primary_state)
         else:
