@@ -9,7 +9,7 @@ import pytest
 from cratepy.cluster.clocks.history_file import load_history
 from cratepy.cluster.clocks.jumps import JUMPS_MAX, ClockHistory, Jump, add_reading
 from cratepy.cluster.clocks.majority import judge_clocks
-from cratepy.cluster.clocks.report import ClockReport
+from cratepy.cluster.coordination.clock_reports import ClockReport
 from cratepy.errors import RepositoryFailed
 from cratepy.model.cluster.machines import MACHINE_ATTRIBUTE
 from cratepy.model.cluster.state import ClusterState, Coordination, NodeInfo

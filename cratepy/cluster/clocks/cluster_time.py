@@ -20,7 +20,7 @@ import trio
 from cratepy.cluster.clocks.history_file import load_history, save_history
 from cratepy.cluster.clocks.jumps import ClockHistory, add_reading, note_lead
 from cratepy.cluster.clocks.majority import judge_clocks
-from cratepy.cluster.clocks.report import ClockReport, Verdict, WrongClock
+from cratepy.cluster.coordination.clock_reports import ClockReport, Verdict, WrongClock
 from cratepy.cluster.state.node_directory import NodeDirectory
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.settings.cluster_settings import CONFIRMED_DATE

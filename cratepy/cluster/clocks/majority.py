@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from cratepy.cluster.clocks.report import ClockReport, Verdict, WrongClock
+from cratepy.cluster.coordination.clock_reports import ClockReport, Verdict, WrongClock
 from cratepy.model.cluster.machines import get_machine_id, get_machine_name
 from cratepy.model.cluster.state import ClusterState
 from cratepy.support.stored_times import CLOCK_TOLERANCE_MS

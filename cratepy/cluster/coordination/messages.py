@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import msgspec
 
-from cratepy.cluster.clocks.report import ClockReport
+from cratepy.cluster.coordination.clock_reports import ClockReport
 from cratepy.cluster.coordination.coordination_state import Vote
 from cratepy.errors import CrateError
 from cratepy.model.cluster.commands import Command
