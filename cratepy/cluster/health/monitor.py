@@ -89,6 +89,8 @@ class HealthMonitor:
         self._disk = DiskProbe(directory, files, lambda: self._now)
         self._silence = PeerSilence(transport)
         self._reports = PeerReports(transport, self._make_report, lambda: self._now)
+        #: The nodes whose replicas have kept this one waiting since the last round.
+        self._late_peers: set[str] = set()
         self._broken_links = BrokenLinks()
         self._probation = Probation()
         #: Why the node has withdrawn, if it has, and since when.
@@ -131,12 +133,15 @@ class HealthMonitor:
     def find_extra_patience_s(self, node_id: str) -> float:
         """Return how much longer than usual this node should wait for a late replica before it gives it up.
 
-        If its own disk is slow, all disks may be. If the link is broken, the master may choose this node to leave,
-        and the replica then has to take over. Asking starts a probe of the disk.
+        A member with a slow disk either leaves by itself or is needed. If the link is broken, the master may choose
+        this node to leave, and the replica then has to take over. Asking makes both nodes probe their disks.
         """
-        self._disk.probe_soon()
-        sync_s = self._disk.longest_recent_s
-        for_disks_s = SYNCS_PER_WRITE_MAX * sync_s if sync_s >= SYNC_SUSPECT_S else 0.0
+        self._late_peers.add(node_id)
+        if self.is_cut_off:
+            return 0.0
+        report = self._reports.list_recent().get(node_id)
+        sync_s = max(self._disk.longest_recent_s, 0.0 if report is None else report.sync_s)
+        for_disks_s = SYNCS_PER_WRITE_MAX * min(sync_s, SYNC_HUNG_S) if sync_s >= SYNC_SUSPECT_S else 0.0
         return for_disks_s + (LINK_RESOLUTION_S if node_id in self._silence.silent_s else 0.0)
 
     def record_joining(self) -> None:
@@ -179,11 +184,13 @@ class HealthMonitor:
         return self._driver.has_answered(node_id, within_s=self._check_period_s)
 
     def _ask_peers_if_in_doubt(self) -> None:
-        is_disk_slow = self._sync_s >= SYNC_SUSPECT_S
-        if is_disk_slow or self.verdict.impairment is Impairment.BAD_DISK:
+        late_peers, self._late_peers = self._late_peers, set()
+        is_slow = self._sync_s >= SYNC_SUSPECT_S
+        if is_slow or late_peers or self.verdict.impairment is Impairment.BAD_DISK:
             self._disk.probe_soon()
-        if is_disk_slow or self._withdrawal is not None or self._without_lease_s >= limits.NO_MASTER_PATIENCE_S:
-            self._reports.ask(HealthQuery((self._me.id, *self._cut_from), is_disk_slow))
+        is_in_doubt = is_slow or self._withdrawal is not None or self._without_lease_s >= limits.NO_MASTER_PATIENCE_S
+        query = HealthQuery((self._me.id, *self._cut_from), wants_probe=is_slow or bool(late_peers))
+        self._reports.ask(self._transport.connected_peers if is_in_doubt else sorted(late_peers), query)
 
     @property
     def _sync_s(self) -> float:
@@ -195,7 +202,7 @@ class HealthMonitor:
     # --- messages ----------------------------------------------------------------------------------------------------
 
     def _make_report(self, query: HealthQuery) -> HealthReport:
-        if query.is_disk_slow:
+        if query.wants_probe:
             self._disk.probe_soon()
         return HealthReport(
             machine_id=get_machine_id(self._me),
@@ -235,10 +242,12 @@ class HealthMonitor:
             self._on_change()
 
     def _form_verdict(self, reports: Mapping[str, HealthReport]) -> NodeHealth:
-        is_left_out = self._is_no_member(self._me.id, reports)
         if self._withdrawal is not None:
-            return NodeHealth(*self._withdrawal, is_outdated=is_left_out)
+            impairment, detail = self._withdrawal
+            do_others_go_on = impairment is Impairment.BROKEN_LINK or not self._is_vote_needed(reports)
+            return NodeHealth(impairment, detail, is_outdated=do_others_go_on)
         if self._without_lease_s >= LEASE_LAPSE_S:
+            is_left_out = self._is_no_member(self._me.id, reports)
             return NodeHealth(Impairment.LEFT_OUT if is_left_out else Impairment.NO_LEASE, is_outdated=is_left_out)
         if self._now - self._decided_at <= LINK_MESSAGE_VALID_S:
             return NodeHealth(Impairment.PARTIAL_REACH, self._describe_links())

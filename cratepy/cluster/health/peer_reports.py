@@ -6,7 +6,7 @@ therefore proves that the two nodes reach each other. Neither message waits for 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 import msgspec
@@ -24,8 +24,8 @@ class HealthQuery(msgspec.Struct, frozen=True):
     """Asks for a report, which also says which of the nodes ``node_ids`` are members."""
 
     node_ids: tuple[str, ...]
-    #: Makes the receiver probe its own disk, so that the two can be compared.
-    is_disk_slow: bool
+    #: Makes the receiver probe its disk now, so that its next report has a fresh measurement.
+    wants_probe: bool
 
 
 class HealthReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,9 +53,9 @@ class PeerReports:
         transport.register(QUERY_ACTION, HealthQuery, self._on_query)
         transport.register(REPORT_ACTION, HealthReport, self._on_report)
 
-    def ask(self, query: HealthQuery) -> None:
-        """Send the query to all connected peers that understand it."""
-        for node_id in filter(self._understands, self._transport.connected_peers):
+    def ask(self, node_ids: Iterable[str], query: HealthQuery) -> None:
+        """Send the query to those of the peers that understand it."""
+        for node_id in filter(self._understands, node_ids):
             self._transport.notify(node_id, QUERY_ACTION, query)
 
     def list_recent(self) -> dict[str, HealthReport]:

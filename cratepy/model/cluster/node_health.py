@@ -24,7 +24,7 @@ class NodeHealth:
 
     impairment: Impairment | None = None
     detail: str = ""
-    #: True if another node has said that the cluster works without this one, whose rows are therefore outdated.
+    #: True if the cluster is known to go on without this node, whose rows are therefore outdated.
     is_outdated: bool = False
 
     @property

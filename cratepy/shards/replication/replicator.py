@@ -55,7 +55,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 #: A primary removes a replica from the in-sync set if it has not accepted an operation for this long. Like the
-#: next limit, it does not count the time in which data is crossing a thin link.
+#: next limit, it does not count the time that a link or a slow disk explains (``ReplicaWait``).
 REPLICA_PATIENCE_S: Final = 5.0
 #: A write that is not replicated within this time fails with an unknown outcome.
 CONFIRMED_TIMEOUT_S: Final = 30.0
@@ -368,7 +368,7 @@ class Replicator:
         longer the primary. Raises CopiesBehind on timeout.
         """
         key, seq_no = (copy.table_uuid, copy.shard), copy.visible_seq_no
-        wait = ReplicaWait(seq_no, self._clock.monotonic())
+        wait = ReplicaWait(seq_no, self._clock.monotonic(), self._cluster.find_extra_patience_s)
         while (primary_state := self._primaries.get(key)) is not None and primary_state.group.shard is copy:
             links = primary_state.links
             late = [
@@ -515,7 +515,10 @@ class Replicator:
                 awaited = group.confirmation.last_awaited  # A refresh on a thread would also wait in vain.
             if awaited < 0:
                 continue
-            since[key] = before[key] if key in before and before[key].seq_no == awaited else ReplicaWait(awaited, now)
+            is_same = key in before and before[key].seq_no == awaited
+            since[key] = before[key] if is_same else ReplicaWait(awaited, now, self._cluster.find_extra_patience_s)
+            if any(since[key].is_excused(link, now) for link in links.values()):
+                group.confirmation.extend_waits()
             # A replica that lacks only later writes is not the one that holds this write up.
             late = [name for name in lagging if group.get_local_checkpoint(name) < awaited]
             silences = self._measure_silences(since[key], primary_state, late)

@@ -37,11 +37,11 @@ class Scene:
     def good_node(self) -> Process:
         return self.world.processes[self.other]
 
-    async def require_lasting_progress(self, **limits: float) -> None:
+    async def require_lasting_progress(self) -> None:
         with self.progress.limit_departures(1):
-            await self.progress.require(serving=2, within_s=SETTLED_S, **limits)
+            await self.progress.require(serving=2, within_s=SETTLED_S)
             await trio.sleep(_LASTING_S)
-            await self.progress.require(serving=2, **limits)
+            await self.progress.require(serving=2)
 
 
 async def _cut_a_pair(scene: Scene) -> None:
@@ -68,6 +68,8 @@ async def _slow_most_disks(scene: Scene) -> None:
         scene.world.slow_syncs_s.update((name, scene.chance.uniform(3, 7)) for name in names)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(_change_the_state, scene)
+            nursery.start_soon(trio.sleep, _LASTING_S)
+            await trio.sleep(scene.chance.uniform(0, 6))
             await scene.progress.require(serving=3, statement_s=60)
         scene.world.slow_syncs_s.clear()
 

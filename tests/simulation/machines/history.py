@@ -15,6 +15,7 @@ from tests.simulation.nodes.history import compare_copies, wait_until_complete
 from tests.simulation.nodes.ledger import Ledger, Violation
 from tests.simulation.nodes.operator import Operator
 from tests.simulation.nodes.scenarios import find_master
+from tests.simulation.nodes.serving import ServingProcess
 from tests.simulation.nodes.world import World
 
 _CLIENTS: Final = 2
@@ -69,6 +70,8 @@ def explore(world: World, *, seconds: float = 0.0) -> str:
 
     # The world's own choice would give each fault only one number of contacts.
     world.has_one_contact = chance.random() < 0.5
+    if fault == "wrong clock":
+        world.make_process = ServingProcess  # It also runs retention.
     world.run(script)
     compare_copies(world, states[0], ledger, Operator(world, ledger))
     return fault

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from typing import Final
 
 import trio
@@ -38,16 +39,23 @@ class Progress:
         ready = [node for node in self._world.living if unready_reason(node.cluster, "joined") is None]
         if len(ready) < serving:
             return f"only {[node.name for node in ready]} are ready"
-        for node in ready:
+        failures: list[str] = []
+
+        async def attempt(node: Process, statement: Callable[[], Awaitable[object]]) -> None:
             try:
-                for row in range(SHARED_ROWS):
-                    with trio.fail_after(statement_s):
-                        await self._client.append(node, row)
                 with trio.fail_after(statement_s):
-                    await self._client.read(node, 0)
-                    await node.sql("SELECT count(*) FROM t")
+                    await statement()
             except (CrateError, trio.TooSlowError) as error:
-                return f"{node.name} is ready, but a statement ends with {error!r}"
+                failures.append(f"{node.name} is ready, but a statement ends with {error!r}")
+
+        async with trio.open_nursery() as nursery:
+            for node in ready:
+                for row in range(SHARED_ROWS):
+                    nursery.start_soon(attempt, node, partial(self._client.append, node, row))
+                nursery.start_soon(attempt, node, partial(self._client.read, node, 0))
+                nursery.start_soon(attempt, node, partial(node.sql, "SELECT count(*) FROM t"))
+        if failures:
+            return failures[0]
         for node in self._world.living:
             if node not in ready and node.is_ready and (problem := await _find_false_claim(node)):
                 return f"{node.name} is not ready, but {problem}"

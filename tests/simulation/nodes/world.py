@@ -70,7 +70,7 @@ class World:
         make_process: Callable[[World, str, Image | None], Process] = Process,
     ) -> None:
         self.seed = seed
-        self._make_process = make_process
+        self.make_process = make_process
         #: What the nodes' wall clocks show at the simulated time 0. Raising it lets days pass without any work.
         self.first_wall_ms = FIRST_WALL_MS
         #: How far the wall clock of each node is ahead, or behind if negative. It survives restarts.
@@ -162,7 +162,7 @@ class World:
         if name not in self.processes:
             self.record_event(name, "starts")
             self.network.powered_off.pop(name, None)
-            self.processes[name] = self._make_process(self, name, self.images.get(name))
+            self.processes[name] = self.make_process(self, name, self.images.get(name))
             self.nursery.start_soon(self.processes[name].run)
             self.network.on_change()
 
