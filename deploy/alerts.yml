@@ -226,6 +226,13 @@ groups:
           severity: warning
         annotations:
           summary: "Materialized view {{ $labels.oid }} has not been refreshed for two days."
+      - alert: CratepyClocksDisagree
+        expr: max by (job, machine) (abs(cratepy_clock_error_seconds)) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The clock of {{ $labels.machine }} disagrees with the other machines."
       - alert: CratepyRulesFail
         expr: max by (job) (cratepy_rules_failing) > 0
         for: 5m

@@ -122,7 +122,7 @@ def test_the_dashboard_the_alert_rules_and_the_manual_name_metrics_that_exist(no
     # These have samples only if the cluster has what they describe.
     without_samples = set(
         re.findall(
-            r"# TYPE (cratepy_(?:view|ingest|backup|snapshot|subscription|retention|rewrite|task_last)_\w+)",
+            r"# TYPE (cratepy_(?:view|clock|ingest|backup|snapshot|subscription|retention|rewrite|task_last)_\w+)",
             request(node, "GET", "/metrics")[1].decode(),
         )
     )
