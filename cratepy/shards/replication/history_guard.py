@@ -157,21 +157,21 @@ class HistoryGuard:
                 return True  # Opening it fails with the reason, and the master then tries the next copy.
             wait_s = min(ABSENT_COPIES_WAIT_S, read_delay_s(state, uuid))
             self._waiting[assignment] = read, trio.current_time() + wait_s
-        own, deadline = self._waiting[assignment]
+        local, deadline = self._waiting[assignment]
         offers, is_any_absent = await self._collect_histories(uuid, routing)
         failed = {copy.allocation_id for copy in routing.copies if copy.failed_attempts}
         for node_id, offer in sorted(offers, key=lambda found: found[1].history.end, reverse=True):
-            is_newer = offer.history.end > own.end and not offer.history.is_prefix_of(own.logged)
+            is_newer = offer.history.end > local.end and not offer.history.is_prefix_of(local.logged)
             # A copy that cannot be opened must not block the shard for operations that were never acknowledged.
             is_usable = offer.copy.allocation_id not in failed
-            if is_newer and (is_usable or _proves_loss(definition, offer.history, own.logged)):
-                self._give_way(definition, own.logged, node_id, offer)
+            if is_newer and (is_usable or _proves_loss(definition, offer.history, local.logged)):
+                self._give_way(definition, local.logged, node_id, offer)
                 return False
         if is_any_absent and not offers:
             if trio.current_time() < deadline:
                 return False
             logger.warning("opening [%s][%d], although no other copy is there to compare with", definition.name, shard)
-            self._uncompared[assignment.allocation_id] = own.logged.last_seq_no
+            self._uncompared[assignment.allocation_id] = local.logged.last_seq_no
         return True
 
     async def _collect_histories(self, table_uuid: str, routing: ShardRouting) -> tuple[list[tuple[str, Offer]], bool]:
@@ -219,8 +219,8 @@ class HistoryGuard:
         ``known`` is a history that the primary has sent, which usually saves asking it. Raises StaleRouting if the copy
         must stay as it is for now, and OSError.
         """
-        own = await self._read(copy)
-        if own is None or (known is not None and own.is_prefix_of(known)):
+        local = await self._read(copy)
+        if local is None or (known is not None and local.is_prefix_of(known)):
             return
         state = self._cluster.state
         table = state.tables.get(copy.table_uuid)
@@ -231,12 +231,12 @@ class HistoryGuard:
             current: TermHistory = await self._cluster.transport.request(
                 routing.copies[0].node_id or "",
                 OFFER_HISTORY,
-                Offer(copy, routing.primary_term, own),
+                Offer(copy, routing.primary_term, local),
                 reply_type=TermHistory,
             )
         except (CrateError, Condition) as error:
             raise StaleRouting(f"copy {copy.allocation_id} was not compared with its primary: {error}") from error
-        if not _proves_loss(definition, own, current):
+        if not _proves_loss(definition, local, current):
             return
 
         def is_same_term() -> bool:
@@ -254,17 +254,17 @@ class HistoryGuard:
     async def _on_offer(self, source: str, offer: Offer) -> TermHistory:
         """Reply with the primary's history. Raise StaleRouting if it is not here, or gives way to the offered copy."""
         primary = self._find_primary(offer)
-        own = await self._workers.run_file_io(primary.replication.copy_history)
+        local = await self._workers.run_file_io(primary.replication.copy_history)
         opened_at = self._uncompared.get(primary.allocation_id)
-        is_behind = own.is_prefix_of(offer.history.logged) and not offer.history.is_prefix_of(own.logged)
+        is_behind = local.is_prefix_of(offer.history.logged) and not offer.history.is_prefix_of(local.logged)
         if self._find_primary(offer) is primary and is_behind and primary.last_seq_no == opened_at:
             primary.replication.block_writes(_WRITE_PAUSE_S)
             if primary.last_seq_no == opened_at:
                 primary.replication.demote()
                 del self._uncompared[primary.allocation_id]
-                self._give_way(primary.definition, own.logged, source, offer)
+                self._give_way(primary.definition, local.logged, source, offer)
                 raise StaleRouting(f"{primary} gives way to the newer copy {offer.copy.allocation_id}")
-        return own.logged
+        return local.logged
 
     def _find_primary(self, offer: Offer) -> Shard:
         """Return the local primary for which an offer is meant, or raise StaleRouting."""
@@ -277,15 +277,15 @@ class HistoryGuard:
 
     # --- reports ---
 
-    def _give_way(self, definition: TableDefinition, own: TermHistory, node_id: str, offer: Offer) -> None:
+    def _give_way(self, definition: TableDefinition, local: TermHistory, node_id: str, offer: Offer) -> None:
         """Ask the master to replace a local primary, which serves no requests, with the offered copy."""
-        copy, has_lost_writes = offer.copy, _proves_loss(definition, offer.history, own)
+        copy, has_lost_writes = offer.copy, _proves_loss(definition, offer.history, local)
         logger.log(
             logging.ERROR if has_lost_writes else logging.INFO,
             "this node's copy of [%s][%d] ends at operation %d%s. The copy on node %s ends at %d, and takes over",
             definition.name,
             copy.shard,
-            own.last_seq_no,
+            local.last_seq_no,
             " and lacks acknowledged writes, as on an older image of the disk" if has_lost_writes else "",
             node_id,
             offer.history.logged.last_seq_no,
