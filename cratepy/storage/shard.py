@@ -134,7 +134,8 @@ class Shard:
                     return
                 core.health.is_closed = True
                 try:
-                    core.log.close(is_healthy=core.health.failure is None)
+                    with core.write_lock.waiting_for_disk():
+                        core.log.close(is_healthy=core.health.failure is None)
                 except OSError as error:
                     core.health.fail(error)
         core.release_caches(core.open_segments)
@@ -157,16 +158,25 @@ class Shard:
         """
         core = self._core
         with core.maintenance_lock, core.write_lock:
-            if not core.health.is_usable or core.is_idle or (core.cold is not None and core.text.is_opening):
-                return False
-            is_replicated = core.manifest.local_checkpoint >= core.manifest.max_seq_no
-            if not is_replicated or self.needs_refresh or self.is_unflushed or not self._merger.check_settled():
-                return False
-            if is_early and self._merger.has_runs_to_join:
+            if not self._may_become_idle(is_early=is_early):
                 return False
             with core.health.fail_on_error():
+                with core.write_lock.waiting_for_disk():
+                    core.log.release_file()
+                # The copy may have been promoted or altered meanwhile.
+                if not self._may_become_idle(is_early=is_early):
+                    return False
                 core.make_idle()
         return True
+
+    def _may_become_idle(self, *, is_early: bool) -> bool:
+        core = self._core
+        if not core.health.is_usable or core.is_idle or (core.cold is not None and core.text.is_opening):
+            return False
+        is_replicated = core.manifest.local_checkpoint >= core.manifest.max_seq_no
+        if not is_replicated or self.needs_refresh or self.is_unflushed or not self._merger.check_settled():
+            return False
+        return not (is_early and self._merger.has_runs_to_join)
 
     @property
     def summary(self) -> CopySummary | None:

@@ -47,6 +47,7 @@ from cratepy.shards.replication.replica_messages import (
     StartFileTransfer,
     StartRecovery,
 )
+from cratepy.storage.core.write_lock import LockWaitsForDisk
 from cratepy.storage.replica.follower import Diverged, OutOfOrder, PrimaryHistory
 from cratepy.storage.replica.incoming import INCOMING_SUFFIX, IncomingCopy
 from cratepy.storage.translog.log_batches import LogBatch
@@ -299,9 +300,9 @@ class ReplicaHost:
         assert copy is not None
         reply: Future[Reply] = Future()
         try:
-            position = run_if_warm(_log_operations, copy, request)
+            position, is_logged = _log_on_event_loop(copy, request)
             if position is None:
-                return self._apply_operations(request, is_logged=True)
+                return self._apply_operations(request, is_logged=is_logged)
             if request.frame is None:
                 reply.complete(_make_acknowledgement(copy, copy.replication.logged_seq_no))
             else:
@@ -342,7 +343,7 @@ class ReplicaHost:
                     await run_in_thread(copy.enforce_limits, limiter=self._threads)
                 position = None
                 if not is_logged and _is_quick(copy, frame):
-                    position, is_logged = run_if_warm(_log_operations, copy, request), True
+                    position, is_logged = _log_on_event_loop(copy, request)
                 if position is None:
                     rest = msgspec.structs.replace(request, frame=None) if is_logged else request
                     position = await run_in_thread(_log_operations, copy, rest, limiter=self._threads)
@@ -483,6 +484,18 @@ def _log_operations(copy: Shard, request: ReplicateOperations) -> int:
     return copy.replication.replicate(
         request.frame, primary_term=term, global_checkpoint=request.confirmed, visible_seq_no=request.shown
     )
+
+
+def _log_on_event_loop(copy: Shard, request: ReplicateOperations) -> tuple[int | None, bool]:
+    """Try :func:`_log_operations`. Return its position, or None if a thread has to go on, and whether it has logged."""
+
+    def log() -> tuple[int | None, bool]:
+        try:
+            return _log_operations(copy, request), True
+        except LockWaitsForDisk:
+            return None, False
+
+    return run_if_warm(log) or (None, True)
 
 
 def _make_acknowledgement(copy: Shard, last_seq_no: int) -> Reply:

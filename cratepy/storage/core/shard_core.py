@@ -37,6 +37,7 @@ from cratepy.storage.core.idle_state import IdleState, describe_segment
 from cratepy.storage.core.role import ReplicationRole
 from cratepy.storage.core.running_merges import RunningMerges
 from cratepy.storage.core.visibility import SearchVisibility
+from cratepy.storage.core.write_lock import WriteLock
 from cratepy.storage.io.filesystem import FileSystem, is_disk_full
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.read.lookup import ShardState
@@ -155,7 +156,7 @@ class ShardCore:
         #: Set while the segments are in a repository. Such a copy is never written, merged or flushed.
         self.cold: ColdSegments | None = None
         self.maintenance_lock = threading.Lock()
-        self.write_lock = threading.Lock()
+        self.write_lock = WriteLock()
         #: Held while a small segment is built, and shared by all shards of a node. See :meth:`build_lock_for`.
         self.small_segment_lock = threading.Lock()
         self.health = ShardHealth(str(self), directory, clock)
@@ -210,12 +211,11 @@ class ShardCore:
         return type(self.held) is IdleState
 
     def make_idle(self) -> None:
-        """Release the segments, the caches and the translog file of a copy whose manifest has all its operations.
+        """Release the segments and caches of a copy whose manifest has all its operations, and whose log is released.
 
         Call under the maintenance lock and the write lock. Running scans keep the segments that they have.
         """
         segments = self.state.segments
-        self.log.release_file()
         self.deduplicator.forget_recorded()
         self.change_tracker.release_snapshots()
         self.held = IdleState(tuple(describe_segment(live, is_committed=True) for live in segments))
@@ -340,7 +340,7 @@ class ShardCore:
 
     def update_definition(self, definition: TableDefinition) -> None:
         """Apply a new table definition, unless it is older than the current one."""
-        with self.write_lock:
+        with self.write_lock.in_memory:
             if definition.version >= self.layout.definition.version:
                 before, self.layout = self.layout, Layout(definition)
                 self.health.name = str(self)

@@ -473,12 +473,15 @@ class ShardMaintainer:
         # Sync most of the log while writers continue, so that they only wait for the remainder.
         core.log.sync()
         operations = flushed_seq_no = 0
-        tombstones = Tombstones()
+        tombstones, has_relogged = Tombstones(), False
 
         def next_generation() -> None:
-            nonlocal operations, flushed_seq_no, tombstones
-            operations = core.log.roll(core.new_file_id())
+            nonlocal operations, flushed_seq_no, tombstones, has_relogged
+            with core.write_lock.waiting_for_disk():
+                operations = core.log.roll(core.new_file_id())
+            position = core.log.position
             self.on_roll()
+            has_relogged = core.log.position > position
             flushed_seq_no = core.history.max_seq_no
             kept = core.tombstones
             tombstones = Tombstones(kept.entries(), known_from=kept.known_from)
@@ -487,6 +490,8 @@ class ShardMaintainer:
         self._build_locked(before_freeze=next_generation)
         # Syncing a head's segment and removing its translog take long, and every dashboard needs a refresh.
         with self._allow_refreshes() if has_head else nullcontext():
+            if has_relogged:
+                core.log.sync()
             self._commit(flushed_seq_no, operations, tombstones)
 
     def _commit(self, flushed_seq_no: int, operations: int, tombstones: Tombstones) -> None:

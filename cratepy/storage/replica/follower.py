@@ -72,7 +72,7 @@ class ShardFollower:
         #: The operations that are logged but not yet applied, in order.
         self._unapplied: deque[LoggedOperation] = deque()
         # A method would form a cycle, and a dropped copy would keep its rows and files until a garbage collection.
-        maintainer.on_roll = partial(_relog_unapplied, self._unapplied, core, writer)
+        maintainer.on_roll = partial(_relog_unapplied, self._unapplied, writer)
 
     @property
     def last_seq_no(self) -> int:
@@ -205,7 +205,7 @@ class ShardFollower:
         ``primary_term`` is higher than the copy's.
         """
         core = self._core
-        with core.write_lock:
+        with core.write_lock.in_memory:
             core.raise_if_unusable()
             if primary_term <= core.history.primary_term:
                 raise StaleRouting(f"primary term {primary_term} is over: {core} is at {core.history.primary_term}")
@@ -219,12 +219,10 @@ class ShardFollower:
             return global_checkpoint
 
 
-def _relog_unapplied(unapplied: deque[LoggedOperation], core: ShardCore, writer: ShardWriter) -> None:
+def _relog_unapplied(unapplied: deque[LoggedOperation], writer: ShardWriter) -> None:
     """Write the unapplied operations to the new translog generation.
 
-    A flush removes older generations and covers only applied operations.
+    A flush removes older generations and covers only applied operations. It syncs the new one before that.
     """
     for operation in unapplied:
         writer.log_replicated(operation)
-    if unapplied:
-        core.log.sync()

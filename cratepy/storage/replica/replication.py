@@ -72,7 +72,7 @@ class ShardReplication:
         primary.
         """
         core = self._core
-        with core.write_lock:
+        with core.write_lock.in_memory:
             core.role.writes_blocked_until = core.clock.monotonic() + seconds
 
     def set_global_checkpoint(self, tracker: GlobalCheckpoint | None) -> None:
@@ -80,7 +80,7 @@ class ShardReplication:
         argument is None.
         """
         core = self._core
-        with core.write_lock:
+        with core.write_lock.in_memory:
             core.role.track(tracker)
             core.log.feed = None if tracker is None else core.log.feed or LogFeed(after=core.log.tail[1])
 
@@ -91,13 +91,13 @@ class ShardReplication:
     def term_history(self) -> TermHistory:
         """Return this copy's primary term history, which a replica compares its own against."""
         core = self._core
-        with core.write_lock:
+        with core.write_lock.in_memory:
             return core.history.snapshot()
 
     def copy_history(self) -> CopyHistory:
         """Return what this copy has logged, and the global checkpoint that it has recorded."""
         core = self._core
-        with core.write_lock:
+        with core.write_lock.in_memory:
             logged = core.history.snapshot() if self._follower is None else self._follower.logged_history()
             return CopyHistory(logged, self._recorded_checkpoint)
 
@@ -111,7 +111,7 @@ class ShardReplication:
         With ``may_buffer``, the note is written together with the next records.
         """
         core = self._core
-        if not core.layout.is_synchronous or not core.write_lock.acquire(blocking=False):
+        if not core.layout.is_synchronous or not core.write_lock.try_acquire():
             return
         try:
             seq_no = min(global_checkpoint, self.logged_seq_no)

@@ -6,11 +6,13 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from random import Random
 from typing import Final
+from unittest import mock
 
 import trio
 
 from cratepy.types.data_types import TEXT
 from tests.crash.disk import KILLED
+from tests.named_limits import limits
 from tests.simulation.machines.progress import SETTLED_S, Progress
 from tests.simulation.nodes.history import wait_until_complete
 from tests.simulation.nodes.ledger import Violation
@@ -63,14 +65,17 @@ async def _slow_one_disk(scene: Scene) -> None:
 
 
 async def _slow_most_disks(scene: Scene) -> None:
+    """No node may leave. No statement may fail either, until flushes begin, each of which takes a minute."""
     names = scene.chance.choice((scene.world.names, scene.world.names, (scene.victim, scene.other)))
     with scene.progress.limit_departures(0):
-        scene.world.slow_syncs_s.update((name, scene.chance.uniform(3, 7)) for name in names)
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(_change_the_state, scene)
-            nursery.start_soon(trio.sleep, _LASTING_S)
-            await trio.sleep(scene.chance.uniform(0, 6))
-            await scene.progress.require(serving=3, statement_s=60)
+        with mock.patch.multiple(limits, SHARD_INACTIVE_S=300.0, SHARD_INACTIVE_CROWDED_S=300.0):
+            await trio.sleep(1)
+            scene.world.slow_syncs_s.update((name, scene.chance.uniform(3, 7)) for name in names)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_change_the_state, scene)
+                await trio.sleep(scene.chance.uniform(0, 6))
+                await scene.progress.require(serving=3, statement_s=60)
+        await trio.sleep(_LASTING_S)
         scene.world.slow_syncs_s.clear()
 
 

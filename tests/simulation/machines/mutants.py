@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from typing import Any, Final
 
 from cratepy.cluster.clocks.cluster_time import ClusterTime
@@ -11,6 +12,7 @@ from cratepy.cluster.health.monitor import HealthMonitor
 from cratepy.cluster.save_heartbeats import SaveHeartbeats
 from cratepy.cluster.transport.transport import Transport
 from cratepy.shards.replication.history_guard import HistoryGuard
+from cratepy.storage.core.write_lock import WriteLock
 
 #: The fault and the (object, attribute, replacement) patch of each mutant.
 MACHINE_MUTANTS: Final[dict[str, tuple[str, tuple[Any, str, Any]]]] = {
@@ -24,5 +26,6 @@ MACHINE_MUTANTS: Final[dict[str, tuple[str, tuple[Any, str, Any]]]] = {
     ),
     "no node leaves for its disk": ("slow disk", (HealthMonitor, "_is_disk_unfit", lambda *_, **__: False)),
     "a disk is not compared with the others": ("slow storage", (monitor, "find_sync_limit_s", lambda *_: SYNC_SLOW_S)),
+    "the event loop waits for a flush": ("slow storage", (WriteLock, "waiting_for_disk", lambda _: nullcontext())),
     "checks wait for the disk": ("slow storage", (SaveHeartbeats, "answer", lambda *_, **__: None)),
 }

@@ -13,13 +13,14 @@ from cratepy.errors import CrateError
 from cratepy.server.http.readiness import unready_reason
 from tests.simulation.nodes.clients import SHARED_ROWS, Client
 from tests.simulation.nodes.ledger import Ledger, Violation
-from tests.simulation.nodes.node import Process
+from tests.simulation.nodes.node import ConnectionLost, Process
 from tests.simulation.nodes.world import World
 
 #: The time after the start of a fault by which the cluster has to serve again.
 SETTLED_S: Final = 30.0
 #: The time for one statement, unless the fault is one that makes work slower.
 _STATEMENT_S: Final = 5.0
+_Statement = Callable[[], Awaitable[object]]
 
 
 class Progress:
@@ -39,27 +40,39 @@ class Progress:
         ready = [node for node in self._world.living if unready_reason(node.cluster, "joined") is None]
         if len(ready) < serving:
             return f"only {[node.name for node in ready]} are ready"
-        failures: list[str] = []
-
-        async def attempt(node: Process, statement: Callable[[], Awaitable[object]]) -> None:
-            try:
-                with trio.fail_after(statement_s):
-                    await statement()
-            except (CrateError, trio.TooSlowError) as error:
-                failures.append(f"{node.name} is ready, but a statement ends with {error!r}")
-
-        async with trio.open_nursery() as nursery:
-            for node in ready:
-                for row in range(SHARED_ROWS):
-                    nursery.start_soon(attempt, node, partial(self._client.append, node, row))
-                nursery.start_soon(attempt, node, partial(self._client.read, node, 0))
-                nursery.start_soon(attempt, node, partial(node.sql, "SELECT count(*) FROM t"))
-        if failures:
-            return failures[0]
+        statements = [(node, statement) for node in ready for statement in self._list_statements(node)]
+        if failure := await self._run_together(statements, statement_s):
+            return failure
         for node in self._world.living:
             if node not in ready and node.is_ready and (problem := await _find_false_claim(node)):
                 return f"{node.name} is not ready, but {problem}"
         return None
+
+    def _list_statements(self, node: Process) -> list[_Statement]:
+        appends = [partial(self._client.append, node, row) for row in range(SHARED_ROWS)]
+        return [*appends, partial(self._client.read, node, 0), partial(node.sql, "SELECT count(*) FROM t")]
+
+    async def _run_together(self, statements: list[tuple[Process, _Statement]], timeout_s: float) -> str | None:
+        """Describe the first failure, if there is one. Like a real client, this leaves late statements running."""
+        failures = dict.fromkeys(statements, "no answer")
+        ended = trio.Semaphore(0)
+
+        async def run(node: Process, statement: _Statement) -> None:
+            try:
+                await statement()
+                del failures[node, statement]
+            except (CrateError, ConnectionLost) as error:
+                failures[node, statement] = repr(error)
+            except Exception as error:
+                self._world.fail(error)
+            ended.release()
+
+        for entry in statements:
+            self._world.nursery.start_soon(run, *entry)
+        with trio.move_on_after(timeout_s):
+            for _ in statements:
+                await ended.acquire()
+        return next((f"{node.name} is ready, but gives {failure}" for (node, _), failure in failures.items()), None)
 
     @contextmanager
     def limit_departures(self, count: int) -> Iterator[None]:

@@ -36,6 +36,7 @@ from cratepy.types.data_types import DataType
 from tests.crash.disk import FIRST_DRAWN, KILLED, Image, SimulatedDisk
 from tests.named_limits import limits
 from tests.simulation.nodes.engine_loop import SimulatedLoop
+from tests.simulation.nodes.ledger import Violation
 from tests.simulation.nodes.skipped_days import TimeWithSkippedDays
 from tests.simulation.nodes.sockets import HostNetwork
 
@@ -86,6 +87,7 @@ class Process:
         self.world = world
         self.name = name
         self.is_alive = True
+        self.is_ready = False
         self._chance = world.chance.stream(f"process {name}")
         self.disk = SimulatedDisk(image, faults=world.disk_faults.copy())
         self.disk.watcher = self._take_time
@@ -108,7 +110,6 @@ class Process:
         )
         self.cluster.add_applier(world.on_state)
         self.cluster.tasks.record_failure = self._record_task_failure
-        self.is_ready = False
         self._scope = trio.CancelScope()
         self._has_ended = trio.Event()
         self._clients: dict[trio.CancelScope, None] = {}
@@ -132,18 +133,22 @@ class Process:
             attributes=self.world.attributes.get(self.name, {}),
         )
 
-    def _take_time(self, call: str, _path: str) -> None:
+    def _take_time(self, call: str, path: str) -> None:
         """Delay the calling thread before a disk call, which lets other threads run."""
         if call in ("sync", "sync_directory"):
             self.world.threads.sleep(self._chance.uniform(0.0002, self.world.sync_s))
-            self._wait_for_slow_disk()
+            self._wait_for_slow_disk(path)
         elif call in ("create", "rename", "unlink", "write", "append"):
             self.world.threads.sleep(self._chance.uniform(0, 0.0005))
 
-    def _wait_for_slow_disk(self) -> None:
+    def _wait_for_slow_disk(self, path: str) -> None:
+        """Delay a sync. A sleep ends early only if the event loop waits for it, which would freeze a real node."""
         waited_s = 0.0
         while self.is_alive and (left_s := self.world.slow_syncs_s.get(self.name, 0.0) - waited_s) > 0:
+            until = self.world.now() + min(left_s, 1.0)
             self.world.threads.sleep(min(left_s, 1.0))
+            if self.is_ready and self.world.now() < until:
+                self.world.fail_soon(Violation(f"the event loop of {self.name} waits for a sync of {path}"))
             waited_s += 1.0
 
     async def run(self) -> None:
