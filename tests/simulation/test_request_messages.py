@@ -57,7 +57,8 @@ class Traffic:
         send, write, on_request = Wire.send, Wire._write, IncomingConnection._on_request
 
         def note_request(connection: IncomingConnection, frame: Frame, *arguments: Any) -> None:
-            received[connection.wires.requests, frame.number] = _name_request(frame.body)
+            for wire in connection.wires._wires:  # The reply may take any of them.
+                received[wire, frame.number] = _name_request(frame.body)
             on_request(connection, frame, *arguments)
 
         def note_frame(wire: Wire, kind: Kind, number: int, body: Any = b"", **options: Any) -> None:
