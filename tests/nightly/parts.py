@@ -344,7 +344,7 @@ def _stress(run: Run) -> Iterator[Part]:
 def _simulations(run: Run) -> Iterator[Part]:
     """Yield the explorers, which repeat turns of the given scale until their time is over, and then the mutants."""
     for name, explorers, turn, deep_seconds, minutes in (
-        ("nodes", "nodes workers", 4, 360, Minutes(share=2.5, ending=0.4, deep=7)),
+        ("nodes", "nodes workers machines", 2, 360, Minutes(share=2.5, ending=0.4, deep=7)),
         ("coordination", "kernel cluster trio replication", 0.5, 240, Minutes(share=1.5, ending=0.4, deep=5)),
     ):
         # Shorter turns end closer to the deadline.
