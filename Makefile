@@ -117,7 +117,7 @@ stress: $(COMPILED)  ## every way of writing at once, with frequent thread switc
 soak: $(COMPILED)  ## an hour in the life of a cluster with real programs: upgraded, changed, killed and restored (needs nightly-debs and the git history; ARGS=--light)
 	@$(BIN)/python -m tests.soak $(ARGS)
 
-sim: $(STAMP)  ## simulated clusters: coordination, replication, whole nodes, competing workers, mutants, replays (ARGS=nodes; SCALE=100 times test-long)
+sim: $(STAMP)  ## simulated clusters: coordination, replication, whole nodes, competing workers, bad machines, mutants, replays (ARGS=nodes; SCALE=100 times test-long)
 	@$(BIN)/python -m tests.simulation $(ARGS)
 
 histories: $(COMPILED)  ## random histories that mix all features, compared with a model; resumes (HISTORIES=500 SEED=0 ARGS=--help)
