@@ -12,6 +12,7 @@ from urllib.parse import urlencode
 
 import psutil
 import pytest
+import trio
 
 from cratepy.cluster.transport.transport import Transport
 from cratepy.model.catalog.names import RelationName
@@ -92,6 +93,10 @@ def test_small_requests_need_the_same_messages_in_a_cluster_of_any_size(nodes: i
         await write(cluster, encode_scrape(targets, 8, _MIDNIGHT_MS))
         await write(cluster, encode_scrape([_LARGE], 8 * len(targets), _MIDNIGHT_MS))
         await logs.send(cluster, logs.encode([(logs.FINE_NS, "first")]))
+        version = 0
+        while version != cluster.state.version:  # A shard that the balancer moves has a third copy to write to.
+            version = cluster.state.version
+            await trio.sleep(5)
         await wait_all_started(cluster.world)
         await cluster.sql("REFRESH TABLE prometheus.samples")
         # The target with half of all series is spread, although nobody has named it.
