@@ -65,9 +65,9 @@ class BrokenLinks:
             self._leaving = None
             return {}
         unreachable = defaultdict[str, set[str]](set)
-        for one, other in self._complaints:
-            unreachable[one].add(other)
-            unreachable[other].add(one)
+        for source, target in self._complaints:
+            unreachable[source].add(target)
+            unreachable[target].add(source)
         if self._leaving not in state.nodes:
             self._leaving = choose_node_to_leave(state, unreachable)
         return {
