@@ -44,6 +44,8 @@ All fixtures were made by killing the nodes.
   with a role, a receiver with labels and headers, the senders of metrics, and a snapshot with a sequence and a schema.
 - ``nodes_27``: three nodes with a table of logs that has grown to three shards, and the summary of an idle partition.
 - ``nodes_28``: one node with a login of the console that lasts a century, its headers in a table, and a tiny segment.
+- ``nodes_29``: three nodes with readings of their clocks, recorded elections and checkpoints in translogs. The third
+  keeps a copy with a row that the first lost with an older image of its disk.
 - ``red_tables``: three nodes of release 0.2.0, on which every copy of three tables has used up its allocation retries,
   because a column was widened and dropped before a flush.
 """
@@ -62,6 +64,9 @@ import msgspec
 import psycopg
 import pytest
 
+from cratepy.cluster.clocks.history_file import load_history
+from cratepy.server.cli import main
+from cratepy.storage.copy_history import read_copy_history
 from cratepy.storage.io.filesystem import RealFileSystem
 from cratepy.storage.manifest import decode_manifest
 from cratepy.telemetry.alerts.sender_watch import SavedSenders
@@ -748,6 +753,22 @@ def test_a_login_of_the_console_and_a_tiny_segment_outlast_an_upgrade(tmp_path: 
             assert browser.ask() == "ann"
             node.sql("ALTER USER ann SET (password = 'another')")
             assert browser.ask() == 401
+
+
+def test_checkpoints_clock_readings_and_a_kept_copy_outlast_an_upgrade(tmp_path: Path, capsys) -> None:
+    cluster, _ = _cluster_of(FIXTURES / "nodes_29.tar.gz", tmp_path)
+    home = tmp_path / "node-3/nodes/0"
+    assert load_history(RealFileSystem(), home) is not None
+    (replica,), (kept,) = home.glob("indices/*/0/*"), home.glob("kept/*")
+    assert read_copy_history(RealFileSystem(), replica).global_checkpoint == 2
+    with cluster:
+        node = cluster.nodes[0]
+        wait_until_green(node)
+        assert node.sql("SELECT id FROM t ORDER BY 1")["rows"] == [[1], [3], [4]]
+        assert node.sql("SELECT count(*) FROM sys.node_checks WHERE id = 210 AND NOT passed")["rows"] == [[1]]
+    capsys.readouterr()
+    assert main(["node", "export-kept", str(kept)]) == 0
+    assert sorted(json.loads(line)["id"] for line in capsys.readouterr().out.splitlines()) == [1, 2]
 
 
 def test_tables_that_a_dropped_column_turned_red_open_with_all_rows(tmp_path: Path) -> None:
