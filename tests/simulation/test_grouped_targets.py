@@ -69,9 +69,11 @@ def watch_messages() -> Iterator[list[str]]:
         inner = getattr(Transport, name)
 
         def send(transport: Transport, node: str, action: str, request: Any, **options: Any) -> Any:
-            if action.startswith(("job/", "shard/write")) or getattr(request, "frame", None) is not None:
+            reply = inner(transport, node, action, request, **options)
+            has_rows = action.startswith(("job/", "shard/write")) or getattr(request, "frame", None) is not None
+            if has_rows and reply is not None:  # Without a connection, ``request_nowait`` sends nothing.
                 nodes.append(node)
-            return inner(transport, node, action, request, **options)
+            return reply
 
         return mock.patch.object(Transport, name, send)
 

@@ -72,7 +72,7 @@ def command(*words, **options):
 
 
 def test_metrics_agree_with_the_system_tables(node):
-    found, here = metrics(node), "WHERE node['name'] = 'node-1'"
+    here = "WHERE node['name'] = 'node-1'"
     for name, query in {
         "shards": f"count(*) FROM sys.shards {here}",
         "rows": f"sum(num_docs) FROM sys.shards {here}",
@@ -84,7 +84,11 @@ def test_metrics_agree_with_the_system_tables(node):
         "statement_seconds_count DDL": f"total_count FROM sys.jobs_metrics {here} AND classification['type'] = 'DDL'",
         "statement_rows_total INSERT": "count(*) FROM t",
     }.items():
-        assert [[found[f"cratepy_{name}"]]] == node.sql(f"SELECT {query}")["rows"], name
+        for _ in polls(10):  # A translog gets a checkpoint shortly after its last write.
+            value, rows = metrics(node)[f"cratepy_{name}"], node.sql(f"SELECT {query}")["rows"]
+            if value == metrics(node)[f"cratepy_{name}"]:
+                break
+        assert [[value]] == rows, name
 
 
 def count_cache(node, name):

@@ -74,7 +74,8 @@ async def _slow_most_disks(scene: Scene) -> None:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_change_the_state, scene)
                 await trio.sleep(scene.chance.uniform(0, 6))
-                await scene.progress.require(serving=3, statement_s=60)
+                # A query can wait behind several refreshes, each of which waits for two syncs.
+                await scene.progress.require(serving=3, statement_s=120)
         await trio.sleep(_LASTING_S)
         scene.world.slow_syncs_s.clear()
 
