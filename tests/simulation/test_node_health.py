@@ -187,6 +187,27 @@ def test_a_broken_link_does_not_take_the_only_copy_of_a_shard_away(positions):
     run_scenario(script)
 
 
+def test_a_write_across_a_broken_link_waits_until_one_node_has_left():
+    """If each node gave up its replicas on the other first, both would have only copies, and neither could leave."""
+
+    async def script(world):
+        master, one, other = await prepare(world)
+        await master.sql(
+            "CREATE TABLE pair (id INT PRIMARY KEY, n INT) CLUSTERED INTO 4 SHARDS "
+            f"""WITH (number_of_replicas = 1, "routing.allocation.exclude._name" = '{master.name}')"""
+        )
+        await wait_all_started(world)
+        cut(world, one, other)
+        assert await master.sql("INSERT INTO pair (id) SELECT * FROM generate_series(1, 40)") == 40
+        await trio.sleep(10)
+        assert len(world.departures) == 1
+        for node in world.living:
+            if node.name not in world.departures:
+                assert await node.sql("UPDATE pair SET n = 1") == 40
+
+    run_scenario(script)
+
+
 @pytest.mark.parametrize("position", [1, 4])
 def test_of_five_nodes_the_one_with_most_broken_links_leaves(position):
     async def script(world):

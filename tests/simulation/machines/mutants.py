@@ -20,10 +20,6 @@ MACHINE_MUTANTS: Final[dict[str, tuple[str, tuple[Any, str, Any]]]] = {
     "a primary trusts its own disk": ("reverted disk", (HistoryGuard, "needs_comparison", lambda *_: False)),
     "checks wait behind bulk data": ("thin link", (Transport, "_number_connection", lambda _: 0)),
     "no node leaves for a broken link": ("broken link", (broken_links, "choose_node_to_leave", lambda *_: None)),
-    "a replica is given up before the master has decided": (
-        "broken link",
-        (HealthMonitor, "find_extra_patience_s", lambda *_: 0.0),
-    ),
     "no node leaves for its disk": ("slow disk", (HealthMonitor, "_is_disk_unfit", lambda *_, **__: False)),
     "a disk is not compared with the others": ("slow storage", (monitor, "find_sync_limit_s", lambda *_: SYNC_SLOW_S)),
     "the event loop waits for a flush": ("slow storage", (WriteLock, "waiting_for_disk", lambda _: nullcontext())),
