@@ -11,6 +11,7 @@ import trio
 
 from cratepy.cluster.state.state_log import StateDamaged
 from cratepy.errors import CrateError, first_cause
+from cratepy.model.cluster.commands import CopyStale
 from cratepy.runtime.clock import SystemClock
 from cratepy.server.cli.commands.kept_rows import export_kept_rows
 from cratepy.shards.replication.history_guard import ABSENT_COPIES_WAIT_S
@@ -303,5 +304,77 @@ def test_a_running_node_stops_instead_of_going_back_to_an_older_state() -> None:
         await _start(world, sound)
         await _expect(world, [1, 2], kept_on=(sound,))
         assert _read_kept_ids(world) == [[7]]
+
+    run_scenario(script)
+
+
+@pytest.mark.parametrize("other_is", ["running", "started first", "started last"])
+def test_the_only_voter_of_two_machines_gives_way_to_the_newer_state(other_is: str) -> None:
+    async def script(world: World) -> None:
+        await _create_table(world)
+        (voter_id,) = world.living[0].cluster.state.coordination.committed_config
+        voter, other = (node.name for node in sorted(world.living, key=lambda node: node.cluster.node_id != voter_id))
+        image = _take_image(world, voter)
+        await world.living[0].sql("ALTER TABLE t ADD COLUMN v INT")
+        await world.living[0].sql("INSERT INTO t VALUES (2, 7)")
+        for name in [voter] if other_is == "running" else world.names:
+            world.crash(name, is_power_cut=False)
+        world.images[voter] = image
+        world.start(voter if other_is == "started last" else other)
+        await trio.sleep(1.5 if other_is == "started last" else 30)
+        await _start(world, *world.names)
+        await _expect(world, [1, 2])
+        assert await world.processes[voter].sql("SELECT max(v) FROM t") == [(7,)]
+
+    run_scenario(script, nodes=2)
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_stale_copy_takes_over_from_an_image_that_is_even_older(is_late: bool) -> None:
+    async def script(world: World) -> None:
+        primary, replica, other = await _create_table(world)
+        image = _take_image(world, primary)
+        await _insert(world, 2)
+        await trio.sleep(1)
+        world.crash(replica, is_power_cut=False)
+        await _insert(world, 3)  # Only the primary gets this row, so it is lost with that disk.
+        _stop_all(world)
+        world.images[primary] = image
+        await _start(world, primary, other, *([] if is_late else [replica]))
+        assert await _read_ids(world.processes[other]) == ([1] if is_late else [1, 2])
+        await _start(world, replica)
+        await _expect(world, [1, 2])
+
+    run_scenario(script)
+
+
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_stale_copy_does_not_take_over_for_a_write_that_was_never_acknowledged(is_late: bool) -> None:
+    async def script(world: World) -> None:
+        primary, replica, other = await _create_table(world)
+        isolate(world, primary)
+        with trio.move_on_after(1):
+            await world.processes[primary].sql("INSERT INTO t VALUES (2)")
+        world.crash(primary, is_power_cut=False)
+        world.cut({})
+        node = world.processes[other]
+        await wait_until(lambda: find_table(node, "t").routing[0].primary_term > 1)
+        routing, uuid = find_table(node, "t").routing[0], find_table(node, "t").definition.uuid
+        promoted, lost = (copy.allocation_id for copy in routing.copies)
+        await node.cluster.submit(
+            CopyStale(
+                table_uuid=uuid,
+                shard=0,
+                allocation_id=lost,
+                primary_allocation_id=promoted,
+                primary_term=routing.primary_term,
+                reason="it does not answer",
+            )
+        )
+        _stop_all(world)
+        await _start(world, replica, other, *([] if is_late else [primary]))
+        assert await _read_ids(world.processes[other]) == [1]
+        await _start(world, primary)
+        await _expect(world, [1])
 
     run_scenario(script)

@@ -407,6 +407,9 @@ class Coordinator:
         elif message.is_willing and message.round == self._round and self._pre_votes is not None:
             if (message.last_term, message.last_version) <= self.coordination_state.accepted_at:
                 self._count_pre_vote(source)
+            elif self._restart_wait.may_nominate(source):
+                self._pre_votes = None
+                self._nominate(source)
 
     def _ask_to_join(self, leader_id: str) -> None:
         """Ask to join the master that another node reported, instead of starting an election.
@@ -464,6 +467,10 @@ class Coordinator:
         if chosen is None or chosen not in self._connected:
             self._become_candidate("stepped down, and no other node can take over")
             return
+        self._nominate(chosen)
+
+    def _nominate(self, chosen: str) -> None:
+        """Vote for another node in a new term, and ask all nodes to do the same."""
         term = max(self.coordination_state.term, self._max_term) + 1
         self._outbox.add(Report(f"steps down in favour of node {chosen} in term {term}"))
         for node_id in self._connected:

@@ -2,6 +2,8 @@
 
 Normally any majority has every committed state. A node on an older image of its disk and a node that was away do not,
 and neither can tell. They therefore wait for the third. The wait is limited, because that one may be gone for good.
+
+A cluster of two machines has a single voter. That one waits for the other machine, and votes for it if it is ahead.
 """
 
 from __future__ import annotations
@@ -21,6 +23,10 @@ class RestartWait:
 
     def __init__(self, node_id: str, accepted: ClusterState) -> None:
         voters = accepted.coordination.accepted_config if accepted.version else ()
+        # A state that an operator has forced on the node names no master, and must not give way to any other.
+        self._is_only_voter = voters == (node_id,) and accepted.master_id is not None
+        if self._is_only_voter:
+            voters = tuple(node.id for node in accepted.nodes.values() if node.is_master_eligible)
         #: The term and version of the state that each other voter has accepted, or None before its first answer.
         self._heard: dict[str, tuple[int, int] | None] = {voter: None for voter in voters if voter != node_id}
         #: One voter more than a majority makes up for one that has forgotten.
@@ -36,6 +42,10 @@ class RestartWait:
     def newest(self) -> tuple[int, int]:
         """The term and version that a candidate must have reached to get this node's support."""
         return max(filter(None, self._heard.values()), default=(0, 0))
+
+    def may_nominate(self, node_id: str) -> bool:
+        """Return True if this node has to start the election of the other, which has no vote and so starts none."""
+        return self._is_only_voter and self._heard.get(node_id) == self.newest
 
     def begin_round(self) -> None:
         self._round += 1

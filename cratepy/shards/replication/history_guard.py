@@ -4,6 +4,7 @@ Such a copy looks sound, and the cluster state still lists it as in sync. Only a
 
 - Before a node opens a primary that it has not used since its start, it asks the other in-sync copies how far they have
   come (``replica/history``). The newest one becomes the primary. If none is there, it waits a limited time.
+  The only in-sync copy asks the stale ones instead, waits only a moment, and gives way only if one proves a loss.
 - Before a node truncates, overwrites or deletes a copy, it offers that copy's history to the primary
   (``replica/offer``). A primary that was opened without a comparison, and has written nothing since, gives way.
   Otherwise a copy with acknowledged writes that the primary lacks is kept (:mod:`cratepy.storage.kept_copies`).
@@ -20,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import trio
 
-from cratepy.cluster.allocation.shard_copies import NEWEST
+from cratepy.cluster.allocation.shard_copies import NEWEST, NODE_LEFT
 from cratepy.errors import Condition, CrateError, StaleRouting
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import OutdatedPrimary, PrimariesOutdated
@@ -50,7 +51,9 @@ OFFER_HISTORY: Final = "replica/offer"
 
 #: How long a primary that is opened after a restart waits for one of the other in-sync copies, if all are absent.
 ABSENT_COPIES_WAIT_S: Final = 15.0
-#: How long it waits for the histories of further copies once it has that of one.
+#: How long the only in-sync copy waits for a stale one, whose node may be about to join.
+STALE_COPIES_WAIT_S: Final = 2.0
+#: How long a primary waits for the histories of further copies once it has that of one.
 FURTHER_HISTORIES_WAIT_S: Final = 1.0
 #: The shards whose copies a node compares at a time.
 COMPARISONS_MAX: Final = 16
@@ -91,8 +94,9 @@ class HistoryGuard:
         self._trusted: set[str] = set()
         #: For each primary that waits for other copies, its own history and the end of its wait.
         self._waiting: dict[Assignment, tuple[CopyHistory, float]] = {}
-        #: The last seq_no that each primary had when it was opened without a comparison.
-        self._uncompared: dict[str, int] = {}
+        #: The last seq_no that each primary had when it was opened without a comparison, and whether it was the only
+        #: in-sync copy then.
+        self._uncompared: dict[str, tuple[int, bool]] = {}
         #: The reports that the master has yet to apply, by table uuid, shard and primary term.
         self._outdated: dict[tuple[str, int, int], OutdatedPrimary] = {}
         self._has_reports = trio.Event()
@@ -115,13 +119,14 @@ class HistoryGuard:
     # --- before a primary is opened ---
 
     def needs_comparison(self, assignment: Assignment) -> bool:
-        """Return True if the primary may be from an older image, and another in-sync copy could tell."""
+        """Return True if the primary may be from an older image, and another copy could tell."""
         routing = self._find_opening(assignment)
         return (
             routing is not None
             and assignment.must_exist
             and assignment.allocation_id not in self._trusted
-            and len(routing.in_sync) > 1
+            # A primary that an operator has forced is the only in-sync copy too, but has another reason.
+            and (len(routing.in_sync) > 1 or (len(routing.copies) > 1 and routing.copies[0].reason == NODE_LEFT))
             and routing.copies[0].reason != NEWEST
             and self._cluster.state.all_nodes_have(Capability.COPY_HISTORIES)
         )
@@ -152,33 +157,36 @@ class HistoryGuard:
         if (uuid, shard, assignment.primary_term) in self._outdated:
             return False
         definition = full_definition(state, state.tables[uuid])
+        is_only_in_sync = len(routing.in_sync) == 1
         if assignment not in self._waiting:
             if (read := await self._read(CopyName(uuid, shard, assignment.allocation_id))) is None:
                 return True  # Opening it fails with the reason, and the master then tries the next copy.
-            wait_s = min(ABSENT_COPIES_WAIT_S, read_delay_s(state, uuid))
+            wait_s = min(STALE_COPIES_WAIT_S if is_only_in_sync else ABSENT_COPIES_WAIT_S, read_delay_s(state, uuid))
             self._waiting[assignment] = read, trio.current_time() + wait_s
         local, deadline = self._waiting[assignment]
         offers, is_any_absent = await self._collect_histories(uuid, routing)
         failed = {copy.allocation_id for copy in routing.copies if copy.failed_attempts}
         for node_id, offer in sorted(offers, key=lambda found: found[1].history.end, reverse=True):
             is_newer = offer.history.end > local.end and not offer.history.is_prefix_of(local.logged)
-            # A copy that cannot be opened must not block the shard for operations that were never acknowledged.
-            is_usable = offer.copy.allocation_id not in failed
+            # A copy that is stale or cannot be opened must not take over for operations that were never acknowledged.
+            is_usable = offer.copy.allocation_id in routing.in_sync and offer.copy.allocation_id not in failed
             if is_newer and (is_usable or _proves_loss(definition, offer.history, local.logged)):
                 self._give_way(definition, local.logged, node_id, offer)
                 return False
-        if is_any_absent and not offers:
-            if trio.current_time() < deadline:
-                return False
+        is_unanswered = is_any_absent and not offers
+        if is_unanswered and trio.current_time() < deadline:
+            return False
+        if is_unanswered and not is_only_in_sync:
             logger.warning("opening [%s][%d], although no other copy is there to compare with", definition.name, shard)
-            self._uncompared[assignment.allocation_id] = local.logged.last_seq_no
+        if is_unanswered or is_only_in_sync:
+            self._uncompared[assignment.allocation_id] = local.logged.last_seq_no, is_only_in_sync
         return True
 
     async def _collect_histories(self, table_uuid: str, routing: ShardRouting) -> tuple[list[tuple[str, Offer]], bool]:
-        """Return the node and history of the other in-sync copies, and whether the node of any did not answer."""
+        """Return the node and history of the copies to compare with, and whether the node of any did not answer."""
         nodes = self._cluster.state.nodes
         located = {copy.allocation_id: copy.node_id or copy.last_node_id for copy in routing.copies}
-        absent = {*routing.in_sync} - {routing.copies[0].allocation_id}
+        absent = {*(routing.in_sync if len(routing.in_sync) > 1 else located)} - {routing.copies[0].allocation_id, ""}
         offers: list[tuple[str, Offer]] = []
 
         async def ask(node_id: str, copy: CopyName) -> None:
@@ -255,7 +263,9 @@ class HistoryGuard:
         """Reply with the primary's history. Raise StaleRouting if it is not here, or gives way to the offered copy."""
         primary = self._find_primary(offer)
         local = await self._workers.run_file_io(primary.replication.copy_history)
-        opened_at = self._uncompared.get(primary.allocation_id)
+        opened_at, needs_proof = self._uncompared.get(primary.allocation_id, (None, False))
+        if needs_proof and not _proves_loss(primary.definition, offer.history, local.logged):
+            return local.logged
         is_behind = local.is_prefix_of(offer.history.logged) and not offer.history.is_prefix_of(local.logged)
         if self._find_primary(offer) is primary and is_behind and primary.last_seq_no == opened_at:
             primary.replication.block_writes(_WRITE_PAUSE_S)
