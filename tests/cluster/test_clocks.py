@@ -98,3 +98,13 @@ def test_a_claim_on_a_repository_is_not_relied_on_after_a_jump(tmp_path: Path) -
     clock._wall_ms += _HOUR_MS
     with pytest.raises(RepositoryFailed):
         claim.check()
+
+
+@pytest.mark.parametrize("names", [("a", "a/1"), ("a/1", "a")])
+def test_a_new_process_does_not_vouch_for_a_jump_of_its_machine(names: tuple[str, str]) -> None:
+    nodes = {name: _make_node(name) for name in names}
+    state = ClusterState(nodes=nodes, coordination=Coordination(committed_config=("a",)))
+    reports = {name: ClockReport(9 * _HOUR_MS, 4 * _HOUR_MS if name == "a" else 0) for name in names}
+    verdict = judge_clocks(state, reports, None)
+    assert verdict is not None
+    assert verdict.expiry_ms == 5 * _HOUR_MS

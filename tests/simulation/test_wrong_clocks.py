@@ -9,7 +9,11 @@ from unittest import mock
 import pytest
 import trio
 
-from cratepy.errors import SQLParseError
+from cratepy.cluster.clocks import cluster_time
+from cratepy.cluster.clocks.jumps import ClockHistory
+from cratepy.errors import SQLParseError, Unauthorized
+from cratepy.server.auth.console_logins import ConsoleLogins
+from cratepy.statements.logins import Login
 from tests.named_limits import limits
 from tests.simulation.nodes.protocol_clients import HttpClient
 from tests.simulation.nodes.rule_scenes import Scene, play
@@ -289,3 +293,36 @@ def test_an_alert_that_became_pending_in_the_future_fires() -> None:
         await scene.wait_changes("CratepyClockJumped", "firing", "resolved")
 
     play(script)
+
+
+def test_a_second_machine_that_was_off_for_a_day_holds_nothing_back() -> None:
+    async def script(world: World) -> None:
+        await _sql(world, _ROWS)
+        other = next(node.name for node in world.living if not node.cluster.is_master)
+        world.crash(other, is_power_cut=False)
+        last_reading = ClockHistory(FIRST_WALL_MS - 24 * _HOUR_MS)
+        with mock.patch.object(cluster_time, "load_history", return_value=last_reading):
+            world.start(other)
+            await wait_members(world, 2)
+        await trio.sleep(5)
+        await _sql(world, "INSERT INTO t VALUES (now() - INTERVAL '30 days 12 hours')")
+        assert await _read_later(world, _COUNT) == 0
+        assert not await _read_check(world, 133)
+
+    _run(script, 2)
+
+
+def test_a_login_of_the_console_from_next_year_ends_with_the_correction() -> None:
+    async def script(world: World) -> None:
+        await _sql(world, "CREATE USER ann PASSWORD 'secret'")
+        cluster = world.living[0].cluster
+        logins = ConsoleLogins(cluster, cluster.time, lifetime_s=3_600)
+        world.clock_offsets_ms["n0"] = _YEAR_MS
+        login = await logins.store(Login("ann", verifier=cluster.state.roles["ann"].password))
+        world.clock_offsets_ms["n0"] -= _HOUR_MS // 2
+        assert (await logins.admit(login.key, [login.cookie])).user == "ann"
+        world.clock_offsets_ms.clear()
+        with pytest.raises(Unauthorized):
+            await logins.admit(login.key, [login.cookie])
+
+    _run(script)

@@ -28,6 +28,8 @@ def judge_clocks(
     """
     machines = {node.id: get_machine_id(node) for node in state.nodes.values()}
     heard = {machines[node_id]: report for node_id, report in reports.items() if node_id in machines}
+    # The first process speaks for its machine. Another one may be new, and then knows of no jump.
+    heard.update({machine: reports[machine] for machine in heard if machine in reports})
     clocks = {machine: report for machine, report in heard.items() if report is not None}
     witnesses = {machines.get(voter, voter) for voter in state.coordination.committed_config}
     if len(witnesses) < 3:
@@ -39,6 +41,9 @@ def judge_clocks(
     needed = min(majority, len(votes))
     expiry_ms = sorted(vote.wall_ms - vote.unproven_ms for vote in votes)[-needed]
     times = sorted(vote.wall_ms for vote in votes)
+    if earlier is not None:
+        # A machine that returns doubts the time for which it was off, but the cluster has seen that time pass.
+        expiry_ms = max(expiry_ms, min(earlier.expiry_ms, times[-needed]))
     agreed_ms = _find_agreed_time(times, needed, earlier)
     wall_ms = times[-needed] if agreed_ms is None else agreed_ms
 

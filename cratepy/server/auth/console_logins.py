@@ -23,6 +23,7 @@ from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.clock import Clock
 from cratepy.statements.logins import Login, admit_by_secret
 from cratepy.support.decoders import make_json_decoder
+from cratepy.support.stored_times import is_in_future
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
@@ -103,6 +104,10 @@ class ConsoleLogins:
         stored = await self.find(key, cookies)
         state = self._cluster.state
         now_ms = self._clock.wall_ms()
+        # A login from a clock that was a year ahead must not last for a year. Less than a lifetime is tolerated, so
+        # that the console still works on two machines whose clocks disagree.
+        if is_in_future(stored.created_ms, now_ms + stored.valid_until_ms - stored.created_ms):
+            raise Unauthorized(_ENDED)
         # An older master could not revoke the login.
         if now_ms >= stored.valid_until_ms or not state.all_nodes_have(Capability.CONSOLE_LOGINS):
             raise Unauthorized(_ENDED)
