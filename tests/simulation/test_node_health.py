@@ -234,3 +234,46 @@ def test_a_frozen_node_blames_neither_its_disk_nor_its_peers():
         assert world.departures == [frozen.name]
 
     run_scenario(script)
+
+
+@pytest.mark.parametrize(("nodes", "sync_s"), [(3, 6), (3, 12), (1, 12)])
+def test_slow_disks_take_the_first_rows_of_a_partition_and_keep_its_replicas(nodes, sync_s, caplog):
+    async def script(world):
+        node = world.living[0]
+        await node.sql("CREATE TABLE p (day INT, id INT) CLUSTERED INTO 3 SHARDS PARTITIONED BY (day)")
+        world.slow_syncs_s.update(dict.fromkeys(world.names, sync_s))
+        assert await node.sql("INSERT INTO p SELECT 1, g FROM generate_series(1, 20) g") == 20
+        assert "from the in-sync set" not in caplog.text
+        assert world.departures == []
+
+    run_scenario(script, nodes=nodes)
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_a_table_that_is_created_across_a_broken_link_does_not_keep_both_nodes(seed):
+    async def script(world):
+        nodes = await prepare(world)
+        cut(world, nodes[1], nodes[2])
+        await nodes[0].sql("CREATE TABLE new (id INT PRIMARY KEY) CLUSTERED INTO 6 SHARDS")
+        with trio.fail_after(30):
+            assert await nodes[0].sql("INSERT INTO new SELECT * FROM generate_series(1, 40)") == 40
+            await wait_until(lambda: world.departures)
+        for node in nodes:
+            if node.name not in world.departures:
+                assert len(await fetch(node, f"SELECT id FROM new WHERE id IN {tuple(range(41))}")) == 40
+        assert len(world.departures) == 1
+
+    run_scenario(script, seed=seed)
+
+
+def test_writes_stop_waiting_for_a_decision_once_both_nodes_of_a_broken_link_stay():
+    async def script(world):
+        master, one, other = await prepare(world)
+        await create_only_copy(one)
+        await create_only_copy(other)
+        cut(world, one, other)
+        await trio.sleep(15)
+        with trio.fail_after(8):
+            assert await master.sql("INSERT INTO t SELECT * FROM generate_series(1, 20)") == 20
+
+    run_scenario(script)

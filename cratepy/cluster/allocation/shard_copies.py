@@ -53,7 +53,7 @@ NEWEST: Final = "it has the latest operations"
 _OUTDATED: Final = "another copy has later operations"
 _DISPLACED: Final = "its node is needed for the primary"
 #: After this many failures on one node, a replica is recreated from scratch, on another node if possible.
-_SAME_NODE_ATTEMPTS: Final = 2
+SAME_NODE_ATTEMPTS: Final = 2
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -356,7 +356,7 @@ def _assign_replicas(routing: ShardRouting, place: Placement) -> ShardRouting:
         if copy.node_id is not None or copy.failed_attempts >= place.retries_max:
             continue
         taken = {other.node_id for other in copies}
-        may_return = copy.failed_attempts < _SAME_NODE_ATTEMPTS and copy.last_node_id not in taken
+        may_return = copy.failed_attempts < SAME_NODE_ATTEMPTS and copy.last_node_id not in taken
         is_back = copy.allocation_id and may_return and place.has_data_node(copy.last_node_id)
         if is_back and not place.deciders.shares_machine(copy.last_node_id or "", copies):
             # The node has most of the data, and recovery sends the rest.
@@ -393,7 +393,7 @@ def start_copy(routing: ShardRouting, started: StartedCopy) -> ShardRouting:
         if copy.is_primary:
             # A copy that used up its attempts to become primary can now be rebuilt from this one.
             copies = tuple(
-                replace(shard_copy, failed_attempts=min(shard_copy.failed_attempts, _SAME_NODE_ATTEMPTS))
+                replace(shard_copy, failed_attempts=min(shard_copy.failed_attempts, SAME_NODE_ATTEMPTS))
                 for shard_copy in copies
             )
         # Ids without a copy belong to nodes that are no longer waited for; enough in-sync copies remain.

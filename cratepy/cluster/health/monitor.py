@@ -55,6 +55,10 @@ LINK_RESOLUTION_S: Final = 10.0
 LEASE_LAPSE_S: Final = 5.0
 #: The most syncs that one write needs, which is when it starts a new file.
 SYNCS_PER_WRITE_MAX: Final = 4
+#: The most syncs that a write waits for on a replica, whose node may first have to save a state and create the copy.
+SYNCS_PER_REPLICA_WAIT_MAX: Final = 12
+#: With syncs this long, the creation of a shard or a flush comes close to the timeouts of requests, which then pause.
+SYNC_DELAYING_S: Final = 2.0
 
 
 class HealthMonitor:
@@ -141,8 +145,11 @@ class HealthMonitor:
             return 0.0
         report = self._reports.list_recent().get(node_id)
         sync_s = max(self._disk.longest_recent_s, 0.0 if report is None else report.sync_s)
-        for_disks_s = SYNCS_PER_WRITE_MAX * min(sync_s, SYNC_HUNG_S) if sync_s >= SYNC_SUSPECT_S else 0.0
-        return for_disks_s + (LINK_RESOLUTION_S if node_id in self._silence.silent_s else 0.0)
+        for_disks_s = SYNCS_PER_REPLICA_WAIT_MAX * min(sync_s, SYNC_HUNG_S) if sync_s >= SYNC_SUSPECT_S else 0.0
+        silent_s = self._silence.silent_s.get(node_id, 0.0)
+        is_overdue = silent_s >= self._unreachable_after_s + LINK_RESOLUTION_S
+        do_both_stay = is_overdue and node_id in self.verdict.unreachable_ids
+        return for_disks_s + (LINK_RESOLUTION_S if silent_s and not do_both_stay else 0.0)
 
     def record_joining(self) -> None:
         """Record that the node has found a master, which outdates what its peers have said about its membership."""
@@ -167,6 +174,8 @@ class HealthMonitor:
                 self._watch_links(state)
             self._ask_peers_if_in_doubt()
         self._update_verdict()
+        if self._sync_s >= SYNC_DELAYING_S and self._driver.has_lease:
+            self._transport.report_delay()
 
     def _watch_links(self, state: ClusterState) -> None:
         """As a follower, ping the other followers and complain of the silent ones. As the master, decide on that."""
@@ -250,7 +259,7 @@ class HealthMonitor:
             is_left_out = self._is_no_member(self._me.id, reports)
             return NodeHealth(Impairment.LEFT_OUT if is_left_out else Impairment.NO_LEASE, is_outdated=is_left_out)
         if self._now - self._decided_at <= LINK_MESSAGE_VALID_S:
-            return NodeHealth(Impairment.PARTIAL_REACH, self._describe_links())
+            return NodeHealth(Impairment.PARTIAL_REACH, self._describe_links(), unreachable_ids=self._cut_from)
         self._cut_from = ()
         return HEALTHY
 

@@ -2,7 +2,8 @@
 
 A batch of 100 MB needs 40 seconds on a link of 20 Mbit/s. Only its receiver sees the bytes arrive, but its sender waits
 too, and so do the nodes that wait for either of them. The receiver therefore reports a *slow transfer* several times a
-second, and each report starts their timeouts again. A link that keeps up causes no reports.
+second, and each report starts their timeouts again. A link that keeps up causes no reports. A node with a slow disk
+restarts the same timeouts.
 """
 
 from __future__ import annotations
@@ -28,7 +29,7 @@ class Progress:
     """The time at which a slow transfer last advanced, and the timeouts that depend on it."""
 
     def __init__(self) -> None:
-        self._advanced_at = self._busy_since = -math.inf
+        self._restarted_at = self._advanced_at = self._busy_since = -math.inf
         self._timeouts: dict[trio.CancelScope, tuple[float, float]] = {}
 
     def record(self) -> None:
@@ -37,12 +38,17 @@ class Progress:
         if now - self._advanced_at > _BACKLOG_GAP_S:
             self._busy_since = now - PROGRESS_INTERVAL_S
         self._advanced_at = now
+        self.restart_timeouts()
+
+    def restart_timeouts(self) -> None:
+        """Start the timeouts again, without implying that messages are held up on their way."""
+        now = self._restarted_at = trio.current_time()
         for scope, (begun, timeout_s) in self._timeouts.items():
             scope.deadline = min(now, begun + PROGRESS_EXTENSION_MAX_S) + timeout_s
 
     def measure_silence(self, waited_s: float) -> float:
         """Return how many seconds of a wait that began ``waited_s`` ago count towards its timeout."""
-        return max(min(waited_s, trio.current_time() - self._advanced_at), waited_s - PROGRESS_EXTENSION_MAX_S)
+        return max(min(waited_s, trio.current_time() - self._restarted_at), waited_s - PROGRESS_EXTENSION_MAX_S)
 
     def measure_backlog(self) -> float:
         """Return for how many seconds slow transfers may have held up a message that arrives now."""

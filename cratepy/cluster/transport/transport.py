@@ -383,8 +383,15 @@ class Transport:
         return progress.measure_silence(waited_s)
 
     def measure_silence_of_all(self, waited_s: float) -> float:
-        """Do what :meth:`measure_silence` does for a wait that may depend on any node."""
-        return min((self.measure_silence(node_id, waited_s) for node_id in self._peers), default=waited_s)
+        """Do what :meth:`measure_silence` does for a wait that may depend on any node, including this one."""
+        of_peers = (self.measure_silence(node_id, waited_s) for node_id in self._peers)
+        return min([self.progress.measure_silence(waited_s), *of_peers])
+
+    def report_delay(self) -> None:
+        """Restart the timeouts of all that waits for this node, here and on its peers, because it is slow but works."""
+        self.progress.restart_timeouts()
+        for incoming in self._incoming:
+            incoming.report_delay()
 
     def _on_progress(self, connection: IncomingConnection | OutgoingConnection, wire: Wire) -> None:
         """Extend the timeouts that may depend on a slow transfer, here and on the nodes that wait for this one."""
@@ -396,8 +403,7 @@ class Transport:
         if trio.current_time() - self._delay_reported_at >= PROGRESS_INTERVAL_S / 2:
             self._delay_reported_at = trio.current_time()
             self.progress.record()
-            for incoming in self._incoming:
-                incoming.report_delay()
+            self.report_delay()
 
     # --- peers -------------------------------------------------------------------------------------------------------
 

@@ -26,6 +26,8 @@ class NodeHealth:
     detail: str = ""
     #: True if the cluster is known to go on without this node, whose rows are therefore outdated.
     is_outdated: bool = False
+    #: The members to which this node's link is broken, while the cluster can do without neither them nor this node.
+    unreachable_ids: tuple[str, ...] = ()
 
     @property
     def problem(self) -> str | None:

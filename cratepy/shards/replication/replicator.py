@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 import trio
 
 from cratepy import limits
-from cratepy.cluster.allocation.shard_copies import MOVED, list_initial_replicas
+from cratepy.cluster.allocation.shard_copies import MOVED, SAME_NODE_ATTEMPTS, list_initial_replicas
 from cratepy.cluster.growth.future_records import FutureRecords
 from cratepy.errors import CopiesBehind, CrateError, StaleRouting
 from cratepy.model.cluster.commands import CopyStale, StartedCopy
@@ -490,10 +490,27 @@ class Replicator:
     def _watch_primaries(self) -> None:
         """Look for slow replicas, and record the global checkpoints that no message to a replica has recorded."""
         self._check_slow_replicas()
+        if node_ids := self._cluster.health.unreachable_ids:
+            self._give_up_unreachable_replicas(node_ids)
         for copy in self._store.active_shards() if len(self._cluster.state.nodes) > 1 else ():
             if copy.is_primary:
                 with suppress(CrateError, StaleRouting):  # The refresher reports a copy that has failed.
                     copy.replication.record_own_checkpoint()
+
+    def _give_up_unreachable_replicas(self, node_ids: tuple[str, ...]) -> None:
+        """Fail the replicas of only copies that wait behind a broken link, until the master places them elsewhere.
+
+        They could never start, and this node cannot leave without them. If no other node may take such a replica, it
+        keeps its remaining attempts for the time after the repair.
+        """
+        for (uuid, shard), primary_state in self._primaries.items():
+            table = self._cluster.state.tables.get(uuid)
+            replicas = () if table is None else table.routing[shard].copies[1:]
+            if any(copy.state == "started" for copy in replicas):
+                continue
+            for copy in replicas:
+                if copy.node_id in node_ids and not copy.is_extra and copy.failed_attempts < SAME_NODE_ATTEMPTS:
+                    self._report_stale(primary_state.group, copy.allocation_id, "the primary cannot reach its node")
 
     def _check_slow_replicas(self) -> None:
         """Look for writes that wait too long for a replica: first report the replica as stale, and in the end fail the
