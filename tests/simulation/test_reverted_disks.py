@@ -378,3 +378,28 @@ def test_a_stale_copy_does_not_take_over_for_a_write_that_was_never_acknowledged
         await _expect(world, [1])
 
     run_scenario(script)
+
+
+def test_a_policy_that_has_forgotten_executions_keeps_its_new_snapshots() -> None:
+    async def run_policy(world: World) -> list[tuple[str]]:
+        await trio.sleep(5)
+        await world.living[0].sql("ALTER SNAPSHOT POLICY p RUN")
+        await trio.sleep(5)
+        return await world.living[0].sql("SELECT name FROM sys.snapshots ORDER BY started")
+
+    async def script(world: World) -> None:
+        (name,), node = await _create_table(world), world.living[0]
+        await node.sql("CREATE REPOSITORY r TYPE fs WITH (location = 'r')")
+        await node.sql("CREATE SNAPSHOT POLICY p REPOSITORY r ALL WITH (schedule = '1 day', keep_count = 2)")
+        await trio.sleep(5)
+        image = _take_image(world, name)
+        for _ in range(4):
+            before = await run_policy(world)
+        _stop_all(world)
+        world.images[name] = image
+        await _start(world, name)
+        older, newer = await run_policy(world)
+        assert older == before[-1]
+        assert newer not in before
+
+    run_scenario(script, nodes=1)

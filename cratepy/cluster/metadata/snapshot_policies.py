@@ -161,7 +161,8 @@ def _record_upkeep(state: ClusterState, command: RecordUpkeep) -> ClusterState:
     old, new = policy.upkeep, command.upkeep
     is_new_damage = bool(new.verification_error) and not old.verification_error and new.verified_ms != old.verified_ms
     is_requested = policy.is_run_requested or (is_new_damage and policy.options.enabled)
-    return _with_policy(state, replace(policy, upkeep=command.upkeep, is_run_requested=is_requested))
+    runs = max(policy.runs, command.found_runs)
+    return _with_policy(state, replace(policy, runs=runs, upkeep=command.upkeep, is_run_requested=is_requested))
 
 
 def _correct_last_good(state: ClusterState, command: CorrectLastGood) -> ClusterState:

@@ -580,6 +580,8 @@ class RecordUpkeep(msgspec.Struct, frozen=True, tag_field="$", tag="record_upkee
 
     policy_id: str
     upkeep: Upkeep
+    #: The highest number of an execution that has a snapshot in the repository, if the policy has counted fewer.
+    found_runs: int = 0
 
 
 class RecordDataAge(msgspec.Struct, frozen=True, tag_field="$", tag="record_data_age"):

@@ -93,6 +93,9 @@ class PolicyUpkeep:
             await self._record(replace(policy.upkeep, cleanup_error=_describe(error)))
             raise
         upkeep = policy.upkeep
+        # On an older image of a disk, the policy would use numbers again, and drop each new snapshot as the oldest.
+        if (found_runs := max((snapshot.number for snapshot in snapshots), default=0)) > policy.runs:
+            await self._cluster.submit(RecordUpkeep(policy_id=policy.id, upkeep=upkeep, found_runs=found_runs))
         if policy.options.verify_interval is None:
             upkeep = replace(upkeep, verification_error="")
         last_good = find_last_good(snapshots)
