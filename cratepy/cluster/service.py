@@ -397,6 +397,7 @@ class ClusterService:
             settings=self._options.coordination,
             state=lambda: self._state,
             is_quorum=self._core.coordination_state.is_election_quorum,
+            learn=self._discovery.add_node,
             on_change=self._on_health,
         )
         return self._driver, self._discovery, self._health

@@ -8,6 +8,7 @@ from unittest import mock
 import pytest
 import trio
 
+from cratepy.cluster.discovery.discovery import Discovery
 from cratepy.cluster.health import disk_probe
 from cratepy.errors import NoMaster
 from cratepy.model.cluster.node_health import Impairment
@@ -204,6 +205,20 @@ def test_a_write_across_a_broken_link_waits_until_one_node_has_left():
         for node in world.living:
             if node.name not in world.departures:
                 assert await node.sql("UPDATE pair SET n = 1") == 40
+
+    run_scenario(script)
+
+
+def test_a_node_that_has_left_hears_of_the_cluster_without_discovery():
+    """In a large cluster, discovery may not probe the peers that have forgotten the node."""
+
+    async def script(world):
+        _, one, other = await prepare(world)
+        with mock.patch.object(Discovery, "_probe", return_value=True):
+            cut(world, one, other)
+            await trio.sleep(25)
+            (name,) = world.departures
+            assert world.processes[name].cluster._health._reports.list_recent()
 
     run_scenario(script)
 

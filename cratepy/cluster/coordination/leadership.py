@@ -165,6 +165,8 @@ class Leadership:
         self._slow: set[str] = set()
         #: Nodes that are about to be removed. No message to them may renew their leases (:mod:`cratepy.cluster.lease`).
         self._leaving: set[str] = set()
+        #: Nodes that have failed their checks, until the state that removes them is published.
+        self._expelled: set[str] = set()
         self._committed: tuple[int, int] | None = None
         self.publication: Publication | None = None
         #: Set when this node can no longer be master. The coordinator then steps down.
@@ -182,8 +184,13 @@ class Leadership:
         return node_id in self._kernel.accepted.nodes and node_id not in self._leaving
 
     def enqueue(self, task: Task) -> None:
-        """Queue a task for the next cluster state."""
-        self._queue.append(task)
+        """Queue a task for the next cluster state.
+
+        A node that can send but not receive asks to join just as it fails its checks. That request is ignored. Its
+        removal closes the connection, so its next request arrives only once the link works both ways.
+        """
+        if not (isinstance(task, NodeJoin) and task.node.id in self._expelled):
+            self._queue.append(task)
 
     def submit(self, ticket: int, change: Change) -> None:
         """Queue a change, or reject it with TooManyRequests if the queue is full."""
@@ -495,6 +502,7 @@ class Leadership:
         assert publication is not None
         self._outbox.cancel_timer("apply_grace")
         self._slow.clear()
+        self._expelled.intersection_update(publication.state.nodes)
         version = publication.state.version
         for node_id in publication.state.nodes:
             is_behind = node_id != self._me.id and self._applied.get(node_id, 0) < version
@@ -590,6 +598,7 @@ class Leadership:
             return
         self._failures[node_id] = 0
         self._outbox.set_timer(f"follower_check:{node_id}", self._settings.follower_check_interval_s)
+        self._expelled.add(node_id)
         self.remove(node_id, "followers check retry count exceeded")
 
     def remove(self, node_id: str, reason: str) -> None:

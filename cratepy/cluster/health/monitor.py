@@ -75,6 +75,7 @@ class HealthMonitor:
         settings: CoordinationSettings,
         state: Callable[[], ClusterState],
         is_quorum: Callable[[Collection[str]], bool],
+        learn: Callable[[NodeInfo], None],
         on_change: Callable[[], None],
     ) -> None:
         self._me = me
@@ -83,6 +84,7 @@ class HealthMonitor:
         self._directory = directory
         self._state = state
         self._is_quorum = is_quorum
+        self._learn = learn
         self._on_change = on_change
         #: Followers are as patient with each other as the master is with them.
         self._unreachable_after_s = settings.follower_check_retries * settings.follower_check_timeout_s
@@ -198,7 +200,7 @@ class HealthMonitor:
         if is_slow or late_peers or self.verdict.impairment is Impairment.BAD_DISK:
             self._disk.probe_soon()
         is_in_doubt = is_slow or self._withdrawal is not None or self._without_lease_s >= limits.NO_MASTER_PATIENCE_S
-        query = HealthQuery((self._me.id, *self._cut_from), wants_probe=is_slow or bool(late_peers))
+        query = HealthQuery(self._me, (self._me.id, *self._cut_from), wants_probe=is_slow or bool(late_peers))
         self._reports.ask(self._transport.connected_peers if is_in_doubt else sorted(late_peers), query)
 
     @property
@@ -211,6 +213,8 @@ class HealthMonitor:
     # --- messages ----------------------------------------------------------------------------------------------------
 
     def _make_report(self, query: HealthQuery) -> HealthReport:
+        if not self._transport.is_reachable(query.sender.id):
+            self._learn(query.sender)
         if query.wants_probe:
             self._disk.probe_soon()
         return HealthReport(
@@ -273,11 +277,19 @@ class HealthMonitor:
         # A disk that is only just within the limit would soon exceed it again.
         if not is_linked or self._is_disk_unfit(reports, share_of_limit=0.5):
             self._probation.record_fault(self._now)
-        has_asked = self._now - self._withdrawn_at > HEALTH_REPORT_VALID_S
-        is_masterless = has_asked and all(report.members is None for report in reports.values())
-        is_needed = is_masterless and self._is_vote_needed(reports) and not self._is_disk_unfit(reports)
+        is_needed = (
+            self._are_peers_masterless(reports) and self._is_vote_needed(reports) and not self._is_disk_unfit(reports)
+        )
         if is_needed or self._probation.is_over(self._now):
             self._withdrawal = None
+
+    def _are_peers_masterless(self, reports: Mapping[str, HealthReport]) -> bool:
+        """Return True if the peers, if there are any, have answered since the withdrawal, and none has a lease."""
+        if self._now - self._withdrawn_at <= HEALTH_REPORT_VALID_S:
+            return False
+        peers = self._transport.connected_peers
+        has_heard = not peers or any(map(self._reports.is_in_contact, peers))
+        return has_heard and all(report.members is None for report in reports.values())
 
     def _is_disk_unfit(self, reports: Mapping[str, HealthReport], *, share_of_limit: float = 1.0) -> bool:
         """Return True if the disk fails or hangs, or is slow while the cluster can do without this node."""

@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from cratepy.cluster.transport.transport import Transport
+from cratepy.model.cluster.state import NodeInfo
 from cratepy.protocols.node.capabilities import Capability
 
 QUERY_ACTION: Final = "cluster/health_query"
@@ -23,6 +24,8 @@ HEALTH_REPORT_VALID_S: Final = 2.5
 class HealthQuery(msgspec.Struct, frozen=True):
     """Asks for a report, which also says which of the nodes ``node_ids`` are members."""
 
+    #: The receiver forgets the address of a node that has left.
+    sender: NodeInfo
     node_ids: tuple[str, ...]
     #: Makes the receiver probe its disk now, so that its next report has a fresh measurement.
     wants_probe: bool

@@ -8,6 +8,7 @@ from cratepy.cluster.coordination.messages import (
     Connected,
     Disconnected,
     HealthChanged,
+    JoinRequest,
     LeaderCheck,
     LeaderCheckAnswer,
     Received,
@@ -246,6 +247,23 @@ def test_a_master_with_a_failing_disk_hands_over_and_stays_out_until_it_recovers
     cluster.post(sick, HealthChanged(None))
     cluster.run_for(3)
     assert sorted(cluster.accepted(cluster.leaders[0]).nodes) == cluster.ids
+
+
+def test_a_node_that_cannot_hear_the_master_does_not_join_during_its_removal() -> None:
+    cluster = _formed(3, 3)
+    (master,) = cluster.leaders
+    before = cluster.accepted(master)
+    deaf = next(node for node in before.nodes.values() if node.id != master)
+    _isolate(cluster, deaf.id)
+    for node_id in cluster.ids:
+        cluster.write_s[node_id] = 0.1
+    for _ in range(1000):
+        cluster.run_for(0.01)
+        if deaf.id not in cluster.accepted(master).nodes:
+            break
+    cluster.post(master, Received(deaf.id, JoinRequest(before.coordination.term, deaf, "")))
+    cluster.run_for(1)
+    assert deaf.id not in cluster.accepted(master).nodes
 
 
 def test_no_master_is_elected_while_every_disk_is_unhealthy() -> None:
