@@ -8,7 +8,7 @@ Times are in microseconds, and durations in nanoseconds.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
@@ -164,29 +164,30 @@ class TraceQueries:
 
     async def summarize(self, matches: Sequence[Match]) -> list[Summary]:
         """Return the summaries of the whole traces, without those that were deleted meanwhile."""
-        if not matches:
-            return []
         table = self.table
         # A span without an end, or with one before its start, counts as an instant.
         duration = f"greatest({table.duration_ns}, 0)"
         end = f"{count_microseconds(table.start)} + {duration} / 1000"
         roots = f"FILTER (WHERE {table.is_root})"
-        rows = await self._select(
+        items = (
             f"SELECT {table.trace_id}, {table.service}, count(*), count(*) FILTER (WHERE {table.has_failed}),\n"
             f"  min({table.start}), max({end}), count(*) {roots} > 0,\n"
             f"  coalesce(min({table.start}) {roots}, min({table.start})),\n"
             f'  coalesce(min_by({table.operation}, "time") {roots}, min_by({table.operation}, "time"))\n'
-            f"{table.select_traces(match.trace_id for match in matches)}\nGROUP BY 1, 2 ORDER BY 2"
         )
+        rows: list[Row] = []
+        for spans in self._select_batches(match.trace_id for match in matches):
+            rows += await self._select(f"{items}{spans}\nGROUP BY 1, 2 ORDER BY 2")
         return await trio.to_thread.run_sync(_combine_parts, matches, rows)
 
     async def count_orphans(self, trace_ids: Sequence[str]) -> Counter[str]:
         """Return the number of spans in each trace whose parents are not stored."""
-        spans = self.table.select_traces(trace_ids)
-        rows = await self._select(
-            f"SELECT child.trace_id, count(*)\nFROM {self._join_parents(spans, self._select_parents(spans))}\n"
-            "WHERE parent.span_id IS NULL GROUP BY 1"
-        )
+        rows: list[Row] = []
+        for spans in self._select_batches(trace_ids):
+            rows += await self._select(
+                f"SELECT child.trace_id, count(*)\nFROM {self._join_parents(spans, self._select_parents(spans))}\n"
+                "WHERE parent.span_id IS NULL GROUP BY 1"
+            )
         return Counter({row[0]: row[1] for row in rows})
 
     async def read_outline(self, trace_ids: Sequence[str]) -> list[Row]:
@@ -205,10 +206,8 @@ class TraceQueries:
             for row in rows:
                 add(Span(*row))
 
-        if trace_ids:
-            await self._scan(
-                f"SELECT {write_span_columns(self.table)}\n{self.table.select_traces(trace_ids)}", add_rows
-            )
+        for spans in self._select_batches(trace_ids):
+            await self._scan(f"SELECT {write_span_columns(self.table)}\n{spans}", add_rows)
 
     # --- rates, errors and durations ---------------------------------------------------------------------------------
 
@@ -283,8 +282,7 @@ class TraceQueries:
                 "Some calls may be missing. Many spans have no parent in this time range, and only "
                 f"{TRACES_CROSSING_MAX:,} of their traces were searched outside it."
             )
-        if crossing:
-            traces = self.table.select_traces(crossing[:TRACES_CROSSING_MAX])
+        for traces in self._select_batches(crossing[:TRACES_CROSSING_MAX]):
             is_within = period.write_condition()
             outside = f"{self._select_distinct_parents(traces)} HAVING NOT bool_or({is_within})"
             rows = await self._count_calls(f"{traces} AND {is_within}", outside)
@@ -336,6 +334,20 @@ class TraceQueries:
         )
 
     # --- running statements ------------------------------------------------------------------------------------------
+
+    def _select_batches(self, trace_ids: Iterable[str]) -> Iterator[str]:
+        """Yield the clauses FROM and WHERE for some of the traces at a time, within ``statement_max_length``."""
+        chars_max = self._api.session.services.compiler.chars_max // 3  # A join has the ids twice.
+        batch: list[str] = []
+        chars = 0
+        for trace_id in dict.fromkeys(trace_ids):
+            batch.append(trace_id)
+            chars += len(trace_id) + len("'', ")
+            if chars >= chars_max:
+                yield self.table.select_traces(batch)
+                batch, chars = [], 0
+        if batch:
+            yield self.table.select_traces(batch)
 
     async def _select(self, statement: str) -> list[Row]:
         """Return the rows of a query, and reserve their memory."""

@@ -78,6 +78,37 @@ def test_a_search_reports_whole_traces_even_if_one_has_most_of_the_spans(node):
     assert len(get(node, "/api/traces/1", **LAST_MINUTE)["data"][0]["spans"]) == 2501
 
 
+def test_a_search_knows_the_tags_of_jaeger_2(node):
+    unset = make_span(1, 1, attributes=to_pairs({"host.name": "b"}))
+    others = [make_span(2, 1, status={"code": 1}, kind=2), make_span(3, 1, status={"code": 2})]
+    send(node, "tagged", encode_spans("web", [unset]) + encode_spans("web", others, host="b", scope={"name": "lib"}))
+    for tag, expected in {
+        "error:false": {1, 2},
+        "error:True": {3},
+        "span.status:unset": {1},
+        "span.status:OK": {2},
+        "span.status:Error": {3},
+        "span.kind:SERVER": {2},
+        "scope.name:lib": {2, 3},
+        "resource.host.name:b": {2, 3},
+        "resource.service.name:web": {1, 2, 3},
+    }.items():
+        found = get(node, "/schemas/tagged/api/traces", service="web", tag=tag, **ALL_TIMES)["data"]
+        assert {int(trace["traceID"], 16) for trace in found} == expected, tag
+
+
+def test_a_search_returns_as_many_traces_as_its_limit_allows(node):
+    send(node, "many", encode_spans("web", [make_span(0xABC << 112 | number, 1) for number in range(10_000)]))
+    found = get(node, "/schemas/many/api/traces", service="web", limit=10_000, **ALL_TIMES)["data"]
+    assert [len(trace["spans"]) for trace in found] == [1] * 10_000
+    query = {
+        "query.startTimeMin": print_time(0),
+        "query.startTimeMax": print_time(LATER_US),
+        "query.searchDepth": 10_000,
+    }
+    assert len(get(node, "/schemas/many/api/v3/trace-summaries", **query)["summaries"]) == 10_000
+
+
 def test_summaries_take_the_parameters_of_the_newest_ui(node):
     query = {"startTimeMin": print_time(LATER_US), "startTimeMax": "2100-01-01T00:00:00.123456789Z", "searchDepth": 2}
     parameters = {f"query.{name}": value for name, value in query.items()} | {"query.attributes": '{"host.name":"a"}'}

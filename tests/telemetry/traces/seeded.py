@@ -26,7 +26,7 @@ VALUES = {
     "odd['key'] %": ("x",),
 }
 TAGS = (
-    *("error:true", "error:false", "http.response.status_code:500", "ratio:0.25", "ratio:2", "cached:false"),
+    *("error:true", "http.response.status_code:500", "ratio:0.25", "ratio:2", "cached:false"),
     *(f"note:{MARKUP}", "note:", f"big:{2**62}", 'list:["a","b"]', "odd['key'] %:x", "host.name:b", "unknown:1"),
     *("exception.type:Timeout", "exception.type:Time", "event:retry", "span.kind:server", "otel.status_code:OK"),
     *("otel.status_description:it broke", "otel.scope.name:lib", "otel.scope.version:1.2", "w3c.tracestate:a=b"),
