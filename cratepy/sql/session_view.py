@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH
+from cratepy.model.catalog.names import DEFAULT_SEARCH_PATH, RelationName
 from cratepy.model.catalog.schema import SettingValue
 from cratepy.model.plan.external import FileCall, FileTable
 from cratepy.model.settings.session_settings import COMPATIBILITY, POSTGRES, TIME_ZONE
@@ -34,6 +34,8 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     #: False if ``compatibility = postgres`` is to cut the digits of times instead of rounding them. An older
     #: materialized view needs that, because its rows were computed so.
     has_exact_times: bool = True
+    #: Conditions in SQL for the rows of some tables, also within views. Rules use them to learn what a view shows.
+    table_conditions: Mapping[RelationName, str] = {}
     #: The files that have been inspected for this statement.
     files: Mapping[FileCall, FileTable] = {}
     #: The indexes and values of the parameters that are texts of ``search`` or options, once the statement is about

@@ -36,9 +36,13 @@ def describe_rule_problems(
 
 def describe_silent_sender(group: RuleGroup, source: str, sender: SilentSender, now_ms: int) -> Alert:
     """Return the alert about a sender to the schema ``source``. It is the same for all groups of a schema."""
-    labels = {"schema": group.name.schema, "source": source, "user": sender.user, "address": sender.address}
+    labels = {"schema": group.name.schema, "source": source}
+    agent = "An agent"
+    if sender.user:  # The group's owner may know who it is.
+        labels |= {"user": sender.user, "address": sender.address}
+        agent += f" of the user {sender.user}"
     summary = (
-        f"An agent of the user {sender.user} has delivered no data after {print_time(sender.newest_ms)}. "
+        f"{agent} has delivered no data after {print_time(sender.newest_ms)}. "
         f"The rules that read the schema {source} are late, or run without its data."
     )
     return _make("CratepySenderSilent", labels, summary, now_ms)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.roles import Access
 from cratepy.sql.analyze.query.promql_functions import LOOKBACK_MS
 from cratepy.sql.promql.parser import parse_query
 from cratepy.statements.session.session import Session
@@ -68,6 +69,9 @@ class FinalResults:
     async def _select_rows(self, samples: list[Sample]) -> list[Sample]:
         """Return the rows of SQL for whose tags all series go on."""
         (table,) = self._profile.tables
+        access = Access(self._session.services.cluster.state.roles, self._group.owner)
+        if len(self._profile.views) == 1 and not access.may("DQL", table.schema, table.name):
+            (table,) = self._profile.views
         tags = self._find_tags(samples[0])
         if not tags:
             return []

@@ -53,6 +53,8 @@ class Profile:
     #: True for SQL that scans a table of metrics once, so that a row depends only on the series with its tags.
     is_single_scan: bool = False
     tables: tuple[RelationName, ...] = ()
+    #: The views that a query of SQL names.
+    views: tuple[RelationName, ...] = ()
     #: True if one of the tables has the metrics, logs or spans of agents.
     reads_agents: bool = False
     #: True if it has a selector of PromQL, which ignores the samples after the rule's time.
@@ -132,7 +134,9 @@ def _read_query(recorders: Recorders, group: RuleGroup, key: str, rule: Rule, st
         scope = recorders.describe_scope(group, rule, read_identity(state).labels)
         return Profile(rule=rule, scope=scope, recorders=others, expansion=expand_query(recorders, group, rule))
     aggregates = list_aggregate_columns(*_parse_with_views(group, rule, state)) if rule.for_ms else ()
-    return Profile(rule=rule, scope=RuleScope(), recorders=others, aggregate_labels=aggregates)
+    names = _list_names(parse(unmark_query(rule.query))[0].tree, group.options.search_path or ("doc",))
+    views = tuple(sorted(name for name in names if str(name) in state.views))
+    return Profile(rule=rule, scope=RuleScope(), recorders=others, views=views, aggregate_labels=aggregates)
 
 
 def _parse_with_views(group: RuleGroup, rule: Rule, state: ClusterState) -> list[object]:
@@ -143,9 +147,14 @@ def _parse_with_views(group: RuleGroup, rule: Rule, state: ClusterState) -> list
     while unparsed:
         text, search_path = unparsed.pop()
         queries.append(parse(unmark_query(text))[0].tree)
-        tables = (node.parts for node in walk_syntax(queries[-1]) if isinstance(node, tree.TableName))
-        names = {RelationName(schema, parts[-1]) for parts in tables for schema in parts[-2:-1] or search_path}
+        names = _list_names(queries[-1], search_path)
         views = (state.views.get(str(name)) for name in names - seen)
         unparsed += [(view.sql, view.search_path or (view.name.schema,)) for view in views if view is not None]
         seen |= names
     return queries
+
+
+def _list_names(query: object, search_path: tuple[str, ...]) -> set[RelationName]:
+    """Return the relations that the names in a syntax tree may stand for."""
+    tables = (node.parts for node in walk_syntax(query) if isinstance(node, tree.TableName))
+    return {RelationName(schema, parts[-1]) for parts in tables for schema in parts[-2:-1] or search_path}

@@ -129,6 +129,37 @@ class Progress(NamedTuple):
     running_ms: float = math.inf
     #: The watermark of those others that are catching up.
     recovering_ms: float = math.inf
+    #: If the table is late, all its senders. A tenant's rule leaves out the late ones that it cannot see.
+    late: tuple[LateSender, ...] = ()
+    punctual: tuple[Progress, ...] = ()
+
+    @property
+    def is_late(self) -> bool:
+        return bool(self.stalled_ms < math.inf or self.stopped_ms or self.holes or self.silent)
+
+
+class LateSender(NamedTuple):
+    """A sender that is late or has lost samples, with what is needed to find its rows."""
+
+    #: Only for telling senders apart, because another thread changes it.
+    key: Sender
+    progress: Progress
+    links: tuple[int | str, ...]
+    #: True if it writes several tables, or sends requests that share a receipt.
+    has_unread_batches: bool
+    newest_ms: int
+    usual_age_ms: int
+    #: The time after which it has no samples, or 0 if it is running.
+    stopped_ms: int
+
+    @property
+    def series_ids(self) -> list[int]:
+        return [link for link in self.links if isinstance(link, int)]
+
+    @property
+    def has_more_series(self) -> bool:
+        """False if ``series_ids`` are all of its series."""
+        return self.has_unread_batches or len(self.series_ids) >= limits.RECEIPT_SERIES
 
 
 class Senders:
@@ -205,12 +236,17 @@ class Senders:
 
     def assess(self, now_ms: int, *, wait_ms: int) -> dict[RelationName, Progress]:
         """Return the progress of each table that has senders. None is waited for longer than ``wait_ms``."""
-        by_table: dict[tuple[str, str], list[Progress]] = {}
+        by_table: dict[tuple[str, str], tuple[list[Progress], list[LateSender]]] = {}
         for sender in self._senders:
             parts = [_assess_sender(sender, now_ms, wait_ms)] if sender.is_regular and wait_ms else []
+            described = _describe_late(sender, parts[0], now_ms) if parts and parts[0].is_late else None
             for name in sender.tables:
-                by_table.setdefault((sender.schema, name), []).extend(parts)
-        return {RelationName(*table): _combine(parts) for table, parts in by_table.items()}
+                punctual, late = by_table.setdefault((sender.schema, name), ([], []))
+                if described is None:
+                    punctual.extend(parts)
+                else:
+                    late.append(described)
+        return {RelationName(*table): _assess_table(*senders) for table, senders in by_table.items()}
 
     def list_missed_ids(self, now_ms: int) -> list[int]:
         """Return some series of the senders that have lately become overdue.
@@ -340,7 +376,25 @@ def _assess_sender(sender: Sender, now_ms: int, wait_ms: int) -> Progress:
     return stalled._replace(running_ms=watermark_ms, recovering_ms=watermark_ms)
 
 
-def _combine(senders: list[Progress]) -> Progress:
+def _describe_late(sender: Sender, progress: Progress, now_ms: int) -> LateSender:
+    has_stopped = sender.is_overdue(now_ms) and now_ms >= sender.recovering_ms
+    return LateSender(
+        key=sender,
+        progress=progress,
+        links=tuple(sender.links),
+        has_unread_batches=len(sender.tables) > 1 or 0 in sender.gaps_ms,
+        newest_ms=sender.newest_ms,
+        usual_age_ms=sender.usual_age_ms,
+        stopped_ms=sender.newest_ms if has_stopped else progress.stopped_ms,
+    )
+
+
+def _assess_table(punctual: list[Progress], late: list[LateSender]) -> Progress:
+    progress = combine_progress([*punctual, *(sender.progress for sender in late)])
+    return progress._replace(late=tuple(late), punctual=tuple(punctual)) if progress.is_late else progress
+
+
+def combine_progress(senders: list[Progress]) -> Progress:
     """Return the progress of a table. In a fleet some host is always leaving, so the slowest few are not waited for."""
     if not senders:
         return Progress()

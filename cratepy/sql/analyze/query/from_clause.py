@@ -245,6 +245,10 @@ def _analyze_table_name(context: Context, table: tree.TableName, scope: Scope) -
     if context.catalog.hides_blob_content(found):
         listed = f"SELECT digest, last_modified FROM {quoted_name(BLOB_SCHEMA, found.name.name)} WHERE part = ''"
         found = ViewDefinition(found.name, 0, listed, SUPERUSER)
+    if (condition := context.session.table_conditions.get(found.name)) and found.name not in context.open_views:
+        context.is_cacheable = False
+        filtered = f"SELECT * FROM {quoted_name(found.name.schema, found.name.name)} WHERE {condition}"
+        found = ViewDefinition(found.name, 0, filtered, SUPERUSER)
     if isinstance(found, ViewDefinition):
         return _name_derived_source(context, table, found.name, *_expand_view(context, found), schema)
     if isinstance(found, TableDefinition):

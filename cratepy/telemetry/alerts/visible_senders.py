@@ -1,0 +1,193 @@
+"""Finds the late senders that concern a rule whose owner reads their table only through views.
+
+A view may hide ``series_id``, join or aggregate. It is therefore run twice: as if the table had only the sender's
+series, and as if it had none. If the results differ, the view shows rows of that sender.
+
+Only a few series of a sender are known, so this can miss an agent that writes for many tenants. A rule thus also waits
+if the view shows any series that has stopped together with the sender. That is no proof, so the sender is not named.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable, Sequence
+from contextlib import aclosing
+from typing import Final, NamedTuple
+
+import trio
+from msgspec.structs import replace
+
+from cratepy.errors import Condition, CrateError
+from cratepy.execution.multi_step import collect_rows
+from cratepy.model.catalog.catalog_objects import RuleGroup
+from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.model.catalog.roles import Access
+from cratepy.model.cluster.state import ClusterState
+from cratepy.protocols.decoding.decoded_rows import SERIES_ID
+from cratepy.sql.analyze.query.promql_functions import LOOKBACK_MS
+from cratepy.sql.session_view import SessionView
+from cratepy.statements.session.session import Session, SessionServices
+from cratepy.support.stored_times import is_recent
+from cratepy.telemetry.alerts.queries import open_session
+from cratepy.telemetry.alerts.senders import LateSender, Progress, Sender, combine_progress
+
+#: The late senders that are examined for one table before the rules get their turn. They wait for the others meanwhile.
+SENDERS_EXAMINED_MAX: Final = 8
+#: The rows of a view that are compared if their number says nothing, as with an aggregate.
+VIEW_ROWS_COMPARED_MAX: Final = 100
+#: How long a finding about a stopped sender lasts: one without proof, and any other.
+SUSPICION_KEPT_MS: Final = 15_000
+FINDING_KEPT_MS: Final = 600_000
+#: The requests of one second share a receipt, so a sender may have samples that are this much newer than is known.
+_RECEIPT_MS: Final = 1_000
+
+
+class _Visibility(enum.Enum):
+    VISIBLE = enum.auto()
+    SUSPECTED = enum.auto()
+    HIDDEN = enum.auto()
+
+
+class _Finding(NamedTuple):
+    visibility: _Visibility
+    stopped_ms: int
+    found_ms: int
+
+    def holds_for(self, sender: LateSender, now_ms: int) -> bool:
+        """Return False if the sender has to be examined again. One that catches up has no stopped series to show."""
+        if not sender.stopped_ms:
+            return True
+        # A series that seemed to have stopped may only have a slower pace.
+        may_resume = self.visibility is _Visibility.SUSPECTED and self.found_ms < self.stopped_ms + LOOKBACK_MS
+        kept_ms = SUSPICION_KEPT_MS if may_resume else FINDING_KEPT_MS
+        return self.stopped_ms == sender.stopped_ms and is_recent(self.found_ms, now_ms, within_ms=kept_ms)
+
+
+class ViewedTable(NamedTuple):
+    """A table that the owner of a rule may not read, and the views through which the rule reads it."""
+
+    name: RelationName
+    views: tuple[RelationName, ...]
+
+
+def find_viewed_table(
+    state: ClusterState, owner: str, name: RelationName, named: Iterable[RelationName]
+) -> ViewedTable:
+    """Return a table with those of a rule's ``named`` views that read it. PromQL names none, so all readable count."""
+    access = Access(state.roles, owner)
+
+    def select(views: Iterable[RelationName]) -> tuple[RelationName, ...]:
+        readable = (view for view in views if access.may("DQL", view.schema, view.name))
+        return tuple(view for view in readable if name in _list_sources(state, view))
+
+    return ViewedTable(name, select(named) or select(view.name for view in state.views.values()))
+
+
+def _list_sources(state: ClusterState, view: RelationName) -> set[RelationName]:
+    """Return a view and all relations beneath it."""
+    found, unread = {view}, [view]
+    while unread:
+        definition = state.views.get(str(unread.pop()))
+        names = set() if definition is None else {source.name for source in definition.sources} - found
+        found |= names
+        unread += names
+    return found
+
+
+def _remove_names(progress: Progress) -> Progress:
+    """Return a progress whose silent senders have no user and no address."""
+    return progress._replace(silent=tuple(sender._replace(user="", address="") for sender in progress.silent))
+
+
+class VisibleSenders:
+    """What the owner of one group may know about the late senders of one table."""
+
+    def __init__(self, services: SessionServices, table: ViewedTable) -> None:
+        self._services = services
+        self._table = table
+        self._findings: dict[Sender, _Finding] = {}
+
+    async def update(self, group: RuleGroup, progress: Progress) -> None:
+        """Examine the senders that have become late. Punctual ones cost no query."""
+        now_ms, known = self._services.clock.wall_ms(), self._findings
+        self._findings = {sender.key: known[sender.key] for sender in progress.late if sender.key in known}
+        new = [sender for sender in progress.late if sender.key not in known]
+        new.sort(key=lambda sender: sender.progress.watermark_ms)
+        outdated = [each for each in progress.late if each.key in known and not known[each.key].holds_for(each, now_ms)]
+        for sender in (new + outdated)[:SENDERS_EXAMINED_MAX]:
+            try:
+                visibility = await self._examine(group, sender)
+            except (CrateError, Condition):
+                visibility = known[sender.key].visibility if sender.key in known else _Visibility.SUSPECTED
+            self._findings[sender.key] = _Finding(visibility, sender.stopped_ms, now_ms)
+
+    def restrict(self, progress: Progress) -> Progress:
+        """Return the progress of the table without the late senders that the owner cannot see."""
+        if not progress.late:
+            return _remove_names(progress)  # The cluster may refuse all rows of the table.
+        parts = list(progress.punctual)
+        for sender in progress.late:
+            if (finding := self._findings.get(sender.key)) is None:
+                parts.append(sender.progress._replace(silent=()))
+            elif finding.visibility is _Visibility.VISIBLE:
+                parts.append(sender.progress)
+            elif finding.visibility is _Visibility.SUSPECTED:
+                parts.append(_remove_names(sender.progress))
+        return combine_progress(parts)
+
+    async def _examine(self, group: RuleGroup, sender: LateSender) -> _Visibility:
+        if not self._table.views:
+            return _Visibility.SUSPECTED
+        end_ms = max(sender.stopped_ms, sender.newest_ms) + _RECEIPT_MS
+        window = f"time > {sender.newest_ms - LOOKBACK_MS} AND time <= {end_ms}"
+        known = f"{SERIES_ID} IN ({', '.join(map(str, sender.series_ids)) or 'NULL'})"
+        stopped = (
+            f"{SERIES_ID} IN (SELECT {SERIES_ID} FROM {quoted_name(self._table.name.schema, self._table.name.name)} "
+            f"WHERE time >= {sender.newest_ms - sender.usual_age_ms} AND time <= {end_ms + LOOKBACK_MS} "
+            f"GROUP BY 1 HAVING max(time) <= {end_ms})"
+        )
+        async with aclosing(open_session(self._services, group, end_ms)) as session:
+            without = await self._summarize(session, window, "false")
+            if await self._summarize(session, window, known) != without:
+                return _Visibility.VISIBLE
+            if (
+                sender.stopped_ms
+                and sender.has_more_series
+                and await self._summarize(session, window, stopped) != without
+            ):
+                return _Visibility.SUSPECTED
+        return _Visibility.HIDDEN
+
+    async def _summarize(self, session: Session, window: str, series: str) -> list[object]:
+        """Return a value that changes with the rows of the views, if the table had only some series."""
+        state = self._services.cluster.state
+        summaries: list[object] = []
+        for view in self._table.views:
+            # The other tables of metrics must not grow between two runs.
+            tables = filter(None, map(state.table, sorted(_list_sources(state, view))))
+            conditions = {table.definition.name: window for table in tables if table.definition.column(SERIES_ID)}
+            conditions[self._table.name] = f"{window} AND {series}"
+            name = quoted_name(view.schema, view.name)
+            ((count,),) = await _select(session, f"SELECT count(*) FROM {name}", conditions)
+            rows: Sequence[object] = ()
+            if count in range(1, VIEW_ROWS_COMPARED_MAX + 1):
+                rows = await _select(session, f"SELECT * FROM {name} LIMIT {VIEW_ROWS_COMPARED_MAX}", conditions)
+            summaries.append((count, await trio.to_thread.run_sync(_print_sorted, rows)))
+        return summaries
+
+
+def _print_sorted(rows: Sequence[object]) -> list[str]:
+    return sorted(map(repr, rows))
+
+
+async def _select(session: Session, text: str, conditions: dict[RelationName, str]) -> list[tuple[object, ...]]:
+    """Return the rows of a query, as if some tables had only the rows that meet their conditions."""
+    compiled = await session.services.compiler.compile(
+        text,
+        parameter_types=(),
+        view=SessionView(user=session.user, table_conditions=conditions),
+        view_key=(session.user, *conditions.items()),
+    )
+    # Another compilation would lack the conditions.
+    async with aclosing(await session.execute(replace(compiled, may_recompile=False), is_refreshed=True)) as result:
+        return await collect_rows(result)
