@@ -178,10 +178,10 @@ drivers: .drivers/postgresql.jar .drivers/node_modules/pg .drivers/pgx  ## pgjdb
 .drivers/pgx: $(wildcard tests/processes/drivers/pgx/*)
 	@cd tests/processes/drivers/pgx && go build -o $(CURDIR)/.drivers/pgx .
 
-client-tools: .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/promtool .drivers/vmalert .drivers/telegraf .drivers/collector .drivers/jaeger .drivers/jaeger-ui .drivers/rsyslog .drivers/syslog-ng .drivers/odbc .drivers/migrations .drivers/seaweedfs/bin/weed .drivers/clients/.installed  ## install what make clients runs (needs mvn, npm, go and micromamba)
+client-tools: .drivers/postgresql.jar .drivers/go-drivers .drivers/prometheus .drivers/promtool .drivers/vmalert .drivers/telegraf .drivers/collector .drivers/jaeger .drivers/jaeger-ui .drivers/rsyslog .drivers/syslog-ng .drivers/nginx .drivers/odbc .drivers/migrations .drivers/seaweedfs/bin/weed .drivers/clients/.installed  ## install what make clients runs (needs mvn, npm, go and micromamba)
 
-clients: $(COMPILED) client-tools  ## drivers, ORMs, migration tools, data frames, dbt, agents and log shippers against three nodes, and a real S3 server
-	@$(BIN)/python -m pytest tests/clients --long $(ARGS)
+clients: $(COMPILED) client-tools  ## drivers, ORMs, migration tools, data frames, dbt, agents and log shippers against three nodes, a real S3 server and nginx
+	@$(BIN)/python -m pytest tests/clients tests/processes/clients/test_proxies.py --long $(ARGS)
 
 # Debian's packages are unpacked instead of installed, because installing them would start services.
 .drivers/prometheus .drivers/promtool: PACKAGE = prometheus
@@ -194,7 +194,8 @@ clients: $(COMPILED) client-tools  ## drivers, ORMs, migration tools, data frame
 .drivers/rsyslog: PACKAGES = rsyslog rsyslog-elasticsearch
 .drivers/syslog-ng: PACKAGES = syslog-ng-core syslog-ng-mod-http
 .drivers/odbc: PACKAGES = odbc-postgresql unixodbc
-.drivers/rsyslog .drivers/syslog-ng .drivers/odbc:
+.drivers/nginx: PACKAGES = nginx
+.drivers/rsyslog .drivers/syslog-ng .drivers/odbc .drivers/nginx:
 	@mkdir -p $@.download && cd $@.download && apt-get download -qq $(PACKAGES) \
 		$$(apt-get install --simulate --no-install-recommends $(PACKAGES) | awk '/^Inst lib/ {print $$2}')
 	@cd $@.download && for package in *.deb; do dpkg -x $$package . && rm $$package || exit 1; done

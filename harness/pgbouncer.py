@@ -56,16 +56,17 @@ def pgbouncer(
         as_user = ["--user", "nobody"] if os.geteuid() == 0 else []
         with subprocess.Popen([program, "--quiet", *as_user, directory / "pool.ini"]) as process:
             try:
-                _wait_until_listening(port)
+                wait_until_listening(port)
                 yield port
             finally:
                 process.kill()
 
 
-def _wait_until_listening(port: int) -> None:
+def wait_until_listening(port: int) -> None:
+    """Wait until a program accepts connections on a loopback port."""
     deadline = time.monotonic() + _START_S
     while time.monotonic() < deadline:
         with contextlib.suppress(ConnectionRefusedError), socket.create_connection(("127.0.0.1", port)):
             return
         time.sleep(0.05)
-    raise TimeoutError("PgBouncer has not started")
+    raise TimeoutError(f"No program listens on port {port}")

@@ -542,6 +542,7 @@ class _Node:
             ingest_load=self._ingest_load,
             ingest_counts=self._execution.ingest_counts,
             body_bytes_max=self._config.http_max_content_length,
+            session_mode=self._config.http_sessions,
             authenticator=authenticator,
             tls=self._make_tls_getter("http", is_wanted=self._config.ssl_http_enabled),
         )

@@ -124,6 +124,7 @@ class NodeConfig:
     tracing_sample_ratio: float = 0.01
     statement_max_length: int = limits.STATEMENT_CHARS_MAX
     http_max_content_length: int = limits.HTTP_BODY_BYTES_MAX
+    http_sessions: str = "auto"
     #: All settings as the operator wrote them, by name. Used by sys.cluster and by services that parse their own
     #: settings.
     given: Mapping[str, Any] = field(default_factory=dict)
@@ -383,6 +384,12 @@ def _parse_log_format(name: str, value: Any) -> str:
     return str(value)
 
 
+def _parse_http_sessions(name: str, value: Any) -> str:
+    if value not in ("auto", "connection", "request"):
+        raise ConfigError(f"setting [{name}] must be auto, connection or request, got [{value}]")
+    return str(value)
+
+
 def _parse_url(name: str, value: Any) -> str:
     if not str(value).startswith(("http://", "https://")):
         raise ConfigError(f"setting [{name}] must begin with http:// or https://")
@@ -436,7 +443,7 @@ _TYPES: Final[dict[Any, str]] = {
     _parse_duration: "time", _parse_duration_or_zero: "time", _parse_count: "integer",
     _parse_node_count: "integer", _parse_positive_count: "integer", _parse_seed_providers: "file, srv, ec2",
     _parse_transport_mode: "on, off, legacy", _parse_no_master_block: "write, all", _parse_log_format: "text, json",
-    _parse_url: "URL", _parse_ratio: "0 to 1",
+    _parse_url: "URL", _parse_ratio: "0 to 1", _parse_http_sessions: "auto, connection, request",
 }  # fmt: skip
 
 
@@ -697,6 +704,11 @@ _DECLARATIONS: Final = (
     _declare(
         "http.max_content_length", "http_max_content_length", _parse_body_limit, "104857600",
         "The largest size of the body of an HTTP request.",
+    ),
+    _declare(
+        "http.sessions", "http_sessions", _parse_http_sessions, "auto",
+        "Whether a session lasts for a `connection` or a `request` if no header shows a proxy. `auto` decides by the "
+        "port in the header Host.",
     ),
     _declare(
         "cluster.election.initial_timeout", "coordination.election_initial_timeout_s", _parse_duration, "0.1s",

@@ -34,7 +34,7 @@ HTTP_INFLATE_STEP_BYTES: Final = 4 * limits.KIB
 _INFLATE_AUTO: Final = 47
 _INFLATE_RAW: Final = -15
 #: Headers that a request must not repeat, because a proxy in front of this server might have used the other value.
-_SINGLE: Final = ("host", "authorization")
+_SINGLE: Final = ("host", "authorization", "x-cratepy-role", "x-cratepy-settings")
 #: The requests of InfluxDB 1, whose clients may put the user and the password into the query string.
 _INFLUX_1_TARGETS: Final = (b"/write?", b"/query?")
 #: The targets of Prometheus' API, whose query may be longer than the rest of a head.
@@ -323,13 +323,27 @@ def is_forged(headers: Mapping[str, str]) -> bool:
     forgery).
 
     A JSON request does not count. The browser would have sent a preflight first (the Fetch standard), and only a proxy
-    can have allowed that.
+    can have allowed that. The same holds for the console's header, which decides where a browser sends no
+    Sec-Fetch-Site (without TLS) and a proxy has replaced Host.
     """
     if headers.get("content-type", "").partition(";")[0].strip().lower() == "application/json":
         return False
     if "sec-fetch-site" in headers:
         return headers["sec-fetch-site"] not in ("same-origin", "none")
+    if headers.get("x-requested-with") == "cratepy-console":
+        return False
     return "origin" in headers and headers["origin"].partition("://")[2] != headers.get("host")
+
+
+def explain_forgery(headers: Mapping[str, str], content: str) -> str:
+    """Return the message for a request that :func:`is_forged` refuses. ``content`` says what it has brought."""
+    message = f"Pages of other sites may not send {content}"
+    if "sec-fetch-site" in headers:
+        return message
+    return (
+        f"{message}. The header Origin does not match Host. "
+        "A proxy has to pass Host unchanged, as nginx does with: proxy_set_header Host $http_host"
+    )
 
 
 def browser_host(headers: Mapping[str, str]) -> str:

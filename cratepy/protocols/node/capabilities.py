@@ -112,6 +112,7 @@ class Capability(IntEnum):
     KEY_CHANGES = 22  # Answers ``shard/change``, reserves rows, and takes several versions of a row in one batch.
     HEALTH_REPORTS = 23  # Reports its health in checks, and answers them while it waits for its disk.
     COPY_HISTORIES = 23  # Compares the histories of shard copies, and applies ``PrimariesOutdated`` as master.
+    SESSION_NAMES = 24  # Restores a saved HTTP session that has a name.
 
 
 #: The protocol level of this node.

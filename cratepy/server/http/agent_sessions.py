@@ -1,33 +1,15 @@
-"""Opens the sessions of one HTTP connection's requests, and lends one to each request of an agent."""
+"""Lends a session to each request of an agent or a query API on one HTTP connection."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Hashable, Iterator
 from contextlib import contextmanager
 
 from cratepy.model.settings.session_settings import COMPATIBILITY, CRATEDB, NO_ROLE, ROLE
 from cratepy.protocols.http.requests import Request
+from cratepy.server.http.session_headers import ROLE_HEADER, describe_origin, open_session
 from cratepy.server.net.sockets import ClientSocket
 from cratepy.statements.session.session import Session, SessionServices
-
-
-def open_session(services: SessionServices, client: ClientSocket, request: Request, user: str) -> Session:
-    """Return a new session for the user, with the request's Default-Schema."""
-    session = Session(
-        services,
-        user=user,
-        aborts_transactions=False,
-        protocol="http",
-        client_address=client.peer_address,
-        is_encrypted=client.is_encrypted,
-    )
-    schema = request.headers.get("default-schema")
-    if schema:
-        # Headers are decoded as latin-1 (RFC 9110), but clients send UTF-8.
-        name = schema.encode("latin-1").decode("utf-8", "replace").replace('"', '""')
-        session.settings.set("search_path", [f'"{name}"'])
-        session.settings.keep_as_defaults()
-    return session
 
 
 class AgentSessions:
@@ -37,13 +19,13 @@ class AgentSessions:
         self._services = services
         self._client = client
         #: What the session of the last finished request was made from, that session, and the version of its settings.
-        self._idle: tuple[tuple[str, str | None, int], Session, int] | None = None
+        self._idle: tuple[Hashable, Session, int] | None = None
 
     @contextmanager
     def lend(self, request: Request, user: str) -> Iterator[Session]:
         """Register a session during the ``with`` block. That of an earlier request serves if it would be the same."""
         services = self._services
-        origin = user, request.headers.get("default-schema"), services.cluster.state.version
+        origin = describe_origin(services, request, user)
         idle, self._idle = self._idle, None
         if idle is not None and idle[0] == origin and idle[1].settings.version == idle[2]:
             session = idle[1]
@@ -53,7 +35,8 @@ class AgentSessions:
             if idle is not None:
                 session.connection_key = idle[1].connection_key
             session.settings.reset_user_sql_settings()
-            session.change_setting(ROLE, NO_ROLE)
+            if ROLE_HEADER not in request.headers:
+                session.change_setting(ROLE, NO_ROLE)
             if session.settings.is_postgres:
                 # The statements are ours, whatever the user's default is.
                 session.settings.set(COMPATIBILITY, CRATEDB)

@@ -1,4 +1,4 @@
-"""Serves the requests of one HTTP connection in order. As in CrateDB, they all share one session.
+"""Serves the requests of one HTTP connection in order. ``sql_sessions`` decides which of them share a session.
 
 Replies to pipelined requests are combined into one send.
 """
@@ -21,7 +21,6 @@ from cratepy.errors import (
     CircuitBreaking,
     CrateError,
     MissingPrivilege,
-    SessionLost,
     TooManyRequests,
     Unauthorized,
     drop_tracebacks,
@@ -36,6 +35,7 @@ from cratepy.protocols.http.requests import (
     Refusal,
     Request,
     RequestParser,
+    explain_forgery,
     inflate,
     is_forged,
 )
@@ -44,7 +44,7 @@ from cratepy.protocols.http.statements import SqlRequest, has_query_flag, parse_
 from cratepy.server.auth.authentication import Authenticator
 from cratepy.server.auth.console_logins import ConsoleLogins
 from cratepy.server.console.serving import console_reply, is_for_console
-from cratepy.server.http.agent_sessions import AgentSessions, open_session
+from cratepy.server.http.agent_sessions import AgentSessions
 from cratepy.server.http.arguments import BulkArguments
 from cratepy.server.http.blobs import BLOB_PATH, handle_blob_request
 from cratepy.server.http.closed_clients import CONTINUE, run_while_client_listens
@@ -53,12 +53,13 @@ from cratepy.server.http.login import HttpLogin
 from cratepy.server.http.login_route import LOGIN_KEY_HEADER, LOGIN_PATH, log_out, refuse_login_request, remember_login
 from cratepy.server.http.readiness import LEVELS, unready_reason
 from cratepy.server.http.routes import find_endpoint
+from cratepy.server.http.session_headers import find_current_user
 from cratepy.server.http.sql_reply import SqlReply, state_header
+from cratepy.server.http.sql_sessions import SqlSessions
 from cratepy.server.http.uploads import UPLOAD_PATH, upload
 from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.open_connections import OpenConnections
 from cratepy.server.net.sockets import ClientGone, ClientSocket
-from cratepy.statements.session.saved_sessions import restore_session, save_session
 from cratepy.statements.session.session import Session, SessionServices
 from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.foreign_senders import recognize_path
@@ -90,6 +91,7 @@ class HttpSettings:
     node_name: str
     is_ready: Callable[[], bool]
     body_bytes_max: int
+    session_mode: str
     metrics: Callable[[str], bytes]
     ingest_counts: IngestCounts
     ingest_load: IngestLoad
@@ -122,11 +124,7 @@ class HttpConnection:
         self._authenticator = authenticator
         self._login = HttpLogin(client, services, authenticator, on_login)
         self._open_connections = open_connections
-        self._session: Session | None = None
-        #: The state of the session as the client knows it, or None if the client does not keep it.
-        self._saved_state: str | None = None
-        #: The state that the last statement's request has brought.
-        self._given_state: str | None = None
+        self._sql_sessions = SqlSessions(services, client, mode=settings.session_mode)
         self._agent_sessions = AgentSessions(services, client)
         self._parser = RequestParser(body_bytes_max=settings.body_bytes_max)
         self._fast_path = HttpFastPath(
@@ -149,8 +147,7 @@ class HttpConnection:
 
     def _may_repeat(self) -> bool:
         """Return True if the head of the last request would lead to the same user and session again."""
-        is_resumed = self._saved_state == self._given_state
-        return is_resumed and self._login.is_current and not self._open_connections.is_stopping
+        return self._sql_sessions.may_repeat and self._login.is_current and not self._open_connections.is_stopping
 
     async def run(self) -> None:
         """Read and answer requests until the client disconnects or HTTP requires the connection to close."""
@@ -232,8 +229,7 @@ class HttpConnection:
         self._client.on_readable = None
         self._parser.discard()
         self._login.close()
-        if self._session is not None:
-            await self._session.aclose()
+        await self._sql_sessions.aclose()
 
     def _refuse(self, refusal: Refusal, *, is_head: bool = False) -> None:
         """Write a plain-text error response that announces the end of the connection."""
@@ -343,24 +339,25 @@ class HttpConnection:
             return request.is_kept_alive
         if (user := await self._log_in(request)) is None:
             return False
-        if request.path.startswith(("/_sql", UPLOAD_PATH)):
-            await self._resume_session(request, user)
         if (endpoint := find_endpoint(request)) is not None:
             await self._handle_agent(endpoint, request, user, extra)
             return request.is_kept_alive
         if BLOB_PATH.fullmatch(request.path):
             reserve = partial(self._client.admit_reply, is_made=False)
             audit = partial(self._login.audit_refusal, request)
+            user = find_current_user(self._services, request, user)
             for piece in await handle_blob_request(self._services, user, request, extra, reserve=reserve, audit=audit):
                 self._client.write(piece)
             return request.is_kept_alive
         if request.path.startswith(("/_sql", UPLOAD_PATH)):
             if request.method == "POST" and is_forged(request.headers):
-                self._refuse(Refusal(403, "Pages of other sites may not send statements"))
+                self._refuse(Refusal(403, explain_forgery(request.headers, "statements")))
                 return False
-            return await self._handle_sql(request, user, extra)
+            is_kept = await self._handle_sql(request, user, extra)
+            await self._sql_sessions.end_request()
+            return is_kept
         if request.path == "/metrics" and request.method in ("GET", "HEAD"):
-            await self._handle_metrics(request, user, extra)
+            await self._handle_metrics(request, find_current_user(self._services, request, user), extra)
         else:
             self._handle_page(request, extra)
         return request.is_kept_alive
@@ -405,7 +402,7 @@ class HttpConnection:
             may_be_gone = self._client.is_hung_up and endpoint.is_query and not request.is_http_1_0
             reply = await (run_while_client_listens(self._client, answer) if may_be_gone else answer())
         if endpoint.uses_sql_session:
-            extra += self._report_session()
+            extra += self._sql_sessions.report_state()
         encoded = reply.encode(request, extra + state_header(self._services))
         del reply
         self._client.may_refuse_reply = endpoint.protocol is None
@@ -473,40 +470,11 @@ class HttpConnection:
 
     # --- /_sql -------------------------------------------------------------------------------------------------------
 
-    async def _resume_session(self, request: Request, user: str) -> None:
-        """Restore the session whose state the request brings, unless it is the connection's. Raises SessionLost."""
-        state, session = request.headers.get("x-cratepy-session"), self._session
-        if state is not None and (state != self._saved_state or session is None or session.login_user != user):
-            self._session = self._saved_state = None
-            if session is not None:
-                await session.aclose()
-            self._session = session = open_session(self._services, self._client, request, user)
-            try:
-                await restore_session(session, state)
-            except SessionLost:
-                self._session = None
-                await session.aclose()
-                raise
-        self._saved_state = self._given_state = state
-
-    def _report_session(self) -> str:
-        """Return the header with the session's state, if the client keeps that."""
-        if self._saved_state is None or self._session is None:
-            return ""
-        self._saved_state = save_session(self._session)
-        return f"X-Cratepy-Session: {self._saved_state}\r\n"
-
     async def _get_session(self, request: Request, user: str) -> Session:
-        """Return the connection's session, or replace it with a new one if there is none or the user has changed.
-
-        The request's Default-Schema header applies only to a new session.
-        """
-        if self._session is None or self._session.login_user != user:
-            if self._session is not None:
-                await self._session.aclose()
-            self._session = open_session(self._services, self._client, request, user)
-        self._session.token = self._login.token
-        return self._session
+        """Return the session for a statement or an upload. Raises like :meth:`SqlSessions.choose`."""
+        session = await self._sql_sessions.choose(request, user)
+        session.token = self._login.token
+        return session
 
     async def _handle_sql(self, request: Request, user: str, extra: str) -> bool:
         """Handle a ``/_sql`` or upload request, including its errors.
@@ -520,7 +488,8 @@ class HttpConnection:
             client=self._client,
             session=session,
             extra=extra,
-            report_session=self._report_session,
+            report_session=self._sql_sessions.report_state,
+            list_session_warnings=self._sql_sessions.list_warnings,
             accept=request.headers.get("accept", ""),
             with_types=has_query_flag(request.query, "types"),
             has_iso_times=has_query_flag(request.query, "iso_timestamps"),
@@ -622,7 +591,7 @@ class HttpConnection:
 
     def _encode_error(self, error: CrateError, request: Request, reply: SqlReply) -> bytes:
         trace = "".join(traceback.format_exception(error)) if has_query_flag(request.query, "error_trace") else None
-        extra = f"{reply.extra}{self._report_session()}{state_header(self._services)}{replies.sqlstate_header(error)}"
+        extra = f"{reply.extra}{reply.report_session()}{state_header(self._services)}{replies.sqlstate_header(error)}"
         return replies.reply(error.http_status, replies.error_body(error, trace), extra=extra, is_head=reply.is_head)
 
 

@@ -60,6 +60,7 @@ class HttpServer(ClientListener):
         tls: Callable[[], ClientTls | None] = lambda: None,
         connections_max: int = limits.CONNECTIONS_MAX,
         body_bytes_max: int = limits.HTTP_BODY_BYTES_MAX,
+        session_mode: str = "auto",
     ) -> None:
         super().__init__(services.client_memory, connections_max=connections_max)
         self._services = services
@@ -67,6 +68,7 @@ class HttpServer(ClientListener):
             node_name=node_name,
             is_ready=is_ready or (lambda: services.cluster.is_joined),
             body_bytes_max=body_bytes_max,
+            session_mode=session_mode,
             metrics=metrics,
             ingest_counts=ingest_counts or IngestCounts(services.clock),
             ingest_load=ingest_load or IngestLoad(services.client_memory, services.scheduler),

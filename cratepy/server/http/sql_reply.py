@@ -54,6 +54,8 @@ class SqlReply:
     extra: str
     #: Returns the header with the state of the session, or nothing.
     report_session: Callable[[], str]
+    #: Returns the warnings about changes of the session that will not last.
+    list_session_warnings: Callable[[], tuple[str, ...]]
     accept: str
     with_types: bool
     has_iso_times: bool
@@ -114,6 +116,7 @@ class SqlReply:
         session = self.session
         result = await session.execute(compiled, parameters, is_refreshed=self.is_refreshed)
         on_result()
+        result.notices += self.list_session_warnings()
         if compiled.key_parameters:
             result.warnings += find_cut_keys(compiled, [(value,) for value in request.arguments])
         self.client.may_refuse_reply = result.is_repeatable

@@ -124,6 +124,9 @@ class ClientSocket:
 
     def __init__(self, client: socket.socket, poll: ClientPoll, memory: ClientMemory) -> None:
         self.peer_address = _peer_address(client)
+        own_name = client.getsockname()
+        #: The port at which the client has arrived, or None for a Unix socket.
+        self.local_port: int | None = own_name[1] if isinstance(own_name, tuple) else None
         #: True if the client got one of the file descriptors reserved for translogs and segments, so it must be
         #: refused.
         self.uses_reserved_descriptor = machine.is_reserved_descriptor(client.fileno())

@@ -22,6 +22,7 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.roles import find_role_id
 from cratepy.model.plan.plans import PreparePlan
 from cratepy.model.settings.session_settings import NO_ROLE
+from cratepy.protocols.node.capabilities import Capability
 from cratepy.statements.session.nested_statements import prepare
 from cratepy.statements.session.session import Session
 from cratepy.statements.session.session_roles import Identity
@@ -61,10 +62,20 @@ class _SavedSession(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     #: If ``user`` does not say it all: the current and the lasting identity, now and at BEGIN and each savepoint.
     #: An older node refuses this field, and so never runs a statement without the role.
     identities: tuple[tuple[_SavedIdentity, _SavedIdentity], ...] = ()
+    #: Tells the session from others in the same state, whose clients must not get its cursors.
+    session_name: str = ""
 
 
-def save_session(session: Session) -> str:
-    """Return the state as printable ASCII of at most ``SAVED_SESSION_CHARS_MAX`` characters."""
+def save_session(session: Session, *, is_shared: bool = False) -> str:
+    """Return the state as printable ASCII of at most ``SAVED_SESSION_CHARS_MAX`` characters.
+
+    If other clients may use the session's connection (``is_shared``), two sessions get the same text only if it says
+    all about them.
+    """
+    cluster = session.services.cluster
+    session_name = f"{cluster.node_id} {session.started_ms} {session.id}"
+    has_more = bool(session.cursors or session.sequence_values or session.prepared)
+    is_named = is_shared and has_more and cluster.state.all_nodes_have(Capability.SESSION_NAMES)
     savepoints = session.transaction_block.savepoints[:SAVED_SESSION_CHARS_MAX]
     identities = _save_identities(session)
     has_other_user = session.user != session.login_user and not identities
@@ -73,11 +84,12 @@ def save_session(session: Session) -> str:
         user=session.user if has_other_user else None,
         user_id=session.user_id if has_other_user else 0,
         identities=identities,
+        session_name=session_name if is_named else "",
         savepoints=None if session.transaction_status == "I" else tuple(name for name, _ in savepoints),
     )
     text = _encode(saved)
     if (room := SAVED_SESSION_CHARS_MAX - len(text) - len(',"prepared":[]')) < 0:
-        return f"{_UNSAVED} {session.services.cluster.node_id} {session.started_ms} {session.id}"
+        return f"{_UNSAVED} {session_name}"
     prepared = []
     for plan in session.prepared.values():
         prepared.append(_format_prepare(plan))

@@ -33,6 +33,7 @@ from cratepy.errors import (
     NoTemporarySchema,
     SQLParseError,
     StatementTooComplex,
+    UnsupportedFeature,
 )
 from cratepy.execution.bound_statement import BoundStatement, StatementKind, bind_statement
 from cratepy.execution.commands.verifications import Verifications
@@ -90,6 +91,7 @@ from cratepy.model.settings.session_settings import (
     DUMP,
     DUMP_MODE,
     DUMP_SNAPSHOT,
+    NO_ROLE,
     POSTGRES,
     RESTORE,
     ROLE,
@@ -313,6 +315,8 @@ class Session:
         #: The name and the id of the user or role that statements run as.
         self.user = self._identity.user
         self.user_id = find_role_id(services.cluster.state.roles, self.user)
+        #: If this is set, it says why statements may not change the role or the session user.
+        self.role_refusal = ""
         #: True if the latest statement is one that can drop its own user.
         self.may_drop_user = False
         #: The named token by which the user logged in, if any.
@@ -428,9 +432,13 @@ class Session:
 
         Return a notice for the client or None. Raises a CrateError if the value is invalid or not allowed.
         """
+        name = name.lower()
+        if self.role_refusal and name in (ROLE, SESSION_AUTHORIZATION) and value is not None:
+            unchanged = NO_ROLE if name == ROLE else self.user
+            if self.roles.current.role is not None or format_value(value) != unchanged:
+                raise UnsupportedFeature(self.role_refusal)
         if is_local and self.transaction_status == "I" and self.protocol != "psql":
             return None  # The request ends with this statement.
-        name = name.lower()
         if name == TRANSACTION_READ_ONLY and self.transaction_status != "I" and not self.settings.is_lasting(name):
             is_local = True  # It is the mode of this block, which the next client of a pool must not inherit.
         self.has_pending_settings |= is_local or (name == ROLE and self.protocol == "psql")

@@ -236,7 +236,11 @@ class Call:
 
     def check_quota(self) -> None:
         """Raise TooManyRequests if the user has sent too many rows. Otherwise, :meth:`write` applies their limits."""
-        self._quota = self.load.quotas.find(self.session.services.cluster.state, self.session.user)
+        state, quotas = self.session.services.cluster.state, self.load.quotas
+        user, role = self.session.roles.current
+        self._quota = quotas.find(state, user)
+        if self._quota is None and role is not None:  # A role must not lift the limits of its member.
+            self._quota = quotas.find(state, role)
         if self._quota is not None:
             self._quota.check_rate()
 

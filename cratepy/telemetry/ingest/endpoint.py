@@ -24,7 +24,7 @@ from cratepy.errors import (
 )
 from cratepy.execution.ingest_counts import IngestCounts
 from cratepy.protocols.http import replies
-from cratepy.protocols.http.requests import BodyRefused, Request, is_forged
+from cratepy.protocols.http.requests import BodyRefused, Request, explain_forgery, is_forged
 from cratepy.statements.session.session import Session
 from cratepy.support.records import dataclass
 from cratepy.telemetry.decoders.compression import body_too_large
@@ -103,7 +103,7 @@ async def serve(
     if request.method not in endpoint.methods:
         return Reply(405, headers=f"allow: {', '.join(endpoint.methods)}\r\n")
     if is_forged(request.headers):
-        return endpoint.describe_error(request, 403, BadRequest("Pages of other sites may not send data"))
+        return endpoint.describe_error(request, 403, BadRequest(explain_forgery(request.headers, "data")))
     call = Call(request, session, load, body_bytes_max=min(body_bytes_max, endpoint.body_bytes_max))
     call.arrival = arrival
     try:

@@ -39,8 +39,14 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
 
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
+def test_an_http_request_brings_its_role(node: Node, tmp_path: Path) -> None:
+    command, _ = blocks(PAGE, "sh")
+    assert json.loads(run_shell(command, node, tmp_path))["rows"] == [["/reports"]]
+
+
+@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
 def test_promql_shows_only_the_series_of_the_tenant(node: Node, tmp_path: Path) -> None:
-    (command,) = blocks(PAGE, "sh")
+    _, command = blocks(PAGE, "sh")
     (series,) = json.loads(run_shell(command, node, tmp_path))["data"]["result"]
     assert (series["metric"]["path"], series["value"][1]) == ("/cart", "12")
     listing = command.replace("query?query=request_millis", "label/path/values")

@@ -131,6 +131,9 @@ class _ServerEnd:
     def __init__(self, connection: Connection) -> None:
         self._connection = connection
 
+    def getsockname(self) -> tuple[str, int]:
+        return "127.0.0.1", 80
+
     def getpeername(self) -> tuple[str, int]:
         return "127.0.0.1", 1
 
