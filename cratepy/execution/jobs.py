@@ -5,7 +5,7 @@ sys.jobs, sys.operations and their logs, with the semantics of CrateDB's ``JobsL
 
 KILL, a cancel request, ``statement_timeout``, a client disconnect and an error all lead to `Job.stop`, which cancels
 every scope that the job has opened. There is no other way to stop work, and the first reason wins. This module knows
-nothing about plans or queries.
+nothing about plans or queries. A job or an operation stays listed while a thread or the engine still works for it.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 import trio
 
 from cratepy.errors import Condition, CrateError, JobKilled, StatementTimeout, TooManyRequests, first_cause
+from cratepy.execution.abandoned_work import AbandonedWork
 from cratepy.execution.file_reports import FileReport
 from cratepy.execution.job_metrics import CompletionEvent, DurationHistogram, PathCounts
 from cratepy.execution.jobs_log import JobsLog
@@ -30,6 +31,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_error
 from cratepy.model.plan.plans import CompiledStatement, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import PathNotes, add_notes
+from cratepy.runtime.abandonment import TRACK_ABANDONED
 from cratepy.runtime.clock import Clock
 
 if TYPE_CHECKING:
@@ -59,6 +61,7 @@ class Job:
     """A running statement. All its work runs inside one or more `scope` blocks, so that it can be cancelled."""
 
     __slots__ = (
+        "_abandoned",
         "_deadline",
         "_execution_count",
         "_scopes",
@@ -90,7 +93,9 @@ class Job:
         timeout_s: float | None,
         started: float,
         started_ms: int,
+        abandoned: AbandonedWork,
     ) -> None:
+        self._abandoned = abandoned
         self.context = context
         self.classification = _PROFILED if context.is_profiled else classification
         self.started = started
@@ -127,16 +132,7 @@ class Job:
     @property
     def entry(self) -> JobEntry:
         """Build the job's row for sys.jobs."""
-        context = self.context
-        return JobEntry(
-            id=context.job_id,
-            username=context.user,
-            statement=context.text,
-            started_ms=self.started_ms,
-            session_id=context.session_id,
-            classification=self.classification,
-            user_id=context.user_id,
-        )
+        return _build_entry(self.context, self.started_ms, self.classification)
 
     def record_writes(self, table_uuids: tuple[str, ...], *, state_version: int) -> None:
         """Record that the statement begins to write to these tables, under this version of the cluster state."""
@@ -161,12 +157,18 @@ class Job:
             self._scopes.append(scope)
             if self.is_stopped:
                 scope.cancel()
+            outer = TRACK_ABANDONED.get()
+            TRACK_ABANDONED.set(self._track_abandoned)
             try:
                 yield scope
             finally:
+                TRACK_ABANDONED.set(outer)
                 self._scopes.remove(scope)
         if scope.cancelled_caught:
             raise self.stopped_error()
+
+    def _track_abandoned(self, is_running: Callable[[], bool]) -> None:
+        self._abandoned.add(self.entry, None, is_running)
 
     def add(self, work: Cancellable) -> None:
         """Register work that runs outside a `scope`.
@@ -242,6 +244,7 @@ class JobRegistry:
         self._operations: dict[str, Operation] = {}
         self._operation_numbers = itertools.count()
         self.log = JobsLog(clock)
+        self.abandoned = AbandonedWork(clock)
         #: Duration statistics per statement classification, since the node started.
         self.durations: defaultdict[str, DurationHistogram] = defaultdict(DurationHistogram)
         self.path_counts = PathCounts()
@@ -276,6 +279,7 @@ class JobRegistry:
             timeout_s=timeout_s,
             started=clock.monotonic(),
             started_ms=clock.wall_ms(),
+            abandoned=self.abandoned,
         )
         self._jobs[context.job_id] = job
         self.activity_count += 1
@@ -392,6 +396,14 @@ class JobRegistry:
         operation = Operation(entry)
         self._operations[entry.id] = operation
         error: str | None = None
+
+        def track_abandoned(is_running: Callable[[], bool]) -> None:
+            job = self._jobs.get(context.job_id)
+            shown = _build_entry(context, entry.started_ms, "SELECT") if job is None else job.entry
+            self.abandoned.add(shown, operation.snapshot(), is_running)
+
+        outer = TRACK_ABANDONED.get()
+        TRACK_ABANDONED.set(track_abandoned)
         try:
             yield operation
         except BaseException as raised:
@@ -400,6 +412,7 @@ class JobRegistry:
                 error = mask_error(error, context.secrets)
             raise
         finally:
+            TRACK_ABANDONED.set(outer)
             del self._operations[entry.id]
             self._log_operation(context, operation.snapshot(), error=error, rows=operation.rows_given)
 
@@ -417,8 +430,9 @@ class JobRegistry:
         self._operations_log.append(OperationLogEntry(operation=entry, ended_ms=ended_ms, error=error))
 
     def jobs(self) -> tuple[JobEntry, ...]:
-        """Return the entries of the jobs that are running on this node."""
-        return tuple(job.entry for job in self._jobs.copy().values())
+        """Return the entries of this node's running jobs, and of any node's jobs that have left work behind here."""
+        running = [job.entry for job in self._jobs.copy().values()]
+        return tuple({entry.id: entry for entry in (*self.abandoned.list_jobs(), *running)}.values())
 
     def jobs_log(self) -> tuple[JobLogEntry, ...]:
         """Return the retained entries of finished jobs."""
@@ -426,11 +440,24 @@ class JobRegistry:
 
     def operations(self) -> tuple[OperationEntry, ...]:
         """Return the entries of the running node operations, with their current memory use."""
-        return tuple(operation.snapshot() for operation in self._operations.copy().values())
+        running = [operation.snapshot() for operation in self._operations.copy().values()]
+        return tuple({entry.id: entry for entry in (*self.abandoned.list_operations(), *running)}.values())
 
     def operations_log(self) -> tuple[OperationLogEntry, ...]:
         """Return the retained entries of finished node operations."""
         return tuple(self._operations_log.copy())
+
+
+def _build_entry(context: StatementContext, started_ms: int, classification: str) -> JobEntry:
+    return JobEntry(
+        id=context.job_id,
+        username=context.user,
+        statement=context.text,
+        started_ms=started_ms,
+        session_id=context.session_id,
+        classification=classification,
+        user_id=context.user_id,
+    )
 
 
 def _operation_error(cause: BaseException, stopped_by: Callable[[], CrateError | None]) -> str | None:

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobEntry:
-    """A running statement whose handler is this node.
+    """A running statement whose handler is this node, or a cancelled one for which this node still works.
 
     ``classification`` uses CrateDB's values: SELECT, INSERT, DDL, …
     """
@@ -191,6 +191,8 @@ class LocalView:
     build_problems: Callable[[], Sequence[CopyProblem]] = field(default_factory=lambda: tuple)
     #: The latest finished statements, whether or not ``jobs_log`` has them. They may lack their texts.
     recent_jobs: Callable[[], Sequence[JobLogEntry]] = field(default_factory=lambda: tuple)
+    #: The ids of the jobs whose work on this node has outlasted their cancellation.
+    overdue_jobs: Callable[[], Sequence[str]] = field(default_factory=lambda: tuple)
     #: The names of the cluster settings that parse, but that this node cannot use.
     ignored_settings: Callable[[], Sequence[str]] = field(default_factory=lambda: tuple)
     #: Describes the problems that the nodes of the whole cluster have with the audit log.

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from cratepy.cluster.missing_nodes import MissingNodeTracker
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CLIENT_DISCONNECTED, CrateError, JobKilled, StaleRouting, TooManyRequests
+from cratepy.execution.abandoned_work import STOPPING_S_MAX
 from cratepy.execution.commands.alter_cluster import AlterClusterExecutor
 from cratepy.execution.commands.key_updates import refuse_bulk_key_update
 from cratepy.execution.commands.statements import KillExecutor, classify_plan
@@ -83,6 +84,7 @@ from cratepy.model.plan.relations import RowCount
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.resources import machine
 from cratepy.resources.scheduler import CURRENT_USER
+from cratepy.runtime.background import Task
 from cratepy.runtime.clock import Clock
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
@@ -258,6 +260,9 @@ class ExecutionService:
             self._readers.register()
             self._shards.start(nursery)
             nursery.start_soon(self.verifications.run)
+            nursery.start_soon(
+                self._cluster.tasks.run_every, Task.CANCELLATION_WATCH, STOPPING_S_MAX, self._jobs.abandoned.log_overdue
+            )
             task_status.started()
             try:
                 await trio.sleep_forever()
@@ -616,6 +621,7 @@ class ExecutionService:
             jobs=self._jobs.jobs if has_stats else tuple,
             jobs_log=self._jobs.jobs_log,
             recent_jobs=self._jobs.log.recent_entries,
+            overdue_jobs=self._jobs.abandoned.list_overdue,
             audit_problems=self.audit_problems,
             rule_states=self.rule_states,
             ignored_settings=self.ignored_settings,

@@ -62,6 +62,7 @@ class Task(Enum):
     # Statements
     AUDIT_WATCH = "Sums up repeated events for the audit log, and reports the node's problems with it"
     AUDIT_WRITES = "Writes the node's entries to the audit log"
+    CANCELLATION_WATCH = "Logs the statements whose work goes on after their cancellation"
     COLUMN_STATISTICS = "Renews the planner's statistics of columns on other nodes"
     JOBS_LOG = "Filters the finished statements for sys.jobs_log and the node's log"
     ROW_COUNTS = "Exchanges the row counts of tables with other nodes"

@@ -13,7 +13,7 @@ from typing import TypeVar, TypeVarTuple, cast
 import trio
 
 from cratepy.errors import drop_tracebacks
-from cratepy.runtime.abandonment import IS_ABANDONED
+from cratepy.runtime.abandonment import IS_ABANDONED, report_abandoned
 from cratepy.runtime.loop_priority import LoopPriority
 
 _T = TypeVar("_T")
@@ -64,12 +64,14 @@ async def run_in_thread(
 ) -> _T:
     """Like ``trio.to_thread.run_sync``, which puts every error of a function into a cycle with the function's frames.
 
-    Use this for a function that reads a shard.
+    Use this for a function that reads a shard, or that a statement may abandon.
     """
     errors: list[Exception] = []
-    is_awaited = True
+    is_awaited, is_running = True, False
 
     def call() -> tuple[_T] | None:
+        nonlocal is_running
+        is_running = True
         IS_ABANDONED.set(lambda: not is_awaited)
         try:
             return (function(*args),)
@@ -78,6 +80,8 @@ async def run_in_thread(
             if not is_awaited:
                 _discard(errors)
             return None
+        finally:
+            is_running = False
 
     call.__name__ = getattr(function, "__name__", "call")  # Trio names the thread after it.
     try:
@@ -85,6 +89,9 @@ async def run_in_thread(
         if result is None:
             raise errors.pop()
         return result[0]
+    except trio.Cancelled:
+        report_abandoned(lambda: is_running)
+        raise
     finally:
         is_awaited = False
         if errors:

@@ -200,8 +200,9 @@ def endless(join: str) -> Relation:
 
 
 async def assert_idle(made: list[Server]) -> None:
-    """Assert that no phase is left on any node and that the process uses less than half of one processor."""
+    """Assert that no job or phase is left on any node and that the process uses less than half a processor."""
     await wait_until(lambda: not any(server.execution.local_view().operations() for server in made))
+    await wait_until(lambda: not any(server.execution.local_view().jobs() for server in made))
     await trio.sleep(0.1)
     before = time.process_time()
     await trio.sleep(0.2)
@@ -213,7 +214,6 @@ def test_a_timeout_frees_the_processors_of_all_nodes(tmp_path: Path, join: str) 
     async def test(made: list[Server]) -> None:
         with pytest.raises(StatementTimeout, match=r"statement_timeout \(300ms\)"):
             await rows_of(await made[0].execute(gathered(made[0], endless(join)), timeout_s=0.3))
-        assert made[0].execution.local_view().jobs() == ()
         await assert_idle(made)
 
     run(test, tmp_path, count=2, rows=300_000)
@@ -239,7 +239,6 @@ def test_a_client_that_closes_a_result_half_way_frees_all_nodes(tmp_path: Path) 
         result = await made[0].execute(gathered(made[0], ENDLESS_JOINS["cross"]))
         assert await result.receive() is not None
         await result.aclose()
-        assert made[0].execution.local_view().jobs() == ()
         await assert_idle(made)
 
     run(test, tmp_path, count=2, rows=50_000)

@@ -10,13 +10,13 @@ DataFusion behind this design.
 from __future__ import annotations
 
 import threading
+import weakref
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import pyarrow as pa
-import trio
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError
@@ -44,9 +44,11 @@ from cratepy.execution.engine.rendering.relations import Renderer
 from cratepy.execution.engine.rendering.repetition import check_nesting
 from cratepy.execution.engine.rewrite.arrival_order import rely_on_arrival_order
 from cratepy.execution.engine.rewrite.asof_joins import rewrite_asof_joins
+from cratepy.execution.engine.rewrite.counted_products import multiply_counts
 from cratepy.execution.engine.rewrite.decorrelate import decorrelate_subqueries
 from cratepy.execution.engine.rewrite.keyed_operators import apply_comparison_keys
 from cratepy.execution.engine.rewrite.volatile_conditions import pin_volatile_conditions
+from cratepy.execution.engine.running_operators import OPERATORS_START_S, RunningOperators
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions, SessionPool, hash_function
 from cratepy.execution.engine.stream import FragmentStream, StreamLoop
 from cratepy.execution.engine.wide_results import choose_result_rows, limit_result_threads
@@ -63,6 +65,7 @@ from cratepy.model.settings.session_settings import OPERATION_LIMIT
 from cratepy.resources.memory import Promise
 from cratepy.resources.scheduler import Lane, Scheduler
 from cratepy.resources.work_budget import leave_event_loop
+from cratepy.runtime.abandonment import IS_ABANDONED, report_abandoned
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_schema, arrow_type, from_arrow
@@ -249,11 +252,17 @@ class Engine:
             raise failures.GroupsExhausted
         if raise_on_group_overflow and modes[0] is not ExecutionMode.PARALLEL and self._partitions == 1:
             modes.insert(0, ExecutionMode.PARALLEL)
+        attempts: list[RunningOperators] = []
 
         def start() -> Any:
             fragment = self._prepare_fragment(relation, inputs, context, status, modes[0], is_result=is_result)
             stream = _TypedStream(fragment.with_hash(hashed) if hashed else fragment)
+            attempts.append(stream.operators)
             return JoinedStream(stream) if partitioning and partitioning.joins_batches else stream
+
+        def stop() -> None:
+            status.stop()
+            report_abandoned(lambda: any(attempt.is_running() for attempt in attempts))
 
         def restart(error: BaseException) -> Callable[[], Any] | None:
             if failures.is_out_of_memory(error):
@@ -281,7 +290,7 @@ class Engine:
             restart=restart,
             lane=turn,
             translate=lambda error: self._translate_error(error, status, context),
-            stop=status.stop,
+            stop=stop,
             split=(partitioning or Partitioning((), 1)).splitter(ids),
             is_result=is_result,
         )
@@ -301,9 +310,8 @@ class Engine:
                 limiter=self._small_lane.limiter,
                 abandon_on_cancel=True,
             )
-        except trio.Cancelled:
-            status.stop()
-            raise
+        finally:
+            status.stop()  # After an error in one partition, the others still run.
 
     def _collect(
         self,
@@ -365,7 +373,7 @@ class Engine:
         selected = batch.select([f"c{column.id}" for column in referenced])
         given = FragmentInput(columns, [[selected.rename_columns([f"c{column.id}" for column in columns])]])
         project = Project(ExchangeInput(0, columns), items)
-        batches = self._collect(project, [given], context, FragmentStatus(), keeps_order=True)
+        batches = self._collect(project, [given], context, FragmentStatus(IS_ABANDONED.get()), keeps_order=True)
         schema = arrow_schema(output_columns(project))
         if len(batches) == 1:
             return batches[0]
@@ -401,7 +409,8 @@ class Engine:
         in_order = rely_on_arrival_order(relation, may_spill=mode is not ExecutionMode.PARALLEL)
         bound, inputs = bind(in_order or relation, given, context)
         may_index = mode in (ExecutionMode.PARALLEL, ExecutionMode.SPILLING)
-        flat = pin_volatile_conditions(decorrelate_subqueries(bound))
+        input_rows = [source.row_count for source in inputs]
+        flat = pin_volatile_conditions(multiply_counts(decorrelate_subqueries(bound), input_rows))
         flat = apply_comparison_keys(rewrite_asof_joins(flat, may_index=may_index))
         row_bytes = repeated_row_bytes(flat, inputs)
         flat = with_frame_sizes(flat, has_wide_rows=row_bytes >= limits.LARGE_VALUE_BYTES)
@@ -410,7 +419,7 @@ class Engine:
         has_partitions = mode in (ExecutionMode.PARALLEL, ExecutionMode.MERGING)
         for shares_constants in (False, True):
             ctx = RenderContext(context, status, memory_bytes, shares_constants=shares_constants)
-            guard = JoinGuard(flat, [source.row_count for source in inputs], ctx)
+            guard = JoinGuard(input_rows, ctx)
             sql = Renderer(
                 ctx, guard, gathers_sides=mode is ExecutionMode.MERGING, has_partitions=has_partitions
             ).render_query(flat)
@@ -422,7 +431,7 @@ class Engine:
                 if shares_constants:
                     raise
         series_check = guard.bigint_check_kernel() if any(isinstance(source, Series) for source in inputs) else ""
-        batch_rows = guard.batch_rows or (BATCH_ROWS if ctx.has_heavy_kernels else LONG_BATCH_ROWS)
+        batch_rows = BATCH_ROWS if ctx.has_heavy_kernels else LONG_BATCH_ROWS
         threads = self._partitions
         if is_result and (result_rows := choose_result_rows(bound, inputs, context)) is not None:
             batch_rows, status.result_bytes = min(batch_rows, result_rows), 0
@@ -492,7 +501,11 @@ class _TypedStream:
     """Executes a fragment as an async stream whose batches have exactly the declared schema."""
 
     def __init__(self, fragment: _Fragment) -> None:
-        self._stream = fragment.plan_data_frame().execute_stream()
+        frame = fragment.plan_data_frame()
+        self._stream = frame.execute_stream()
+        self.operators = RunningOperators(frame.execution_plan())
+        weakref.finalize(self, self.operators.release_plan).atexit = False
+        self._has_begun = False
         self._schema = fragment.schema
         self._fragment = fragment
         fragment.promise.size_bytes = 0  # The copies that remain are measured from now on.
@@ -501,6 +514,11 @@ class _TypedStream:
         return self
 
     async def __anext__(self) -> pa.RecordBatch:
+        if not self._has_begun:
+            import asyncio  # already imported by the loop thread
+
+            self._has_begun = True
+            asyncio.get_running_loop().call_later(OPERATORS_START_S, self.operators.release_plan)
         batch = _cast_to_schema((await self._stream.__anext__()).to_pyarrow(), self._schema)
         if (status := self._fragment.status).result_bytes is not None:
             status.result_bytes += batch_bytes(batch)

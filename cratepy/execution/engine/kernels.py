@@ -40,9 +40,11 @@ _ROUNDING: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP)
 class FragmentStatus:
     """The state shared between a running fragment's kernels and its owner: the first error, and whether to stop."""
 
-    __slots__ = ("_fetches", "_stop", "batch_rows", "error", "result_bytes", "rows_in_python")
+    __slots__ = ("_fetches", "_is_abandoned", "_stop", "batch_rows", "error", "result_bytes", "rows_in_python")
 
-    def __init__(self) -> None:
+    def __init__(self, is_abandoned: Callable[[], bool] = lambda: False) -> None:
+        """``is_abandoned`` stops the fragment too, for an owner that cannot call ``stop`` while it waits."""
+        self._is_abandoned = is_abandoned
         self.error: CrateError | None = None
         self._stop = threading.Event()
         #: Where EXPLAIN ANALYZE counts requests to repositories. The engine's threads do not inherit that.
@@ -56,7 +58,7 @@ class FragmentStatus:
 
     @property
     def is_stopped(self) -> bool:
-        return self._stop.is_set()
+        return self._stop.is_set() or self._is_abandoned()
 
     def stop(self) -> None:
         """Ask the fragment to stop, without waiting for it. ``call_checked`` and ``wait`` then raise Stopped."""
@@ -70,7 +72,7 @@ class FragmentStatus:
         if self.is_stopped:
             raise Stopped
         token = None if self._fetches is None else PROFILED_FETCHES.set(self._fetches)
-        stop_token = IS_ABANDONED.set(self._stop.is_set)
+        stop_token = IS_ABANDONED.set(lambda: self.is_stopped)
         try:
             return function(*arguments)
         except Abandoned:
@@ -86,7 +88,7 @@ class FragmentStatus:
 
     def wait(self, seconds: float) -> None:
         """Sleep on a worker thread. Raise Stopped as soon as the fragment is stopped."""
-        if self._stop.wait(seconds):
+        if self._stop.wait(seconds) or self._is_abandoned():
             raise Stopped
 
 

@@ -5,12 +5,14 @@ from __future__ import annotations
 import contextlib
 import enum
 import functools
+import os
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
 from cratepy.execution.engine.optimizer_rules import LOGICAL_RULES_REMOVED, PHYSICAL_RULES_DISABLED
+from cratepy.resources import machine
 from cratepy.resources.caches import Cache, CacheName
 from cratepy.runtime import portability
 from cratepy.support.records import dataclass
@@ -22,6 +24,10 @@ if TYPE_CHECKING:
 ENGINE_SESSION_KINDS_MAX: Final = 64
 #: How much the nice value of the engine's threads exceeds the node's. When competing, they get a tenth of a processor.
 ENGINE_NICENESS: Final = 10
+#: A join keeps a thread for each of its partitions without yielding, and has two partitions per processor. The engine
+#: therefore gets more threads than that, and the operating system shares the processors among the queries.
+ENGINE_THREADS_PER_PROCESSOR: Final = 4
+ENGINE_SPARE_THREADS: Final = 24
 #: The renderer refuses deep SQL itself. The parser must never reach its own limit: it then backtracks exponentially.
 _SQL_NESTING_MAX: Final = 8 * limits.RENDERED_NESTING_MAX
 #: How many idle sessions of each configuration are kept for later fragments.
@@ -202,6 +208,8 @@ def _start_threads() -> None:
         portability.lower_thread_priority(ENGINE_NICENESS)
         SessionContext().sql("SELECT 1")
 
+    threads = ENGINE_THREADS_PER_PROCESSOR * machine.compute_threads() + ENGINE_SPARE_THREADS
+    os.environ.setdefault("TOKIO_WORKER_THREADS", str(threads))
     with ThreadPoolExecutor(1) as own_thread:
         own_thread.submit(first_use).result()
 

@@ -126,7 +126,7 @@ class FragmentStream:
     def close(self) -> None:
         """Stop the fragment, discard its unread batches and release its concurrency slot.
 
-        This does not wait. The fragment's work ends within a tenth of a second.
+        This does not wait. The statement stays in ``sys.jobs`` until the fragment's operators have ended.
         """
         self._is_closed = True
         self._release_slot()

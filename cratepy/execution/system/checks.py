@@ -639,6 +639,13 @@ def _check_kept_files(view: SystemView) -> Iterator[Check]:
         yield _report(210, HIGH, rule, names)
 
 
+def _check_cancelled_work(view: SystemView) -> Iterator[Check]:
+    """Yield a failed check if work has outlasted its cancellation. Any user may read it, so it quotes no statement."""
+    if job_ids := view.local.overdue_jobs():
+        rule = "The work of a cancelled statement should stop within seconds; see sys.jobs and the node's log."
+        yield _report(220, HIGH, rule, job_ids)
+
+
 def _node_check_rows(view: SystemView) -> Iterable[Row]:
     """Return this node's rows of ``sys.node_checks``."""
     local = view.local
@@ -652,7 +659,13 @@ def _node_check_rows(view: SystemView) -> Iterable[Row]:
         dangling=len(local.dangling_tables()),
         reserved=local.state_reserve_bytes(),
     )
-    others = (*_check_cold_files(view), *_check_targets(view), *_check_kept_files(view), *_check_health(view))
+    others = (
+        *_check_cold_files(view),
+        *_check_targets(view),
+        *_check_kept_files(view),
+        *_check_health(view),
+        *_check_cancelled_work(view),
+    )
     return [
         {
             "id": check.id,

@@ -330,8 +330,7 @@ def _run_node(
     sys.setswitchinterval(limits.THREAD_SWITCH_S)
     if assignment is not None:
         machine.divide_among(assignment.sharing)
-        for variable in ("OMP_NUM_THREADS", "TOKIO_WORKER_THREADS"):  # The thread pools of Arrow and of the engine.
-            os.environ.setdefault(variable, str(machine.compute_threads()))
+        os.environ.setdefault("OMP_NUM_THREADS", str(machine.compute_threads()))  # The size of Arrow's thread pool.
     portability.limit_malloc_arenas(max(MALLOC_ARENAS_MIN, machine.compute_threads()))
     # Nothing here multiplies matrices. NumPy's BLAS threads would compete with the imports and use memory.
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")

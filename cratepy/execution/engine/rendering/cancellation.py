@@ -1,23 +1,23 @@
-"""Makes joins cancellable, by deciding where cancellation checks go and how short batches must be.
+"""Makes joins cancellable, by adding a check to their conditions.
 
-The engine's operators end when their stream is dropped, but only at points where they yield. Nested-loop joins and
-many-to-many joins seldom reach one (apache/datafusion issue 19358), so they are ended by a kernel that raises:
+The engine's operators end when their stream is dropped, but only at points where they yield, and a join does not yield
+while it works through the pairs of one batch (apache/datafusion issue 19358). It does evaluate its condition for each
+chunk of pairs, whichever side it has built and however few pairs pass. So **every join that can multiply rows has a
+check as its first condition.** A *check* is a Python function that is true for every row, and raises once the statement
+is cancelled.
 
-- An equi-join evaluates its condition for each chunk of pairs. A check over both sides comes first in that condition (4
-  ns per row), unless the join is on a key and so produces few pairs.
-- In a nested-loop join such a check costs ten times as much as the join. The check filters each side instead, and
-  batches are so short that few pairs are produced between two checks.
-- If even the smaller side is too large for that, the check goes into the condition anyway: such a join takes hours.
+The check names a column of each side, or the engine would move it to one side and might finish it before the join
+begins. A side may have no column, as ``visits`` in ``SELECT p.email FROM people p, visits v``, and then gets one.
 
-A *check* is a Python function that is true for every row, and raises once the statement is cancelled. For example, a
-cross join whose smaller side has 10,000 rows gets batches of 1,000 rows, so that each yields ten million pairs. Start
-at ``JoinGuard.checks``.
+A chunk of a nested-loop join is one row with one batch, and takes less time than a call of Python. There the added
+columns exempt most rows, and only a chunk with a pair of the remaining ones is checked. Start at ``JoinGuard.checks``.
 """
 
 from __future__ import annotations
 
+import functools
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence, Set
 from typing import Final, assert_never
 
 import numpy as np
@@ -25,7 +25,7 @@ import pyarrow as pa
 
 from cratepy.execution.engine.batch_sizes import check_repeated_row
 from cratepy.execution.engine.rendering.expressions import RenderContext
-from cratepy.model.plan.expressions import Call, Column, Expression, Literal, conjuncts
+from cratepy.model.plan.expressions import Call, Expression, Literal, conjuncts
 from cratepy.model.plan.relations import (
     ASOF,
     Aggregation,
@@ -50,20 +50,19 @@ from cratepy.model.plan.relations import (
     TableFunction,
     Values,
     WindowCalculation,
-    children,
     output_columns,
 )
-from cratepy.model.plan.walk import column_ids, count_nodes, operators, subexpressions
+from cratepy.model.plan.walk import column_ids, operators
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_type
-from cratepy.types.data_types import TypeKind
+from cratepy.types.data_types import BOOLEAN, TypeKind
 
-#: The pairs that a nested-loop join may produce between two checks: a few milliseconds, whatever is done with them.
-_PAIRS_MAX: Final = 10_000_000
-_BATCH_ROWS: Final = 8_192
-_BATCH_ROWS_MIN: Final = 64
-#: A condition with more subexpressions than this is costly.
-_CHEAP_PARTS_MAX: Final = 12
+#: How many results of checks are kept, one for each length. Most chunks of a join have the same few lengths.
+_KEPT_RESULTS_MAX: Final = 64
+#: The share of each side's rows that are not exempt from the check.
+_CHECKED_SHARE: Final = 1 / 8
+#: Multiples of the golden ratio are spread evenly without a period, so no pattern of keys can avoid the checked rows.
+_GOLDEN_RATIO: Final = (1 + math.sqrt(5)) / 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,52 +72,48 @@ class JoinChecks:
     left: str | None = None
     right: str | None = None
     pairs: str | None = None
+    #: The ids of the columns that ``pairs`` needs on the left and the right side, and the SQL of their value.
+    added_ids: tuple[int, ...] = ()
+    added_value: str = ""
 
 
 class JoinGuard:
-    """Places the cancellation and size checks of one fragment's joins, and limits its batch length.
+    """Places the cancellation and size checks of one fragment's joins.
 
     ``input_rows`` has the row count of each numbered input.
     """
 
-    def __init__(self, relation: Relation, input_rows: Sequence[int], ctx: RenderContext) -> None:
+    def __init__(self, input_rows: Sequence[int], ctx: RenderContext) -> None:
         self._ctx = ctx
         self._input_rows = input_rows
-        loops = _nested_loop_joins(relation)
-        #: The most rows that a batch may have, or None for no limit.
-        self.batch_rows = _BATCH_ROWS if loops else None
-        for join in loops:
-            wanted = self._wanted_batch_rows(join)
-            if wanted >= _BATCH_ROWS_MIN:
-                self.batch_rows = min(self.batch_rows or wanted, wanted)
 
-    def _wanted_batch_rows(self, join: Join) -> int:
-        """Return the batch length that keeps a nested-loop join within ``_PAIRS_MAX`` row pairs per batch.
-
-        Return 0 if neither side has a known maximum size, or if the smaller side alone exceeds that number.
-        """
-        smaller = min(self.rows_max(join.left), self.rows_max(join.right))
-        return 0 if math.isinf(smaller) else int(_PAIRS_MAX // max(smaller, 1))
-
-    def checks(self, join: Join) -> JoinChecks:
+    def checks(self, join: Join, unused_ids: Iterator[int]) -> JoinChecks:
         """Return the cancellation and size checks to add to a join."""
-        checks = self._cancellation_checks(join)
-        left, right = self._with_array_check(checks.left, join.left), self._with_array_check(checks.right, join.right)
-        return JoinChecks(left, right, checks.pairs)
+        sizes = self._render_array_check(join.left), self._render_array_check(join.right)
+        if join.follows_key or min(self.rows_max(join.left), self.rows_max(join.right)) <= 1:
+            return JoinChecks(*sizes)
+        if keys := column_ids(*(part for part in conjuncts(join.condition) if _is_equality(part, join))):
+            columns = _choose_check_column(join.left, keys), _choose_check_column(join.right, keys)
+            return JoinChecks(*sizes, self._render_check(*columns))
+        left, right = (OutputColumn(next(unused_ids), "is_exempt", BOOLEAN) for _ in range(2))
+        exempt = self._ctx.add_kernel(
+            ("exempt",), lambda: _exempt_most, [pa.bool_()], pa.bool_(), is_volatile=True, is_light=True
+        )
+        pairs = f"(c{left.id} OR c{right.id} OR {self._render_check(left, right)})"
+        return JoinChecks(*sizes, pairs, (left.id, right.id), f"{exempt}(true)")
 
-    def _with_array_check(self, check: str | None, side: Relation) -> str | None:
-        """Add to the SQL condition ``check`` a test that the side's computed arrays are small enough to repeat.
+    def _render_array_check(self, side: Relation) -> str | None:
+        """Render a test that the side's computed arrays are small enough to repeat, or return None if it has none.
 
-        The join may copy them into every row of a batch. Return ``check`` unchanged, even if it is None, if the side
-        computes no arrays. The size of stored arrays is known before the fragment starts, and has already shortened its
-        batches.
+        The join may copy them into every row of a batch. The size of stored arrays is known before the fragment starts,
+        and has already shortened its batches.
         """
         arrays = [column for column in output_columns(side) if column.type.kind == TypeKind.ARRAY]
         if not arrays:
-            return check
+            return None
         read = {column.id for node in operators(side) if isinstance(node, ExchangeInput) for column in node.columns}
         if not (computed := [column for column in arrays if column.id not in read]):
-            return check
+            return None
         status, types = self._ctx.status, [arrow_type(column.type) for column in computed]
 
         def kernel(*lists: pa.Array) -> pa.Array:
@@ -128,30 +123,7 @@ class JoinGuard:
         name = self._ctx.add_kernel(
             ("arrays", *types), lambda: kernel, types, pa.bool_(), is_volatile=True, checks_sizes=True
         )
-        array_check = f"{name}({', '.join(f'c{column.id}' for column in computed)})"
-        return array_check if check is None else f"{check} AND {array_check}"
-
-    def _cancellation_checks(self, join: Join) -> JoinChecks:
-        """Return the SQL of the cancellation checks for the join's inputs and for its row pairs."""
-        left, right = output_columns(join.left), output_columns(join.right)
-        if join.follows_key:
-            return JoinChecks()
-        pairs = (
-            self._render_check(_choose_check_column(left, join), _choose_check_column(right, join))
-            if left and right
-            else None
-        )
-        if not _is_nested_loop(join) or self._wanted_batch_rows(join) < _BATCH_ROWS_MIN:
-            return JoinChecks(pairs=pairs)
-        # Above another nested-loop join, the engine evaluates the condition for so few rows at a time that a batch
-        # takes long.
-        is_stacked = len(_nested_loop_joins(join)) > 1 and self._wanted_batch_rows(join) < _BATCH_ROWS
-        return JoinChecks(
-            left=self._render_check(*_covering_columns(join.left)) if left else None,
-            right=self._render_check(*_covering_columns(join.right)) if right else None,
-            # Next to a costly condition a check on the pairs is cheap, and without it cancellation would be slow.
-            pairs=pairs if join.condition is not None and (is_stacked or _is_costly(join.condition)) else None,
-        )
+        return f"{name}({', '.join(f'c{column.id}' for column in computed)})"
 
     def bigint_check_kernel(self) -> str:
         """Register a cancellation check that takes one bigint column, and return the kernel's name."""
@@ -180,7 +152,8 @@ class JoinGuard:
             case Join():
                 if relation.kind in ("semi", "anti", ASOF):
                     return self.rows_max(relation.left)
-                return max(1, self.rows_max(relation.left)) * max(1, self.rows_max(relation.right))
+                left, right = self.rows_max(relation.left), self.rows_max(relation.right)
+                return max(max(1, left) * max(1, right), left + right if relation.kind == "full" else 0)
             case SetOperation():
                 return sum(self.rows_max(child) for child in relation.children)
             case ProjectSet() | RecursiveQuery() | RecursiveReference() | Apply():
@@ -200,79 +173,32 @@ class JoinGuard:
         return rows
 
 
-def _choose_check_column(columns: Sequence[OutputColumn], join: Join) -> OutputColumn:
-    """Choose the column to pass to a cancellation check, preferring an integer that is not a join key.
+def _choose_check_column(side: Relation, keys: Set[int]) -> OutputColumn:
+    """Choose the column of an equi-join's side to pass to the check, preferring an integer that is not a key.
 
     From a check on a key, the engine infers one on the other side's key and evaluates it for all rows of that side.
     """
-    equalities = [part for part in conjuncts(join.condition) if _is_equality(part, join)]
-    keys = column_ids(*equalities)
-    return min(columns, key=lambda column: (column.id in keys, not column.type.is_integer))
+    return min(output_columns(side), key=lambda column: (column.id in keys, not column.type.is_integer))
 
 
-def _covering_columns(relation: Relation) -> list[OutputColumn]:
-    """Choose output columns that together come from every leaf of the joins below.
-
-    A check on fewer would be pushed down to their leaves.
-    """
-    origins = _origins(relation)
-    missing = set[int]().union(*origins.values())
-    chosen: list[OutputColumn] = []
-    for column in output_columns(relation):
-        if not chosen or missing & origins[column.id]:
-            chosen.append(column)
-            missing -= origins[column.id]
-    return chosen
+def _exempt_most(rows: pa.Array) -> pa.Array:
+    """Return false for the first row of a batch and for a share of the others, and true for the rest."""
+    return _list_exemptions(1 << len(rows).bit_length()).slice(0, len(rows))
 
 
-def _origins(relation: Relation) -> dict[int, frozenset[int]]:
-    """Map each output column id to the join leaves that it comes from.
-
-    An aggregation counts as a leaf, because filters are not silently pushed through it.
-    """
-    match relation:
-        case Join(kind="semi" | "anti"):
-            return _origins(relation.left)
-        case Join():
-            return _origins(relation.left) | _origins(relation.right)
-        case Filter() | Sort():
-            return _origins(relation.child)
-        case Project():
-            known = _origins(relation.child)
-            return {
-                item.id: frozenset[int]().union(
-                    *(known[part.id] for part in subexpressions(item.expression) if isinstance(part, Column))
-                )
-                for item in relation.items
-            }
-        case _:
-            return {column.id: frozenset((id(relation),)) for column in output_columns(relation)}
-
-
-def _is_costly(condition: Expression) -> bool:
-    """Return True if evaluating the condition takes much longer than producing a pair, as anything but a little
-    arithmetic does.
-    """
-    return count_nodes(condition, up_to=_CHEAP_PARTS_MAX + 1) > _CHEAP_PARTS_MAX or any(
-        not (part.type.is_integer or part.type.kind in (TypeKind.BOOLEAN, TypeKind.REAL, TypeKind.DOUBLE))
-        for part in subexpressions(condition)
-    )
+@functools.lru_cache(_KEPT_RESULTS_MAX)
+def _list_exemptions(count: int) -> pa.Array:
+    return pa.array(np.arange(count) * _GOLDEN_RATIO % 1 >= _CHECKED_SHARE)
 
 
 def _always_true(*arrays: pa.Array) -> pa.Array:
     """Return true for every row. The cancellation check itself is in the wrapper around every kernel."""
-    return pa.array(np.ones(len(arrays[0]), dtype=bool))
+    return _repeat_true(len(arrays[0]))
 
 
-def _nested_loop_joins(relation: Relation) -> list[Join]:
-    """Return all nested-loop joins in the tree, which are those without an equality between their sides."""
-    found = [join for child in children(relation) for join in _nested_loop_joins(child)]
-    return [relation, *found] if isinstance(relation, Join) and _is_nested_loop(relation) else found
-
-
-def _is_nested_loop(join: Join) -> bool:
-    """Return True if the join has no equality between its two sides, and so needs a nested loop."""
-    return join.kind != ASOF and not any(_is_equality(part, join) for part in conjuncts(join.condition))
+@functools.lru_cache(_KEPT_RESULTS_MAX)
+def _repeat_true(count: int) -> pa.Array:
+    return pa.Array.from_buffers(pa.bool_(), count, [None, pa.py_buffer(b"\xff" * (count // 8 + 1))])
 
 
 def _is_equality(condition: Expression, join: Join) -> bool:

@@ -112,7 +112,7 @@ class _Select:
     source: str
     columns: tuple[OutputColumn, ...]
     conditions: list[Expression] = field(default_factory=list)
-    #: Conditions that are already SQL, such as a join's cancellation checks.
+    #: Conditions that are already SQL, such as a join's size checks.
     checks: list[str] = field(default_factory=list)
     items: tuple[Item, ...] | None = None
     order: tuple[SortKey, ...] = ()
@@ -496,11 +496,19 @@ class Renderer:
         return self._table(f"({sql}) AS {self._new_alias()}", columns)
 
     def _render_join(self, relation: Join) -> _Select:
-        checks = self._guard.checks(relation)
+        checks = self._guard.checks(relation, self._column_ids)
         left = self._render_side(relation.left, checks.left, hides_computed=relation.kind in ("right", "full"))
         right = self._render_side(relation.right, checks.right, hides_computed=relation.kind in ("left", "full"))
+        if checks.added_ids:
+            left, right = (
+                f"(SELECT *, {checks.added_value} AS c{column_id} FROM {side}) AS {self._new_alias()}"
+                for side, column_id in zip((left, right), checks.added_ids, strict=True)
+            )
         columns = output_columns(relation)
-        conditions = [check for check in (checks.pairs,) if check is not None]
+        # The engine moves the filters above an inner join in front of its condition, innermost first. The check must
+        # be the first of them, because it would be skipped for a chunk in which no pair passes the others.
+        takes_filters = relation.kind in ("inner", "cross") and not (self._gathers_sides and relation.condition)
+        conditions = [checks.pairs] if checks.pairs and not takes_filters else []
         if relation.condition is not None:
             left_ids = frozenset(column.id for column in output_columns(relation.left))
             written = guard_join_conditions(operands(relation.condition, "op_and"), left_ids, self._ctx.may_fail)
@@ -517,6 +525,8 @@ class Renderer:
             source = f"{left} CROSS JOIN {right}"
         shown = ", ".join(f"c{column.id}" for column in columns) or "1 AS none"
         joined_rows = f"SELECT {shown} FROM {source}"
+        if checks.pairs and takes_filters:
+            joined_rows += f" WHERE {checks.pairs}"
         if self._gathers_sides and conditions and relation.kind not in ("semi", "anti"):
             # If a column is projected away directly above a merge join, the join condition reads the wrong columns. A
             # filter that mentions the condition's columns keeps them.
