@@ -411,8 +411,10 @@ ACTIVE_SHARDS_SOFT_MAX: Final = 500
 SHARD_INACTIVE_CROWDED_S: Final = 60.0
 #: Rows in one block of a segment. A block is the unit of scans and of statistics.
 SEGMENT_BLOCK_ROWS: Final = 65_536
-#: The approximate size limit of a block. Large rows make shorter blocks, which bounds the memory of merges and scans.
+#: The size of a block on a large node; see `cratepy.resources.bulk`. Large rows make shorter blocks.
 SEGMENT_BLOCK_BYTES: Final = 256 * MIB
+#: A large write or a merge leaves out the columns that are NULL in all its rows, if there are this many.
+EMPTY_COLUMNS_MIN: Final = 64
 #: Column readers (1 to 2 kB each) that a block keeps after key lookups. Further readers go to the column cache.
 BLOCK_READERS_MAX: Final = 128
 #: Bytes of rows a shard may keep in its buffer, however few shards there are; above it a segment is built.
@@ -429,7 +431,7 @@ HEAD_AGE_S: Final = 7_200.0
 COLUMN_CACHE_BYTES_MAX: Final = 512 * MIB
 #: A sorted run is made long enough to give each series this many rows, within the limits below.
 RUN_ROWS_PER_SERIES: Final = 128
-#: The rows that a merge sorts at once, and the memory in which it holds them. Sorting takes 20 more bytes for each.
+#: The rows that a merge sorts at once on a large node, and their memory. Sorting takes 20 more bytes for each.
 RUN_ROWS_MAX: Final = 8_388_608
 RUN_BYTES_MAX: Final = 256 * MIB
 #: Beyond this span of time, a run grows only while it has very few rows of each series.

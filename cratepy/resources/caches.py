@@ -186,6 +186,14 @@ class Cache(CountedCache, Generic[_K, _V]):
         with self._lock:
             self._grow(-sum(self._entries.pop(key).size for key in list(filter(is_dead, self._entries))))
 
+    def evict_half(self) -> None:
+        """Evict the oldest entries until half of the present size is left, because other work needs the memory."""
+        with self._lock:
+            kept_size = self.size // 2
+            while self.size > kept_size:
+                self._grow(-self._entries.popitem(last=False)[1].size)
+                self._counters.evictions += 1
+
     def sweep(self) -> None:
         """Remove the entries that ``CACHE_IDLE_SWEEPS_MAX`` sweeps in a row have found unused."""
         with self._lock:

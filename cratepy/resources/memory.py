@@ -31,6 +31,8 @@ LOW_PRESSURE: Final = 0.45
 MEDIUM_PRESSURE: Final = 0.5
 #: Above this, the large holders of an account take turns, and sessions may not exceed theirs.
 HIGH_PRESSURE: Final = 0.6
+#: Above this, work on large blocks returns free memory to the system, and evicts cached columns if that is not enough.
+EVICTION_PRESSURE: Final = 0.7
 #: Large values that would raise the pressure above this are refused. Ten large ordinary queries at once fill 84 % of a
 #: 2 GiB node and must not be refused.
 CRITICAL_PRESSURE: Final = 0.9
@@ -41,6 +43,9 @@ REPLIES_MEMORY_FRACTION: Final = 12
 SESSIONS_MEMORY_FRACTION: Final = 8
 INGEST_DECODED_MEMORY_FRACTION: Final = 3
 INGEST_WORK_MEMORY_FRACTION: Final = 5
+MERGES_MEMORY_FRACTION: Final = 3
+BULK_WRITES_MEMORY_FRACTION: Final = 8
+FOREIGN_SCANS_MEMORY_FRACTION: Final = 8
 TEXT_BUILDS_MEMORY_FRACTION: Final = 4
 #: Builds of text indexes get no more than this on a large node, where their threads are the limit anyway.
 TEXT_BUILDS_BYTES_MAX: Final = 2 * 1024 * limits.MIB
@@ -59,6 +64,9 @@ class Use(StrEnum):
     DECODED = "decoded"
     WORK = "work"
     TEXT_INDEXES = "text indexes"
+    MERGES = "merges"
+    BULK_WRITES = "bulk writes"
+    FOREIGN_SCANS = "foreign scans"
 
 
 class Account:
@@ -82,6 +90,20 @@ class Account:
             self.reserved_bytes += size_bytes
             return True
 
+    def reserve_anyway(self, size_bytes: int) -> None:
+        """Reserve bytes even beyond the capacity, for work that must not wait. Other holders then get less."""
+        with self._changed:
+            self.reserved_bytes += size_bytes
+
+    @contextmanager
+    def hold_nowait(self, size_bytes: int) -> Iterator[None]:
+        """Hold bytes during a ``with`` block, even beyond the capacity."""
+        self.reserve_anyway(size_bytes)
+        try:
+            yield
+        finally:
+            self.release(size_bytes)
+
     def release(self, size_bytes: int) -> None:
         """Give reserved bytes back."""
         with self._changed:
@@ -90,9 +112,9 @@ class Account:
             self._changed.notify_all()
 
     @contextmanager
-    def hold(self, size_bytes: int, check: Callable[[], None]) -> Iterator[None]:
-        """Block the thread until it has the bytes, or half of the account if that is less. ``check`` may raise."""
-        size_bytes = min(size_bytes, self.capacity_bytes // 2)
+    def hold(self, size_bytes: int, check: Callable[[], None], *, fraction: int = 2) -> Iterator[None]:
+        """Block the thread until it has the bytes, or at most a ``fraction``-th of the account. ``check`` may raise."""
+        size_bytes = min(size_bytes, self.capacity_bytes // fraction)
         with self._changed:
             for _ in range(FULL_NODE_CHECKS_MAX):
                 if LEDGER.measure_pressure(size_bytes) <= CRITICAL_PRESSURE:
@@ -149,6 +171,9 @@ class Ledger:
             Use.DECODED: Account(self.share(INGEST_DECODED_MEMORY_FRACTION)),
             Use.WORK: Account(self.share(INGEST_WORK_MEMORY_FRACTION)),
             Use.TEXT_INDEXES: Account(self.share(TEXT_BUILDS_MEMORY_FRACTION, TEXT_BUILDS_BYTES_MAX)),
+            Use.MERGES: Account(self.share(MERGES_MEMORY_FRACTION)),
+            Use.BULK_WRITES: Account(self.share(BULK_WRITES_MEMORY_FRACTION)),
+            Use.FOREIGN_SCANS: Account(self.share(FOREIGN_SCANS_MEMORY_FRACTION)),
         }
 
     def share(self, fraction: int, bytes_max: int = sys.maxsize) -> int:

@@ -83,6 +83,7 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import has_subquery_or_recursion, operators
+from cratepy.resources import bulk
 from cratepy.resources.scheduler import CURRENT_USER
 from cratepy.runtime.clock import Clock, SystemClock
 from cratepy.shards.lifecycle.workers import IS_BACKGROUND, Workers
@@ -122,7 +123,7 @@ class NodeServices:
     short_fragments: ShortFragments
     profiles: Profiles = field(default_factory=Profiles)
     clock: Clock = field(default_factory=SystemClock)
-    exchange_memory_bytes: int = EXCHANGE_MEMORY_BYTES_MAX
+    exchange_memory_bytes: int = field(default_factory=lambda: min(EXCHANGE_MEMORY_BYTES_MAX, bulk.run_bytes()))
     phase_inline_values_max: int = PHASE_VALUES_HERE_MAX
 
     def list_sources(self, shards: Shards, materialized: Mapping[int, MaterializedRows]) -> LocalSources:

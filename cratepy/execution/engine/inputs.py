@@ -76,6 +76,12 @@ class LazyRows(Protocol):
     def memory_bytes(self) -> int:
         """Estimate the memory that the rows take once they are read."""
 
+    def wide_bytes(self) -> int:
+        """Estimate the size of all values if the rows are wide, and otherwise return 0 quickly."""
+
+    def make_room(self) -> None:
+        """Evict cached columns if the node is nearly full."""
+
     def value_bytes(self) -> Sequence[int]:
         """Estimate the average size of a value in each column."""
 
@@ -175,11 +181,15 @@ def _replace_leaves(operator: Relation, inputs: Iterator[FragmentInput]) -> Rela
 
 
 def unread_bytes(given: EngineInput) -> int:
-    """Estimate the memory of the input's unread rows once they are read, by extrapolating from its largest block."""
+    """Estimate the memory of the input's unread rows once they are read, by extrapolating from its largest block.
+
+    Blocks of wide rows are short, and so are measured one by one.
+    """
     if isinstance(given, Series) or not given.unread:
         return 0
     largest = max(given.unread, key=lambda part: part.row_count)
-    return largest.memory_bytes() * given.row_count // max(1, largest.row_count)
+    of_wide = sum(part.memory_bytes() for part in given.unread if part.wide_bytes())
+    return max(largest.memory_bytes() * given.row_count // max(1, largest.row_count), of_wide)
 
 
 class _Binder:

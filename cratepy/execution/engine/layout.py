@@ -12,7 +12,7 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.execution.batches import batch_bytes, widest_row_bytes
-from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS
+from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS, limit_batch_rows
 from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, unread_bytes
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
 from cratepy.model.plan.relations import (
@@ -75,6 +75,7 @@ def choose_session_config(
         batch_rows_max,
         LONG_BATCH_ROWS if is_parallel and has_enough_memory else NARROW_BATCH_ROWS.get(mode, BATCH_ROWS),
     )
+    batch_rows = limit_batch_rows(batch_rows, max(map(_streamed_row_bytes, inputs), default=0))
     if not is_parallel:
         batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[ExecutionMode.NARROW], memory_bytes // _POOL_BYTES_PER_ROW))
     scan_partitions = threads * (_JOIN_PARTITIONS if has_join(relation) else 1) if is_divided else 1
@@ -119,6 +120,14 @@ def computed_row_bytes(relation: Relation) -> int:
         if isinstance(node, Project | Aggregation)
     )
     return _VALUE_BYTES * max(counts, default=0)
+
+
+def _streamed_row_bytes(given: EngineInput) -> int:
+    """Estimate the average size of the rows that are still on disk, in segments or spilled. Narrow ones may give 0."""
+    if not isinstance(given, FragmentInput) or not (given.unread or given.is_streamed):
+        return 0
+    spilled = sum(batch.get_total_buffer_size() for partition in given.partitions for batch in partition)
+    return (spilled + sum(part.wide_bytes() for part in given.unread)) // max(given.row_count, 1)
 
 
 def _row_bytes(given: FragmentInput) -> int:

@@ -22,6 +22,8 @@ from cratepy.execution.batches import batch_bytes, compact
 from cratepy.execution.engine.inputs import FileChunks, FragmentInput, LazyRows
 from cratepy.execution.engine.kernels import FragmentStatus
 from cratepy.execution.engine.rendering.expressions import opaque
+from cratepy.resources import bulk
+from cratepy.resources.memory import LEDGER
 from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_schema
@@ -58,9 +60,10 @@ def register_streamed(
         if status.result_bytes is not None and given.unread:
             yield from _read_for_result(given.unread[first::partitions], status, batch_rows)
             return
-        reads = [part.read for part in given.unread[first::partitions]] if chunks is None else iter(next_chunk, None)
+        unread = (batch for part in given.unread[first::partitions] for batch in _read_part(part, status, batch_rows))
+        read = unread if chunks is None else map(status.call_checked, iter(next_chunk, None))
         here = [batch for partition in given.partitions for batch in partition][first::partitions]
-        for whole in itertools.chain(here, map(status.call_checked, reads)):
+        for whole in itertools.chain(here, read):
             for start in range(0, whole.num_rows, batch_rows):
                 batch = whole.slice(start, batch_rows)
                 yield status.call_checked(compact, batch) if compacts else batch
@@ -72,6 +75,24 @@ def register_streamed(
     session.sql(f"CREATE VIEW {name} AS SELECT {shown} FROM {name}_parts")
 
 
+def _read_part(part: LazyRows, status: FragmentStatus, batch_rows: int) -> Iterator[pa.RecordBatch]:
+    """Yield the rows of a block at once, or in slices if it is oversized. A full node refuses wide rows."""
+    if (size := part.wide_bytes()) < limits.LARGE_BATCH_BYTES:
+        yield status.call_checked(part.read)
+        return
+    batches = part.read_slices(batch_rows) if _is_oversized(part) else iter([status.call_checked(part.read)])
+    while (batch := status.call_checked(next, batches, None)) is not None:
+        part.make_room()
+        status.call_checked(LEDGER.check_room, "the rows of a scan", bulk.BATCH_COPIES * min(size, bulk.batch_bytes()))
+        # Empty columns share one array. The pool would count it once, although a sort copies it for each of them.
+        is_sparse = sum(column.null_count == len(column) for column in batch.columns) >= limits.EMPTY_COLUMNS_MIN
+        yield pa.concat_batches([batch]) if is_sparse else batch
+
+
+def _is_oversized(part: LazyRows) -> bool:
+    return part.wide_bytes() > 0 and part.memory_bytes() > bulk.run_bytes()
+
+
 def _read_for_result(parts: Sequence[LazyRows], status: FragmentStatus, batch_rows: int) -> Iterator[pa.RecordBatch]:
     """Yield the rows of a wide result in short batches, each read when the engine asks for it.
 
@@ -81,7 +102,10 @@ def _read_for_result(parts: Sequence[LazyRows], status: FragmentStatus, batch_ro
     read_bytes = 0
     for part in parts:
         batches, rows = part.read_slices(batch_rows), 0
-        while read_bytes <= limits.WIDE_RESULT_BYTES + WIDE_RESULT_SELECTIVITY * (status.result_bytes or 0):
+        is_oversized = _is_oversized(part)
+        while is_oversized or read_bytes <= limits.WIDE_RESULT_BYTES + WIDE_RESULT_SELECTIVITY * (
+            status.result_bytes or 0
+        ):
             if (batch := status.call_checked(next, batches, None)) is None:
                 break
             read_bytes, rows = read_bytes + batch_bytes(batch), rows + batch.num_rows

@@ -39,6 +39,8 @@ from cratepy.outbound.database_client import DatabaseAddress, connect
 from cratepy.protocols.postgres.binary import binary_encoder
 from cratepy.protocols.postgres.oids import PARAMETER_TYPES
 from cratepy.protocols.postgres.text import text_encoder
+from cratepy.resources import bulk
+from cratepy.resources.memory import LEDGER, Use
 from cratepy.runtime.loop_thread import LoopThread
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, arrow_schema
 from cratepy.types.data_types import (
@@ -57,12 +59,15 @@ from cratepy.types.data_types import (
     object_of,
     with_micros,
 )
+from cratepy.types.memory_checks import reserve
 from cratepy.types.registry import ORDERED_AS_TEXT, TYPE_NAMES, type_oid
 from cratepy.types.temporal import MILLIS
 
-#: Rows that are fetched from another database at once, and connections of a node to such databases.
+#: The most rows that are fetched from another database at once, and connections of a node to such databases.
 FOREIGN_BATCH_ROWS: Final = 10_000
 FOREIGN_CONNECTIONS_MAX: Final = 32
+#: What a fetched value counts in addition to its bytes, even if it is NULL.
+_CELL_BYTES: Final = 16
 
 _COLUMNS: Final = """
     SELECT table_name::text, column_name::text, data_type::text, udt_name::text, numeric_precision::int,
@@ -108,11 +113,16 @@ class ForeignDatabases:
         """
         values = compute_constants(query.parameters, context)
         async with self._connection(query.server, query.user, f"Foreign table {scan.table}") as connection:
-            fetch = await self._loop.run(_declare_cursor(connection, query, values))
-            decode = partial(_decode_rows, _result_oids(fetch), scan, is_crate=_is_crate(connection), warn=warn)
-            while rows := await self._loop.run(fetch.fetch()):
-                if not await take(await trio.to_thread.run_sync(decode, rows)):
-                    return
+            await self._loop.run(_declare_cursor(connection, query, values))
+            cursor, account = _Cursor(connection), LEDGER.accounts[Use.FOREIGN_SCANS]
+            decode = partial(_decode_rows, cursor.oids, scan, is_crate=_is_crate(connection), warn=warn)
+            while rows := await self._loop.run(cursor.fetch()):
+                with account.hold_nowait(bulk.BATCH_COPIES * cursor.fetched_bytes):
+                    reserve(f"the rows of foreign table {scan.table}", cursor.fetched_bytes)
+                    batch = await trio.to_thread.run_sync(decode, rows)
+                    del rows
+                    if not await take(batch):
+                        return
 
     async def import_tables(self, plan: ImportSchemaPlan, user: str) -> list[ForeignTable]:
         """Return the foreign table definitions for IMPORT FOREIGN SCHEMA, from the server's information_schema.
@@ -182,8 +192,44 @@ class ForeignDatabases:
                     self._loop.start(_close(connection))
 
 
-async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence[Any]) -> Any:
-    """Begin a transaction, open a cursor for the query, and return the statement that fetches its next rows.
+class _Cursor:
+    """Fetches batches of a bounded size from the cursor of a connection, although FETCH can only count rows."""
+
+    def __init__(self, connection: Any) -> None:
+        self._connection = connection
+        self._sizer = bulk.BatchSizer(FOREIGN_BATCH_ROWS)
+        #: The prepared FETCH for each number of rows.
+        self._statements: dict[int, Any] = {}
+        self._is_exhausted = False
+        #: The type oids of the columns, which the first fetch fills in, and the size of the latest batch.
+        self.oids: list[int] = []
+        self.fetched_bytes = 0
+
+    async def fetch(self) -> list[Any]:
+        """Return the next batch of rows, which is empty at the end."""
+        rows: list[Any] = []
+        self.fetched_bytes = 0
+        while (
+            not self._is_exhausted
+            and 2 * len(rows) < FOREIGN_BATCH_ROWS
+            and 2 * self.fetched_bytes < bulk.batch_bytes()
+        ):
+            count = 1 << (self._sizer.rows.bit_length() - 1)  # Powers of two need few statements.
+            if count not in self._statements:
+                self._statements[count] = await self._connection.prepare(f"FETCH FORWARD {count} FROM scan")
+                self.oids[:] = _result_oids(self._statements[count])
+            fetched = await self._statements[count].fetch()
+            size = sum(map(len, filter(None, itertools.chain.from_iterable(fetched))))
+            size += _CELL_BYTES * len(fetched) * len(self.oids)
+            self._sizer.record(rows=len(fetched), size_bytes=size)
+            self._is_exhausted = not fetched
+            self.fetched_bytes += size
+            rows += fetched
+        return rows
+
+
+async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence[Any]) -> None:
+    """Begin a transaction, and open the cursor ``scan`` for the query.
 
     ``values`` are the query's parameters. The connection is set to pass values as undecoded bytes.
     """
@@ -200,7 +246,6 @@ async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence
     ]
     sql = adapt_sql(query, remote, values, is_crate=is_crate)
     await connection.fetch(f"DECLARE scan NO SCROLL CURSOR FOR {sql}", *parameters)
-    return await connection.prepare(f"FETCH FORWARD {FOREIGN_BATCH_ROWS} FROM scan")
 
 
 async def _describe_result(connection: Any, sql: str) -> list[int]:

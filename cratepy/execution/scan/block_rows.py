@@ -29,6 +29,7 @@ from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.rows.cells import cast_stored_column
 from cratepy.storage.segment.runs import find_run
+from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.text.matches import Matches
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_type, from_arrow, to_arrow
@@ -50,6 +51,10 @@ _WHOLE_ROW_COLUMNS_MIN: Final = 8
 _ARRAY_NS: Final = 6_000
 _PICK_NS: Final = 4_000
 _VALUE_NS: Final = 15
+#: Narrower rows need not be measured, because the limits on their number keep them within a few dozen MiB.
+_WIDE_ROW_BYTES: Final = 512
+#: A column takes about this much of a row even if the block does not store it.
+_CELL_BYTES: Final = 8
 _STRINGS: Final = pa.string_view()
 
 
@@ -96,6 +101,16 @@ class BlockRows(msgspec.Struct, frozen=True):
                 decoded_bytes = chunk.count if chunk.encoding is Encoding.OBJECT else cached
             total += self.row_count * width + decoded_bytes
         return total
+
+    def wide_bytes(self) -> int:
+        """Estimate the size of the selected values if the block has wide rows. For any other, return 0 quickly."""
+        stored, cell_bytes = self.block.stored, _CELL_BYTES * len(self.columns)
+        if isinstance(stored, StoredBlock) and stored.expanded_bytes >= _WIDE_ROW_BYTES * stored.row_count:
+            return self.row_count * max(sum(self.value_bytes()), cell_bytes)
+        return self.row_count * cell_bytes if cell_bytes >= _WIDE_ROW_BYTES else 0
+
+    def make_room(self) -> None:
+        self.block.cache.make_room()
 
     def read(self) -> pa.RecordBatch:
         arrays = [self.column(column.source) for column in self.columns]
@@ -210,6 +225,12 @@ class UnsearchedRows:
 
     def memory_bytes(self) -> int:
         return self.all_rows.memory_bytes()
+
+    def wide_bytes(self) -> int:
+        return self.all_rows.wide_bytes()
+
+    def make_room(self) -> None:
+        self.all_rows.make_room()
 
     def search(self) -> BlockRows:
         """Ask the full-text index for the block's matching rows and return them as a selection."""

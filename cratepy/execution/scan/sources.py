@@ -56,6 +56,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import referenced_column_ids
 from cratepy.model.settings.access_paths import AccessPath, is_closed, pays
+from cratepy.resources import bulk
 from cratepy.resources.work_budget import leave_event_loop, spend_work
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_type
@@ -255,13 +256,13 @@ def _as_input(
 ) -> FragmentInput:
     """Return the selected rows, up to ``limit``, as an input. Few rows are read immediately, and many lazily.
 
-    If the scan ``is_pipelined``, rows that are few but wide are read lazily too.
+    If the scan ``is_pipelined``, so are the few rows of a wide result. Rows that would fill the memory always are.
     """
     blocks = list(selected if limit is None else _limit_blocks(selected, limit))
     rows = row_count(blocks)
     if columns:
         is_large = rows > limits.EAGER_SCAN_ROWS_MAX or (is_pipelined and _is_wide(blocks, rows))
-        if pays(context, is_large):
+        if pays(context, is_large or sum([block.wide_bytes() for block in blocks]) > bulk.run_bytes()):
             return FragmentInput(columns, [], blocks, remaining_scan=remaining_scan)
     return FragmentInput(columns, [read_all(blocks)], remaining_scan=remaining_scan)
 

@@ -6,22 +6,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import field
-from typing import Final
 
 import pyarrow as pa
 
-from cratepy import limits
 from cratepy.execution.column_values import to_storage_array
 from cratepy.execution.writes.returning import WrittenRows
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.updater import ReadRows
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.model.plan.relations import OutputColumn
+from cratepy.resources.bulk import BatchSizer
 from cratepy.support.records import dataclass
-
-#: The bytes of new rows that an UPDATE by predicate holds in memory, and the rows in its first batch.
-UPDATE_BYTES: Final = 16 * limits.MIB
-UPDATE_FIRST_ROWS: Final = 1024
 
 
 @dataclass(slots=True)
@@ -41,6 +36,14 @@ class FoundRows:
         columns = {key: array.slice(start, rows) for key, array in self.columns.items()}
         return FoundRows(self.ids[start : start + rows], self.seen[start : start + rows], columns)
 
+    def split(self, sizer: BatchSizer) -> Iterator[FoundRows]:
+        """Yield slices of the rows, each as long as the sizer says at that moment."""
+        start = 0
+        while start < len(self.ids):
+            rows = sizer.rows
+            yield self if rows >= len(self.ids) and start == 0 else self.slice(start, rows)
+            start += rows
+
     def subquery_columns(
         self, columns: Sequence[OutputColumn], table: Sequence[ColumnDefinition]
     ) -> dict[int, pa.Array]:
@@ -48,28 +51,6 @@ class FoundRows:
         stored = {column.oid for column in table}
         types = {column.id: column.type for column in columns}
         return {key: to_storage_array(array, types[key]) for key, array in self.columns.items() if key not in stored}
-
-
-class BatchSizer:
-    """Chooses how many rows an UPDATE holds in memory at once: about ``UPDATE_BYTES``, estimated from the previous
-    batch.
-    """
-
-    def __init__(self) -> None:
-        self._rows = UPDATE_FIRST_ROWS
-
-    def split(self, found: FoundRows) -> Iterator[FoundRows]:
-        """Yield slices of the found rows, each sized by the current estimate."""
-        start = 0
-        while start < len(found.ids):
-            rows = self._rows
-            yield found if rows >= len(found.ids) and start == 0 else found.slice(start, rows)
-            start += rows
-
-    def record_batch_size(self, rows: int, size: int) -> None:
-        """Update the batch size, given that ``rows`` rows took ``size`` bytes."""
-        if rows:
-            self._rows = max(1, min(limits.WRITE_BATCH_ROWS, UPDATE_BYTES * rows // max(size, 1)))
 
 
 def returning_rows_from_search(found: FoundRows, indexes: list[int], layout: TableLayout) -> WrittenRows:

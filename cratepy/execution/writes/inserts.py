@@ -25,6 +25,7 @@ import trio
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, DuplicateKey, Fault, OutcomeUnknown, SequenceExhausted, StaleRouting
+from cratepy.execution.batches import batch_bytes, split_batch
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import BulkItem, Result, RunQuery
 from cratepy.execution.rows.unnested_arrays import BATCH_ROWS, NEEDS_CONVERSION, UnnestedArrays, as_unnested_arrays
@@ -62,6 +63,7 @@ from cratepy.model.plan.expressions import Cast, Expression, Literal
 from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, run_path_async
+from cratepy.resources import bulk
 from cratepy.runtime.future import Future
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.rows.ids import ids_at
@@ -216,12 +218,12 @@ class InsertExecutor:
         """
         program = insert_program(plan)
         in_order = plan.conflict is not None or bool(plan.returning)
-        gate = trio.Semaphore(1 if in_order else limits.WRITE_BATCHES_IN_FLIGHT_MAX)
+        gate = bulk.BatchGate(1 if in_order else limits.WRITE_BATCHES_IN_FLIGHT_MAX)
         pieces: list[WrittenRows] = []
         failures: list[CrateError] = []
         written = 0
 
-        async def write(read_columns: ReadColumns, count: int, first_row: int) -> None:
+        async def write(read_columns: ReadColumns, count: int, first_row: int, size_bytes: int) -> None:
             nonlocal written
             try:
                 block, started = await self._blocks.build_and_start_write(
@@ -240,20 +242,21 @@ class InsertExecutor:
             except CrateError as error:
                 failures.append(error)
             finally:
-                gate.release()
+                gate.release(size_bytes)
 
         async def write_batches() -> None:
             read = 0
             batches = await self._run_query(query, context)
             try:
-                async with trio.open_nursery() as nursery, aclosing(_combine_small_batches(batches)) as combined:
+                async with trio.open_nursery() as nursery, aclosing(_resize_batches(batches)) as combined:
                     async for batch in combined:
-                        await gate.acquire()
+                        await gate.acquire(size_bytes := batch_bytes(batch))
                         if failures:
-                            gate.release()
                             break
                         columns: list[TargetValues] = list(batch.columns)
-                        nursery.start_soon(write, partial(_read_given_columns, columns), batch.num_rows, read)
+                        nursery.start_soon(
+                            write, partial(_read_given_columns, columns), batch.num_rows, read, size_bytes
+                        )
                         read += batch.num_rows
             finally:
                 await batches.aclose()
@@ -261,9 +264,9 @@ class InsertExecutor:
         async def write_elements(arrays: UnnestedArrays) -> bool | Declined | None:
             if not 0 < (count := max(arrays.lengths(context))) <= BATCH_ROWS:
                 return None  # There is no row, or more than one batch, so the query has to run.
-            await gate.acquire()
+            await gate.acquire(0)  # The arrays are counted with their request.
             try:
-                await write(partial(self._read_unnested, plan, arrays, context), count, 0)
+                await write(partial(self._read_unnested, plan, arrays, context), count, 0, 0)
             except _NeedsQuery:
                 return NEEDS_CONVERSION
             return True
@@ -271,7 +274,8 @@ class InsertExecutor:
         is_plain = len(query.phases) == 1 and not query.subplans
         arrays = as_unnested_arrays(query.phases[0].relation, allows_casts=True) if is_plain else None
         if arrays is None or not await run_path_async(AccessPath.UNNESTED_ARRAYS, context, write_elements, arrays):
-            await write_batches()
+            with gate:
+                await write_batches()
         if failures:
             if not written and not any(isinstance(error, OutcomeUnknown) for error in failures):
                 restart_if_widened(failures[0], plan.table_columns, self._layout(plan))
@@ -456,8 +460,8 @@ class _NeedsQuery(Exception):
     """
 
 
-async def _combine_small_batches(result: Result) -> AsyncGenerator[pa.RecordBatch, None]:
-    """Yield the batches of a result, with runs of small ones concatenated, because each batch costs a durable write."""
+async def _resize_batches(result: Result) -> AsyncGenerator[pa.RecordBatch, None]:
+    """Yield the batches of a result, with large ones split, and small ones joined since each costs a durable write."""
     held: list[pa.RecordBatch] = []
     while (batch := await result.receive()) is not None:
         is_small = batch.get_total_buffer_size() <= WRITE_SMALL_BATCH_BYTES
@@ -467,7 +471,8 @@ async def _combine_small_batches(result: Result) -> AsyncGenerator[pa.RecordBatc
         if is_small:
             held.append(batch)
         else:
-            yield batch
+            for piece in split_batch(batch, batch.num_rows, bulk.batch_bytes()):
+                yield piece
     if held:
         yield pa.concat_batches(held)
 
@@ -626,5 +631,5 @@ async def execute_one_by_one(
             if stops_at_error:
                 break
         else:
-            items.append(BulkItem(max(result.rowcount, 0), batches=await _receive_all(result)))
+            items.append(BulkItem(max(result.rowcount, 0, 0), batches=await _receive_all(result)))
     return items

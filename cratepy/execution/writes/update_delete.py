@@ -39,7 +39,6 @@ from cratepy.execution.writes.batched_changes import BatchedChanges
 from cratepy.execution.writes.block_writer import first_error
 from cratepy.execution.writes.bulk_rows import bulk_values
 from cratepy.execution.writes.found_rows import (
-    BatchSizer,
     FoundRows,
     returning_rows_from_reread,
     returning_rows_from_search,
@@ -74,6 +73,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import DeletePlan, QueryPlan, StatementContext, UpdatePlan, key_read
 from cratepy.model.plan.relations import RowCount, Scan
 from cratepy.plan_analysis.partition_pruning import whole_partitions
+from cratepy.resources import bulk
 from cratepy.storage.segment.shredding import shred
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.data_types import is_undetermined
@@ -131,13 +131,14 @@ class UpdateDeleteExecutor:
         pieces: list[WrittenRows] = []
         changed = read = 0
         before = self._cluster.state
-        sizer = BatchSizer()
+        sizer = bulk.BatchSizer(limits.WRITE_BATCH_ROWS)
 
         async def change(found: FoundRows) -> UpdateOutcome:
             nonlocal changed, read
             candidates = await self._candidates(plan, found)
-            outcome = await self._updater.update(candidates, changes, context, wants_rows=bool(plan.returning))
-            sizer.record_batch_size(len(outcome.written), outcome.written_bytes)
+            outcome = await self._updater.update(
+                candidates, changes, context, wants_rows=bool(plan.returning), sizer=sizer
+            )
             changed += len(outcome.written)
             pieces.extend(piece.keep_columns_of(plan.returning).shift_positions(read) for piece in outcome.pieces)
             read += len(found.ids)
@@ -148,7 +149,7 @@ class UpdateDeleteExecutor:
             return outcome
 
         async for block in self._find_rows(plan.find, context):
-            for found in sizer.split(block):
+            for found in block.split(sizer):
                 await self._write_until_decided(plan, found, context, change, lambda: changed)
         if not changed and self._lost_version_to_resize(plan, before):
             return await self.update(plan, context)

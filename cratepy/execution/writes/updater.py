@@ -56,6 +56,8 @@ from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
 from cratepy.model.plan.plans import Recheck, StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns
+from cratepy.resources import bulk
+from cratepy.resources.memory import LEDGER, Use
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
 
@@ -91,8 +93,6 @@ class UpdateOutcome:
     #: Positions of rows that have changed in such a way that the search has to run for them again.
     undecided: set[int] = field(default_factory=set)
     errors: dict[int, CrateError] = field(default_factory=dict)
-    #: The in-memory size of the new rows.
-    written_bytes: int = 0
     pieces: list[WrittenRows] = field(default_factory=list)
 
 
@@ -107,6 +107,10 @@ class ReadRows:
     #: ``_version``, which counts the changes of a row.
     counts: list[int]
     columns: dict[int, pa.Array]
+
+    @property
+    def size_bytes(self) -> int:
+        return sum([array.get_total_buffer_size() for array in self.columns.values()])
 
     def list_system_columns(self, ids: Sequence[str], items: Iterable[Item]) -> dict[int, pa.Array]:
         """Return the ids and versions of the rows by column id, as far as the items read them."""
@@ -192,6 +196,7 @@ class Updater:
         refused: Mapping[int, CrateError] | None = None,
         wants_rows: bool = False,
         stops_at_error: bool = False,
+        sizer: bulk.BatchSizer | None = None,
     ) -> UpdateOutcome:
         """Apply the changes to all candidates, and return the outcome of each.
 
@@ -199,7 +204,8 @@ class Updater:
         the statement expects a version. New columns and keys are added to the table first. ``proposed`` has the
         ``excluded`` columns of an upsert, and ``assigned`` the precomputed values of the assignments; their arrays have
         one entry per candidate. ``refused`` has the errors of rows that must not be changed. With ``stops_at_error``,
-        no row after the first failure is changed.
+        no row after the first failure is changed. Each round takes as many rows as ``sizer`` says, and tells it their
+        size.
         """
         outcome = UpdateOutcome(errors=dict(refused or {}))
         pending = [position for position in range(len(candidates.ids)) if position not in outcome.errors]
@@ -207,18 +213,24 @@ class Updater:
         compute = partial(self._compute_new_rows, candidates, changes, context, others, assigned, stops_at_error)
 
         async def decide(found: ReadRows) -> Decision:
+            sizer.record(rows=len(found.positions), size_bytes=found.size_bytes)
             if candidates.seen is None:
                 return await compute(found)
             matching = await compute_inline_or_in_thread(context, self.recheck, candidates, found, context)
             return replace(await compute(matching.rows), undecided=matching.undecided)
 
         stuck_rounds = 0
+        sizer = sizer or bulk.BatchSizer(len(pending))
+        if proposed and sizer.rows < len(pending):
+            # The stored rows are probably like the proposed ones, and each further round costs a durable write.
+            sizer.record(rows=len(candidates.ids), size_bytes=sum(array.nbytes for array in proposed.values()))
         with self._reserver.count_lost_rounds(candidates.definition.uuid) as lost:
             while pending:
                 if stops_at_error and outcome.errors:
                     first_error = min(outcome.errors)
                     pending = [position for position in pending if position < first_error]
                 now, pending = _split_first_occurrences(pending, candidates.ids, keeps_order=stops_at_error)
+                now, pending = now[: sizer.rows], now[sizer.rows :] + pending
                 decision = await self.read_and_decide(candidates, now, outcome, decide)
                 found, block = decision.rows, decision.block
                 if decision.column_conflict is not None:
@@ -241,7 +253,11 @@ class Updater:
                 batch, keep = block.batch(), decision.block_rows
                 if len(keep) < block.count:
                     batch = batch.take(pa.array(keep))
-                conflicts = await self._write(candidates, found, batch, outcome, wants_rows=wants_rows)
+                size_bytes = batch.get_total_buffer_size()
+                if size_bytes > found.size_bytes:
+                    sizer.record(rows=batch.num_rows, size_bytes=size_bytes)
+                with LEDGER.accounts[Use.BULK_WRITES].hold_nowait(bulk.BATCH_COPIES * size_bytes):
+                    conflicts = await self._write(candidates, found, batch, outcome, wants_rows=wants_rows)
                 if block.conflicts:
                     written = {row for row, at in zip(keep, found.positions, strict=True) if at in outcome.written}
                     self._conflict_counts.add(block, set(range(block.count)) - written)
@@ -520,7 +536,6 @@ class Updater:
         version conflict.
         """
         positions, definition = found.positions, found.layout.definition
-        outcome.written_bytes += batch.nbytes
         ids = [candidates.ids[i] for i in positions]
         shards = np.asarray([candidates.shards[i] for i in positions], dtype=np.int64)
         report = await self._router.write(

@@ -9,6 +9,7 @@ from __future__ import annotations
 import functools
 import threading
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from typing import Any, Final, Protocol
 
 import numpy as np
@@ -17,7 +18,9 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.resources.caches import Cache, CacheName
+from cratepy.resources.memory import EVICTION_PRESSURE, LEDGER, release_free_memory
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
+from cratepy.types.null_arrays import shared_nulls
 from cratepy.types.string_arrays import take_string_views
 
 #: Indexes of blocks that wait to be built: each takes milliseconds.
@@ -67,6 +70,22 @@ class ColumnCache:
     @property
     def cached_bytes(self) -> int:
         return self._entries.size
+
+    def make_room(self) -> None:
+        """Give up cached columns and chunks if the node is nearly full. Call this on a worker thread."""
+        if LEDGER.measure_pressure() <= EVICTION_PRESSURE:
+            return
+        release_free_memory()
+        if LEDGER.measure_pressure() > EVICTION_PRESSURE:
+            self._entries.evict_half()
+            self.unpacked._entries.evict_half()
+            self.drop_released()
+
+    def drop_released(self) -> None:
+        """Remove the entries that hold the memory of evicted unpacked chunks."""
+        with suppress(IndexError):  # Another thread may take the last key.
+            while self.released:
+                self.remove(self.released.pop())
 
     def schedule_build(self, key: Any, make: Callable[[], tuple[Any, int]]) -> None:
         """Queue a cache entry to be built later by :meth:`build_next`. Drop the request if the queue is full."""
@@ -134,7 +153,7 @@ def take_rows(array: pa.Array, positions: np.ndarray) -> pa.Array:
     """Return the rows at ``positions`` of an array in execution representation."""
     kind = array.type
     if array.null_count == len(array):
-        return pa.nulls(len(positions), kind)  # Most columns of a log record are like this.
+        return shared_nulls(len(positions), kind)  # Most columns of a log record are like this.
     if is_fixed_width(kind) and not array.null_count:
         return from_numpy(view_numbers(array).take(positions), kind)  # Arrow's kernel has a fixed overhead of 20 µs.
     if kind == pa.string_view():

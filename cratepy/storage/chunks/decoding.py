@@ -28,6 +28,7 @@ from cratepy.storage.rows.cells import CellReader, bit_reader, cell_reader, read
 from cratepy.types.arrow import JSON_KINDS, stored_type
 from cratepy.types.data_types import DataType, TypeKind
 from cratepy.types.fixed_width import is_fixed_width
+from cratepy.types.null_arrays import shared_nulls
 from cratepy.types.temporal import TICKS_PER_DAY
 
 _HEAD_CHARS: Final = KEY_CHARS - TAIL_CHARS
@@ -43,7 +44,7 @@ def decode(chunk: ColumnChunk, data: pa.Buffer, rows: int, storage_type: pa.Data
     """Decode a column chunk to an array in storage representation. Does not handle SAME, which needs another column."""
     parts = SectionReader(data)
     if chunk.encoding is Encoding.NULL:
-        return pa.nulls(rows, storage_type)
+        return shared_nulls(rows, storage_type)
     if chunk.encoding is Encoding.ARROW:
         schema = pa.schema([pa.field("v", storage_type)])
         return pa.ipc.read_record_batch(data, schema).column(0)
@@ -68,7 +69,7 @@ def decode(chunk: ColumnChunk, data: pa.Buffer, rows: int, storage_type: pa.Data
         chosen = distinct.take(pa.array(indices))
         return pa.Array.from_buffers(storage_type, rows, [validity, *chosen.buffers()[1:]], chunk.null_count)
     assert chunk.encoding is Encoding.PLAIN
-    offsets = _decode_offsets(chunk, parts, rows)
+    offsets = decode_offsets(chunk, parts, rows)
     return pa.Array.from_buffers(storage_type, rows, [validity, pa.py_buffer(offsets), parts.rest()], chunk.null_count)
 
 
@@ -124,7 +125,7 @@ def _add_bases(numbers: np.ndarray, bases: np.ndarray) -> np.ndarray:
     return numbers
 
 
-def _decode_offsets(chunk: ColumnChunk, parts: SectionReader, rows: int) -> np.ndarray:
+def decode_offsets(chunk: ColumnChunk, parts: SectionReader, rows: int) -> np.ndarray:
     """Decode the start offset of each string in a PLAIN chunk, followed by the end offset (int32)."""
     if chunk.width == 0:
         return np.arange(rows + 1, dtype=np.int32) * np.int32(chunk.step)

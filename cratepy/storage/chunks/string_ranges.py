@@ -10,6 +10,7 @@ from collections.abc import Callable
 import numpy as np
 import pyarrow as pa
 
+from cratepy.storage.chunks.decoding import decode_offsets
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding, SectionReader
 from cratepy.storage.chunks.packing import Pages, read_sections, unpack_sections
 
@@ -35,6 +36,17 @@ def open_string_ranges(chunk: ColumnChunk, stored: pa.Buffer, rows: int) -> Read
         return pa.Array.from_buffers(pa.string(), end - start, [bits, pa.py_buffer(range_offsets), data])
 
     return read
+
+
+def read_string_lengths(chunk: ColumnChunk, stored: pa.Buffer, rows: int) -> np.ndarray | None:
+    """Return the bytes of each string in a verified PLAIN chunk, or None if it is compressed as one frame."""
+    if chunk.raw_size:
+        if (sections := read_sections(stored)) is None:
+            return None
+        stored = unpack_sections(sections[:-1])
+    parts = SectionReader(stored)
+    parts.validity(chunk, rows)
+    return np.diff(decode_offsets(chunk, parts, rows))
 
 
 class _PageCursor:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -209,9 +208,7 @@ class UnpackedChunks:
             with self._locks.setdefault(chunk.offset, threading.Lock()):
                 entry = self._cache.get(key, make)
         if released:
-            with suppress(IndexError):  # Another thread may take the last key.
-                while released:
-                    self._columns.remove(released.pop())
+            self._columns.drop_released()
         return entry
 
     def _unpack(self, chunk: ColumnChunk) -> pa.Buffer:

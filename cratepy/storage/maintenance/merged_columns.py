@@ -18,6 +18,7 @@ import pyarrow as pa
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.storage.rows.cells import cast_stored_column
 from cratepy.storage.rows.missing_values import fill_missing, stored_field
+from cratepy.storage.segment.block_pieces import BlockPiece
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.object_shapes import SHAPES_SUFFIX, read_texts, split_objects, stored_subcolumns
 from cratepy.storage.segment.object_storage import choose_subcolumns
@@ -59,7 +60,7 @@ def _null_count(block: StoredBlock, source: str) -> int:
     return block.row_count if chunk is None else chunk.null_count
 
 
-def read_columns(block: StoredBlock, schema: pa.Schema, layout: Layout) -> pa.RecordBatch:
+def read_columns(block: StoredBlock | BlockPiece, schema: pa.Schema, layout: Layout) -> pa.RecordBatch:
     """Return all rows of a block with the columns and types of ``schema``, some of them as dictionary arrays.
 
     The schema may be that of a segment, a part of it, or a result of :func:`carried_schema`. A column that the block
@@ -93,11 +94,11 @@ def read_columns(block: StoredBlock, schema: pa.Schema, layout: Layout) -> pa.Re
     return pa.RecordBatch.from_arrays([columns[name] for name in schema.names], names=schema.names)
 
 
-def _has_column(block: StoredBlock, source: str, kind: pa.DataType) -> bool:
+def _has_column(block: StoredBlock | BlockPiece, source: str, kind: pa.DataType) -> bool:
     return block.has(source) and block.schema.field(source).type == kind
 
 
-def _read_objects(block: StoredBlock, base: str, layout: Layout) -> pa.Array:
+def _read_objects(block: StoredBlock | BlockPiece, base: str, layout: Layout) -> pa.Array:
     """Return the texts of an object column, which may be a dictionary array, or its missing value for each row."""
     if block.has(base):
         return read_texts(block, base, None)
@@ -105,7 +106,9 @@ def _read_objects(block: StoredBlock, base: str, layout: Layout) -> pa.Array:
     return fill_missing(stored_field(column), block.row_count)
 
 
-def _read_split(block: StoredBlock, base: str, wanted: Sequence[Subcolumn], layout: Layout) -> dict[str, pa.Array]:
+def _read_split(
+    block: StoredBlock | BlockPiece, base: str, wanted: Sequence[Subcolumn], layout: Layout
+) -> dict[str, pa.Array]:
     """Return the shapes of an object column and exactly the ``wanted`` sub-columns, by name."""
     name, types = base + SHAPES_SUFFIX, {subcolumn.source: stored_type(subcolumn.type) for subcolumn in wanted}
     stored = stored_subcolumns(block, base)

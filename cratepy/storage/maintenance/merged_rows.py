@@ -20,8 +20,10 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model.catalog.schema import DIRECTORY_SEGMENT_FORMAT
+from cratepy.resources import bulk
 from cratepy.storage.chunks.column_cache import live_rows
-from cratepy.storage.chunks.dictionary_arrays import concatenate, expand, expanded_bytes
+from cratepy.storage.chunks.dictionary_arrays import concatenate, expand, expanded_bytes, is_dictionary
+from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.maintenance.merged_columns import carried_schema, read_columns
 from cratepy.storage.maintenance.run_merging import merge_runs
 from cratepy.storage.maintenance.run_planning import (
@@ -34,6 +36,8 @@ from cratepy.storage.maintenance.run_planning import (
     find_sort_key,
     has_current_order,
 )
+from cratepy.storage.rows.missing_values import has_missing_value
+from cratepy.storage.segment.block_pieces import BlockPiece, count_pieces, split_positions
 from cratepy.storage.segment.blocks import ID, SEQ_NO, Layout
 from cratepy.storage.segment.derived_ids import can_derive_ids
 from cratepy.storage.segment.gathered_rows import GatheredRows
@@ -96,8 +100,26 @@ def map_rows_to_merged(plan: MergePlan, index: int, rows: Sequence[int]) -> list
 
 
 def merged_schema(plan: MergePlan, layout: Layout) -> pa.Schema:
-    """Return the schema of the merged segment: the union of the sources' columns."""
-    return layout.stored_schema([source.segment.schema for source in plan.sources])
+    """Return the schema of the merged segment: the union of the sources' columns.
+
+    Many empty columns are left out. Their NULLs would fill the memory, and so make the blocks short.
+    """
+    schema = layout.stored_schema([source.segment.schema for source in plan.sources])
+    if len(schema) <= limits.EMPTY_COLUMNS_MIN:
+        return schema
+    blocks = [block for source in plan.sources for block in source.segment.blocks]
+
+    def is_empty(name: str) -> bool:
+        chunks = (block.chunk_metadata(name) for block in blocks)
+        return all(chunk is None or chunk.encoding is Encoding.NULL for chunk in chunks)
+
+    needed = {f"c{column.oid}" for column in layout.definition.columns if column.missing_value} | set(
+        layout.sort_sources
+    )
+    kept = [
+        column for column in schema if column.name in needed or has_missing_value(column) or not is_empty(column.name)
+    ]
+    return schema if len(schema) - len(kept) < limits.EMPTY_COLUMNS_MIN else pa.schema(kept)
 
 
 def has_merged_encodings(segment: Segment, layout: Layout) -> bool:
@@ -134,7 +156,11 @@ class _Merge:
         self._rows_done = 0
 
     def produce_blocks(self) -> _Blocks:
-        parts = [part for source in self._plan.sources for part in _list_parts(source, self._plan.joined)]
+        parts = [
+            part
+            for source in self._plan.sources
+            for part in _list_parts(source, self._plan.joined, columns=len(self._schema))
+        ]
         if not self._key:
             return self._restore_written_order(parts)
         # The definition may have changed since the runs were chosen.
@@ -205,7 +231,7 @@ class _Merge:
         if choice.runs > 1 or not (choice.has_series or self._layout.definition.sort_key is not None):
             return 0
         leading = takewhile(self._is_mergeable, parts)
-        count = count_mergeable(max(block.stored.raw_bytes for block in part.blocks) for part in leading)
+        count = count_mergeable(max(block.held_bytes for block in part.blocks) for part in leading)
         blocks = [block for part in parts[:count] for block in part.blocks]
         return count if count == len(parts) or _count_windows(RunPart(blocks, parts[0].run)) > 1 else 0
 
@@ -228,10 +254,8 @@ class _Merge:
         """Read parts until they are all read or would exceed the memory of a run. Return the rows and the count."""
         rows = GatheredRows()
         for count, part in enumerate(parts):
-            is_too_long = rows.row_count + part.row_count > limits.RUN_ROWS_MAX or _count_windows(part) > 1
-            if count and (
-                is_too_long or rows.held_bytes * (1 + part.row_count / rows.row_count) > limits.RUN_BYTES_MAX
-            ):
+            is_too_long = rows.row_count + part.row_count > bulk.run_rows() or _count_windows(part) > 1
+            if count and (is_too_long or rows.held_bytes * (1 + part.row_count / rows.row_count) > bulk.run_bytes()):
                 return rows, count
             for block in part.blocks:
                 rows.add(self._read(block, self._schema))
@@ -301,11 +325,14 @@ class _Merge:
         self._rows_done += sum(block.row_count for block in blocks)
         waiting: list[pa.RecordBatch] = []
         count = size = 0
+        columns = len(self._schema)
         for block in blocks:
             stored = block.stored
             is_keepable = block.segment in self._alike and block.live is None and stored.has_valid_utf8
-            is_keepable = is_keepable and (len(blocks) == 1 or fills_half_a_block(stored.row_count, stored.raw_bytes))
-            if is_keepable and (not count or fills_half_a_block(count, size)):
+            stored_bytes = _weigh(held_bytes=stored.decoded_bytes, full_bytes=stored.expanded_bytes, columns=columns)
+            is_large = fills_half_a_block(stored.row_count, stored_bytes, columns=columns)
+            is_keepable = is_keepable and (len(blocks) == 1 or is_large)
+            if is_keepable and (not count or fills_half_a_block(count, size, columns=columns)):
                 if count:
                     yield from _join_into_blocks(waiting, size)
                     waiting, count, size = [], 0, 0
@@ -317,31 +344,38 @@ class _Merge:
                 waiting, count, size = [], 0, 0
             waiting.append(self._read(block, self._schema))
             count += waiting[-1].num_rows
-            size += _expanded_size(waiting[-1])
-            if count >= limits.SEGMENT_BLOCK_ROWS or size >= limits.SEGMENT_BLOCK_BYTES or is_keepable:
+            size += _measure(waiting[-1])
+            if count >= limits.SEGMENT_BLOCK_ROWS or size >= bulk.block_bytes(columns) or is_keepable:
                 # Make blocks of equal size, so that each is large enough for the next merge to copy unchanged.
                 *full, rest = _join_into_blocks(waiting, size)
                 yield from full
-                waiting, count, size = [rest], rest.num_rows, _expanded_size(rest)
+                waiting, count, size = [rest], rest.num_rows, _measure(rest)
         if waiting:
             yield from _join_into_blocks(waiting, size)
 
     def _read(self, block: SourceBlock, schema: pa.Schema) -> pa.RecordBatch:
         """Return a block's live rows with the columns of ``schema``, some of them as dictionary arrays."""
         self._check()
+        if block.live is not None and block.is_piece:
+            return read_columns(BlockPiece(block.stored, block.live), schema, self._layout)
         batch = read_columns(block.stored, schema, self._layout)
         return batch if block.live is None else batch.take(pa.array(block.live))
 
 
-def _list_parts(source: LiveSegment, joined: Collection[tuple[int, int]]) -> Iterator[RunPart]:
+def _list_parts(source: LiveSegment, joined: Collection[tuple[int, int]], *, columns: int) -> Iterator[RunPart]:
     """Yield the sorted runs and the other blocks of a segment, as far as they have live rows."""
     segment = source.segment
     for run in segment.runs:
         blocks = []
         for index in run.blocks:
             live = None if source.deletes is None else live_rows(segment, index, source.deletes)
-            if live is None or len(live):
-                blocks.append(SourceBlock(segment, segment.blocks[index], live))
+            stored, pieces = segment.blocks[index], [live]
+            if count_pieces(stored, columns=columns) > 1:
+                pieces = [
+                    rows if live is None else np.intersect1d(rows, live)
+                    for rows in split_positions(stored, columns=columns)
+                ]
+            blocks += [SourceBlock(segment, stored, rows, columns) for rows in pieces if rows is None or len(rows)]
         if not run.sorted_by:
             yield from (RunPart((block,), run.meta) for block in blocks)
         elif blocks:
@@ -350,7 +384,7 @@ def _list_parts(source: LiveSegment, joined: Collection[tuple[int, int]]) -> Ite
 
 def _count_windows(part: RunPart) -> int:
     """Return into how many pieces a part has to be divided in order to be sorted in memory."""
-    pieces = max(-(-part.row_count // limits.RUN_ROWS_MAX), -(-part.raw_bytes // limits.RUN_BYTES_MAX))
+    pieces = max(-(-part.row_count // bulk.run_rows()), -(-part.held_bytes // bulk.run_bytes()))
     return min(pieces, len(part.blocks))
 
 
@@ -375,23 +409,30 @@ def _take_blocks(rows: GatheredRows, order: np.ndarray) -> Iterator[pa.RecordBat
 
 def _halve_to_fit(batch: pa.RecordBatch) -> Iterator[pa.RecordBatch]:
     """Split a batch until each piece fits in a block. Sorting may have put all long rows next to each other."""
-    if batch.num_rows == 1 or _expanded_size(batch) <= limits.SEGMENT_BLOCK_BYTES:
+    if batch.num_rows == 1 or _measure(batch) <= bulk.block_bytes(batch.num_columns):
         yield batch
     else:
         yield from _halve_to_fit(batch.slice(0, batch.num_rows // 2))
         yield from _halve_to_fit(batch.slice(batch.num_rows // 2))
 
 
-def _expanded_size(batch: pa.RecordBatch) -> int:
-    """Return the batch's size in bytes with its dictionary-encoded columns expanded."""
-    return sum(map(expanded_bytes, batch.columns))
+def _measure(batch: pa.RecordBatch) -> int:
+    """Return the bytes that a batch counts towards the size of a block."""
+    sizes = [(expanded_bytes(column), column) for column in batch.columns]
+    held_bytes = sum(min(size, column.nbytes) if is_dictionary(column) else size for size, column in sizes)
+    return _weigh(held_bytes=held_bytes, full_bytes=sum(size for size, _ in sizes), columns=batch.num_columns)
+
+
+def _weigh(*, held_bytes: int, full_bytes: int, columns: int) -> int:
+    """Return the bytes that rows count towards a block, given their size with dictionaries and without."""
+    return max(held_bytes, full_bytes * bulk.block_bytes(columns) // bulk.expanded_block_bytes())
 
 
 def _join_into_blocks(batches: Sequence[pa.RecordBatch], size_bytes: int) -> Iterator[pa.RecordBatch]:
-    """Join batches, whose expanded size is ``size_bytes``, and split them like :func:`split_into_blocks`."""
+    """Join batches, which measure ``size_bytes``, and split them like :func:`split_into_blocks`."""
     columns = [concatenate(parts) for parts in zip(*(batch.columns for batch in batches), strict=True)]
     joined = pa.RecordBatch.from_arrays(columns, names=batches[0].schema.names)
-    rows = _rows_per_block(joined.num_rows, size_bytes)
+    rows = _rows_per_block(joined, size_bytes)
     return (joined.slice(first, rows) for first in range(0, joined.num_rows, rows))
 
 
@@ -407,14 +448,15 @@ def _without_ids(schema: pa.Schema) -> pa.Schema:
 
 def split_into_blocks(table: pa.Table) -> Iterator[pa.RecordBatch]:
     """Split a table into equal, contiguous batches that respect the row and byte limits of a block."""
-    rows = _rows_per_block(table.num_rows, table.nbytes)
+    rows = _rows_per_block(table, table.nbytes)
     for first in range(0, table.num_rows, rows):
         yield from table.slice(first, rows).combine_chunks().to_batches()
 
 
-def _rows_per_block(rows: int, size_bytes: int) -> int:
+def _rows_per_block(data: pa.Table | pa.RecordBatch, size_bytes: int) -> int:
     """Return the length of the fewest equal blocks that hold rows of this total size."""
+    rows, columns = data.shape
     bytes_a_row = size_bytes // max(rows, 1) + 1
-    rows_max = min(limits.SEGMENT_BLOCK_ROWS, max(limits.SEGMENT_BLOCK_BYTES // bytes_a_row, 1))
+    rows_max = min(limits.SEGMENT_BLOCK_ROWS, max(bulk.block_bytes(columns) // bytes_a_row, 1))
     blocks = -(-rows // rows_max)
     return max(-(-rows // max(blocks, 1)), 1)

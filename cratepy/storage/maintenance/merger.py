@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -23,6 +23,8 @@ from pyroaring import BitMap
 
 from cratepy import limits
 from cratepy.errors import DiskFull, SegmentBuildFailed
+from cratepy.resources import bulk
+from cratepy.resources.memory import LEDGER, Use
 from cratepy.runtime.loop_priority import LOOP_PRIORITY
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
@@ -40,7 +42,7 @@ from cratepy.storage.maintenance.merge_policy import (
 from cratepy.storage.maintenance.merged_rows import MergePlan, map_rows_to_merged, plan_merge
 from cratepy.storage.maintenance.old_runs import RunSize, describe_runs, find_newest_ms, list_joins
 from cratepy.storage.maintenance.segment_sizes import describe_segment, estimate_written_bytes
-from cratepy.storage.read.vectors import add_vector_indexes, indexed_sources, missing_indexes
+from cratepy.storage.read.vectors import add_vector_indexes, indexed_bytes_max, indexed_sources, missing_indexes
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
@@ -52,6 +54,8 @@ from cratepy.support.records import dataclass
 TEXT_MERGE_BYTES_MAX: Final = 512 * limits.MIB
 #: The free space that a merge must leave is capped at this multiple of what it writes.
 _SPARE_TIMES: Final = 4
+#: A merge holds a run as it was read, in sorted order, and partly encoded.
+_RUN_COPIES: Final = 3
 #: A throttling callback, called with the size of each block written or read and with no lock held.
 Pause = Callable[[int], None]
 
@@ -167,8 +171,9 @@ class ShardMerger:
     @property
     def _bytes_max(self) -> int:
         """Return the maximum size of a segment that a background merge may create."""
-        has_indexes = text_fields(self._core.layout.definition) or indexed_sources(self._core.layout)
-        return TEXT_MERGE_BYTES_MAX if has_indexes else limits.MERGE_BYTES_MAX
+        if indexed_sources(self._core.layout):
+            return min(TEXT_MERGE_BYTES_MAX, indexed_bytes_max())
+        return TEXT_MERGE_BYTES_MAX if text_fields(self._core.layout.definition) else limits.MERGE_BYTES_MAX
 
     def merge(self, *, bytes_min: int, bytes_max: int, pause: Pause, is_quiet: bool = False) -> bool:
         """Run the merge that the policy prefers within the size range, and return True if one was run.
@@ -430,12 +435,15 @@ class ShardMerger:
                 pause(batch.nbytes)
                 check()
 
-        def between_vectors() -> None:
+        def check_node() -> None:
             pause(0)  # Raises when the node is stopping.
             check()
 
         try:
-            with core.build_lock_for(plan.rows) if pause is no_pause else LOOP_PRIORITY.being_patient():
+            with (
+                self._hold_memory(plan, check_node),
+                core.build_lock_for(plan.rows) if pause is no_pause else LOOP_PRIORITY.being_patient(),
+            ):
                 segment = segment_files.write_merged(
                     core.files,
                     core.directory,
@@ -450,11 +458,19 @@ class ShardMerger:
             with LOOP_PRIORITY.being_patient(pause is not no_pause):
                 core.text.add_index(segment, core.layout, core.state.segments, sources=sources, check=check)
             if indexes_vectors:
-                add_vector_indexes(core.files, core.directory, segment, core.layout, between_vectors)
+                add_vector_indexes(core.files, core.directory, segment, core.layout, check_node)
             return segment
         except BaseException as error:
             self._clean_up(task.number, error)
             raise
+
+    def _hold_memory(self, plan: MergePlan, check: Callable[[], None]) -> AbstractContextManager[None]:
+        """Reserve a merge's memory. It waits for other merges, unless it is tiny or refreshes are waiting for it."""
+        size = sum(block.decoded_bytes for source in plan.sources for block in source.segment.blocks)
+        account, needed = LEDGER.accounts[Use.MERGES], _RUN_COPIES * min(size, bulk.run_bytes())
+        if size <= bulk.block_bytes() or len(self._core.open_segments) > limits.SEGMENTS_MAX:
+            return account.hold_nowait(needed)
+        return account.hold(needed, check)
 
     def _clean_up(self, number: int, error: BaseException) -> None:
         """Remove the unpublished segment of a merge that failed with ``error``.

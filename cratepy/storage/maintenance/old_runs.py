@@ -16,7 +16,13 @@ from itertools import islice
 from typing import Final
 
 from cratepy import limits
-from cratepy.storage.maintenance.run_planning import count_mergeable, find_sort_key, find_time, ticks_per_ms
+from cratepy.storage.maintenance.run_planning import (
+    count_mergeable,
+    estimate_held_bytes,
+    find_sort_key,
+    find_time,
+    ticks_per_ms,
+)
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.runs import Run
 from cratepy.storage.segment.segment import LiveSegment, Segment
@@ -58,7 +64,7 @@ def describe_runs(segment: Segment, layout: Layout) -> list[RunSize]:
                 segment=segment.number,
                 run=run,
                 rows=sum(block.row_count for block in blocks),
-                block_bytes=max(block.raw_bytes for block in blocks),
+                block_bytes=max(map(estimate_held_bytes, blocks)),
                 times_ms=_find_times_ms(blocks, time, ignored=_OUTLIER_SHARE) if run.sorted_by == key else None,
             )
         )

@@ -18,6 +18,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.resources import bulk
 from cratepy.storage.chunks.dictionary_arrays import drop_unused_values, is_dictionary
 from cratepy.storage.maintenance.run_planning import RunPart, SourceBlock
 from cratepy.storage.segment.gathered_rows import GatheredRows
@@ -74,12 +75,12 @@ class _Cursor:
 def merge_runs(parts: Sequence[RunPart], schema: pa.Schema, key: Sequence[str], read: ReadBlock) -> Iterator[Window]:
     """Yield the rows of sorted runs in the order of their key, which is some columns of ``schema``."""
     piece_rows = max(limits.SEGMENT_BLOCK_ROWS // _PIECES_PER_BLOCK, 1)
-    piece_runs, lengths = _order_pieces(parts, pa.schema(map(schema.field, key)), read, piece_rows)
+    piece_runs, lengths, weights = _order_pieces(parts, pa.schema(map(schema.field, key)), read, piece_rows)
     cursors = [_Cursor(part, lambda block: read(block, schema)) for part in parts]
     counts = np.array([part.row_count for part in parts])
-    run_starts, totals = counts.cumsum() - counts, lengths.cumsum()
-    block_bytes = max(block.stored.raw_bytes for part in parts for block in part.blocks)
-    blocks = min(max(int(limits.RUN_BYTES_MAX * _WINDOW_SHARE) // max(block_bytes, 1), 1), _WINDOW_BLOCKS_MAX)
+    run_starts, totals = counts.cumsum() - counts, (lengths * weights).cumsum()
+    block_bytes = max(block.held_bytes for part in parts for block in part.blocks)
+    blocks = min(max(int(bulk.run_bytes() * _WINDOW_SHARE) // max(block_bytes, 1), 1), _WINDOW_BLOCKS_MAX)
     # The rows that are left from the window before must not push the emitted ones into a further block.
     window_rows = max(
         blocks * limits.SEGMENT_BLOCK_ROWS - (len(parts) + 1) * piece_rows, limits.SEGMENT_BLOCK_ROWS // 2
@@ -109,17 +110,24 @@ def merge_runs(parts: Sequence[RunPart], schema: pa.Schema, key: Sequence[str], 
 
 def _order_pieces(
     parts: Sequence[RunPart], key: pa.Schema, read: ReadBlock, piece_rows: int
-) -> tuple[np.ndarray, np.ndarray]:
-    """Return the index of each piece's run and its number of rows, in the order of the pieces' first rows."""
+) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return each piece's run, its number of rows and their weight, in the order of the pieces' first rows.
+
+    A row has the weight 100 if it is so long that a block has room for a hundredth of the usual number.
+    """
+    weights: list[np.ndarray] = []
     firsts, owners, lengths = GatheredRows(), list[np.ndarray](), list[np.ndarray]()
     for index, part in enumerate(parts):
         for block in part.blocks:
-            starts = np.arange(0, block.row_count, piece_rows)
+            row_bytes = block.held_bytes // (block.row_count if block.is_piece else block.stored.row_count)
+            weight = max(row_bytes * limits.SEGMENT_BLOCK_ROWS // bulk.block_bytes(block.columns), 1)
+            starts = np.arange(0, block.row_count, max(piece_rows // weight, 1))
+            weights.append(np.full(len(starts), weight))
             firsts.add(_trim_dictionaries(read(block, key).take(from_numpy(starts, pa.int64()))))
             owners.append(np.full(len(starts), index))
             lengths.append(np.diff(starts, append=block.row_count))
     order = _sort(firsts, key.names)
-    return np.concatenate(owners)[order], np.concatenate(lengths)[order]
+    return np.concatenate(owners)[order], np.concatenate(lengths)[order], np.concatenate(weights)[order]
 
 
 def _sort(rows: GatheredRows, key: Sequence[str]) -> np.ndarray:

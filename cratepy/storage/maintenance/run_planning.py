@@ -23,8 +23,10 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.resources import bulk
 from cratepy.storage.chunks.dictionary_arrays import is_dictionary
 from cratepy.storage.io.hashing import hash_array, splitmix64
+from cratepy.storage.segment.block_pieces import count_pieces, measure_block
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.row_order import is_sortable
 from cratepy.storage.segment.runs import RunMeta
@@ -37,6 +39,8 @@ from cratepy.types.fixed_width import is_fixed_width, view_numbers
 
 #: The number of smallest hashes from which series are counted.
 _HASHES_KEPT: Final = 1_024
+#: The bytes of a decoded row that a merge is expected to save by holding it as codes.
+_CODED_ROW_BYTES: Final = 128
 #: A run of several blocks must have this many times the rows per series of one block, unless its key is declared.
 _GAIN_MIN: Final = 1.25
 #: A run is full once its series have this share of ``RUN_ROWS_PER_SERIES`` rows on average.
@@ -49,15 +53,28 @@ _NEW_SERIES_SHARE: Final = 1 / 4
 
 @dataclass(frozen=True, slots=True)
 class SourceBlock:
-    """A block of a merge's source, with the positions of its live rows (None if all are live)."""
+    """A block of a merge's source, with the positions of its live rows (None if all are live).
+
+    An oversized block is listed once for each of its pieces, with the live rows of that piece.
+    """
 
     segment: Segment
     stored: StoredBlock
     live: np.ndarray | None
+    #: The number of columns with which the merge reads it.
+    columns: int
+
+    @property
+    def is_piece(self) -> bool:
+        return count_pieces(self.stored, columns=self.columns) > 1
 
     @property
     def row_count(self) -> int:
         return self.stored.row_count if self.live is None else len(self.live)
+
+    @property
+    def held_bytes(self) -> int:
+        return estimate_held_bytes(self.stored, columns=self.columns)
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +92,8 @@ class RunPart:
         return sum(block.row_count for block in self.blocks)
 
     @property
-    def raw_bytes(self) -> int:
-        return sum(block.stored.raw_bytes for block in self.blocks)
+    def held_bytes(self) -> int:
+        return sum(block.held_bytes for block in self.blocks)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,9 +124,18 @@ def ticks_per_ms(kind: pa.DataType) -> int:
     return 1_000 if pa.types.is_timestamp(kind) and kind.unit == "us" else 1
 
 
+def estimate_held_bytes(block: StoredBlock, *, columns: int = 0) -> int:
+    """Estimate the memory in which a merge holds a block, or one piece of an oversized block.
+
+    The few columns of a narrow table are held as codes, which are about as small as their encodings.
+    """
+    coded_bytes = measure_block(block, columns=columns) - _CODED_ROW_BYTES * block.row_count
+    return max(block.raw_bytes, coded_bytes) // count_pieces(block, columns=columns)
+
+
 def count_mergeable(block_bytes: Iterable[int]) -> int:
     """Return how many leading runs can be merged at once, given the unpacked size of each one's largest block."""
-    return sum(total <= limits.RUN_BYTES_MAX for total in accumulate(islice(block_bytes, limits.MERGED_RUNS_MAX)))
+    return sum(total <= bulk.run_bytes() for total in accumulate(islice(block_bytes, limits.MERGED_RUNS_MAX)))
 
 
 def has_current_order(run: RunMeta, key: tuple[str, ...], layout: Layout) -> bool:
@@ -119,9 +145,9 @@ def has_current_order(run: RunMeta, key: tuple[str, ...], layout: Layout) -> boo
     return run.key == key and (run.is_sorted or layout.definition.sort_key is None)
 
 
-def fills_half_a_block(rows: int, size_bytes: int) -> bool:
+def fills_half_a_block(rows: int, size_bytes: int, *, columns: int = 1) -> bool:
     """Return True if the rows fill at least half a block, by count or by size."""
-    return rows >= limits.SEGMENT_BLOCK_ROWS // 2 or size_bytes >= limits.SEGMENT_BLOCK_BYTES // 2
+    return rows >= limits.SEGMENT_BLOCK_ROWS // 2 or size_bytes >= bulk.block_bytes(columns) // 2
 
 
 def is_full_run(rows: int, series: float) -> bool:
@@ -184,9 +210,9 @@ class RunPlanner:
 
     def _is_finished(self, part: RunPart) -> bool:
         """Return True if the part is a full run in the current order, and still has most of its rows."""
-        rows, size = part.row_count, part.raw_bytes
+        rows, size = part.row_count, part.held_bytes
         has_most = 2 * rows > sum(block.stored.row_count for block in part.blocks)
-        is_large = has_most and fills_half_a_block(rows, size)
+        is_large = has_most and fills_half_a_block(rows, size, columns=len(self._schema))
         return part.run.is_full and is_large and has_current_order(part.run, self._sort_key, self._layout)
 
     def _fill_block(self, first: int) -> tuple[int, int]:
@@ -195,7 +221,7 @@ class RunPlanner:
         while end < len(self._parts):
             more = self._parts[end].row_count
             is_apart = rows + more > limits.SEGMENT_BLOCK_ROWS or self._is_finished(self._parts[end])
-            if rows + more > limits.RUN_ROWS_MAX or (is_apart and fills_half_a_block(rows, 0)):
+            if rows + more > bulk.run_rows() or (is_apart and fills_half_a_block(rows, 0)):
                 break
             end, rows = end + 1, rows + more
         return end, rows
@@ -211,7 +237,7 @@ class RunPlanner:
             if rows >= series * limits.RUN_ROWS_PER_SERIES and not self._has_short_rest(end, hashes):
                 break
             are_sorted = are_sorted and part.run.is_sorted and part.run.key == self._sort_key
-            rows_max = limits.MERGE_ROWS_MAX if are_sorted else limits.RUN_ROWS_MAX
+            rows_max = limits.MERGE_ROWS_MAX if are_sorted else bulk.run_rows()
             if self._is_finished(part) or rows + part.row_count > rows_max:
                 break
             united = _unite([hashes, self._hash_series(end)])

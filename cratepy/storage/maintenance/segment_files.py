@@ -14,6 +14,7 @@ import numpy as np
 import pyarrow as pa
 from pyroaring import BitMap
 
+from cratepy import limits
 from cratepy.storage.buffer.segment_order import SegmentOrder
 from cratepy.storage.buffer.write_buffer import WriteBuffer
 from cratepy.storage.chunks.column_cache import ColumnCache
@@ -75,7 +76,7 @@ def write_buffer(
         directory,
         number=number,
         schema=schema,
-        batches=batches,
+        batches=_making_room(batches, cache),
         hashes=hashes,
         layout=layout,
         codec=layout.merge_codec if is_final else None,
@@ -123,12 +124,20 @@ def write_merged(
         directory,
         number=number,
         schema=schema,
-        batches=batches,
+        batches=_making_room(batches, cache),
         layout=layout,
         runs=lambda: plan.runs,
         codec=layout.merge_codec,
     )
     return open_segment(MappedSegments(files, directory), entry, cache)
+
+
+def _making_room(batches: Iterator[pa.RecordBatch], cache: ColumnCache) -> Iterator[pa.RecordBatch]:
+    """Yield the blocks, and make room for encoding each large one. Unlike a query, this work cannot be refused."""
+    for batch in batches:
+        if isinstance(batch, pa.RecordBatch) and batch.get_total_buffer_size() >= limits.LARGE_BATCH_BYTES:
+            cache.make_room()
+        yield batch
 
 
 def remove_segment(files: FileSystem, directory: Path, number: int) -> None:

@@ -50,6 +50,7 @@ from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.types.casts import has_time_form, to_json_value
 from cratepy.types.data_types import innermost
 from cratepy.types.fixed_width import is_fixed_width, to_numpy, view_numbers
+from cratepy.types.null_arrays import shared_nulls
 
 #: The number of documents held in memory as Python objects at a time.
 _DOCUMENTS_AT_ONCE: Final = 4_096
@@ -535,7 +536,7 @@ def _column(rows: LiveBlock, source: str) -> pa.Array:
         made: pa.Array = rows.get_cached(key, source, lambda: key_column(block, leaf, selection))
         return made
     if not block.has(source):
-        return pa.nulls(count, arrow_type(data_type))
+        return shared_nulls(count, arrow_type(data_type))
     column: pa.Array = rows.get_cached(key, source, lambda: block.execution_column(source, data_type, selection, key))
     return column
 

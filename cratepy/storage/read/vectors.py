@@ -9,6 +9,7 @@ background merges and OPTIMIZE do so.
 from __future__ import annotations
 
 import itertools
+import logging
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -18,16 +19,24 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.resources.memory import LEDGER, Use
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.read.scanning import LiveBlock
+from cratepy.storage.segment.block_pieces import split_block
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import VECTORS_PREFIX, Segment, segment_name
 from cratepy.storage.segment.segment_writing import write_file
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.types.data_types import TypeKind
 
+logger = logging.getLogger(__name__)
+
 #: Segments with fewer rows have no vector index and are searched by brute force.
 VECTOR_INDEX_ROWS_MIN: Final = 16_384
+#: Neither have segments whose vectors in one column exceed the node's memory divided by this. A build holds them all.
+VECTOR_INDEX_MEMORY_FRACTION: Final = 7
+#: The links of one vector in the graph.
+_LINK_BYTES: Final = 160
 #: The number of candidates that a search keeps while walking the graph. More improve recall but take longer.
 _CANDIDATES: Final = 128
 #: The number of candidates while adding a vector. Doubling it doubles the build time and barely improves searches.
@@ -58,8 +67,26 @@ def indexed_sources(layout: Layout) -> list[str]:
 def missing_indexes(segment: Segment, layout: Layout) -> list[str]:
     """Return the stored names of the vector columns that should have an index in this segment but do not.
 
-    A segment with fewer than ``VECTOR_INDEX_ROWS_MIN`` rows needs none.
+    A segment with fewer than ``VECTOR_INDEX_ROWS_MIN`` rows needs none, and one whose index this node lacks the memory
+    to build gets none.
     """
+    lacking = _list_unindexed(segment, layout)
+    return [source for source in lacking if _measure_vectors(segment, source, layout)[1] <= indexed_bytes_max()]
+
+
+def indexed_bytes_max() -> int:
+    """Return the bytes of vectors that this node can put into one index."""
+    return LEDGER.share(VECTOR_INDEX_MEMORY_FRACTION)
+
+
+def _measure_vectors(segment: Segment, source: str, layout: Layout) -> tuple[int, int]:
+    """Return the number of vectors in a column of a segment, and their bytes."""
+    chunks = (block.chunk_metadata(source) for block in segment.blocks)
+    count = segment.rows - sum(chunk.null_count for chunk in chunks if chunk is not None)
+    return count, count * np.dtype(np.float32).itemsize * (layout.type_of(source).length or 1)
+
+
+def _list_unindexed(segment: Segment, layout: Layout) -> list[str]:
     wanted = indexed_sources(layout) if segment.rows >= VECTOR_INDEX_ROWS_MIN else ()
     return [source for source in wanted if segment.blocks[0].has(source) and source not in segment.vector_files]
 
@@ -73,17 +100,29 @@ def add_vector_indexes(
     """
     path = directory / segment_name(segment.number)
     for source in missing_indexes(segment, layout):
-        length = layout.type_of(source).length or 1
-        index = _empty_index(length)
-        for block, first in zip(segment.blocks, segment.starts, strict=False):
-            positions, matrix = _to_matrix(block.column(source), length)
-            for start in range(0, len(positions), _ADDED_AT_ONCE):
-                check()
-                part = slice(start, start + _ADDED_AT_ONCE)
-                index.add(positions[part] + first, matrix[part], threads=1)
-        file = write_file(files, path, VECTORS_PREFIX + source, (index.save(),))
+        count, size = _measure_vectors(segment, source, layout)
+        # Saving the index copies it.
+        with LEDGER.accounts[Use.MERGES].hold(2 * (size + count * _LINK_BYTES), check, fraction=1):
+            file = write_file(files, path, VECTORS_PREFIX + source, (_build_index(segment, source, layout, check),))
         segment.entry = msgspec.structs.replace(segment.entry, files=(*segment.entry.files, file))
     segment.open_vector_files()
+    if _list_unindexed(segment, layout):
+        logger.warning("%s is searched without a vector index, because building one needs a higher memory.limit", path)
+
+
+def _build_index(segment: Segment, source: str, layout: Layout, check: Callable[[], None]) -> bytes:
+    """Return the contents of the index file for a column of a segment."""
+    length, first = layout.type_of(source).length or 1, 0
+    index = _empty_index(length)
+    for block in itertools.chain.from_iterable(map(split_block, segment.blocks)):
+        positions, matrix = _to_matrix(block.column(source), length)
+        for start in range(0, len(positions), _ADDED_AT_ONCE):
+            check()
+            part = slice(start, start + _ADDED_AT_ONCE)
+            index.add(positions[part] + first, matrix[part], threads=1)
+        first += block.row_count
+    saved: bytes = index.save()
+    return saved
 
 
 def find_nearest(

@@ -28,6 +28,7 @@ from cratepy.storage.head.head_rows import HeadRows
 from cratepy.storage.head.head_segment import HeadBlock, HeadSegment
 from cratepy.storage.head.series_head import halve_to_fit
 from cratepy.storage.operations import ColumnRange
+from cratepy.storage.segment.block_pieces import BlockPiece, count_pieces, split_block
 from cratepy.storage.segment.blocks import SEQ_NO
 from cratepy.storage.segment.derived_chunks import DERIVATIONS
 from cratepy.storage.segment.gathered_rows import GatheredRows
@@ -185,10 +186,27 @@ def _list_ordinary_rows(
                 positions = np.flatnonzero(seq_nos > after) if alive is None else alive[seq_nos[alive] > after]
                 if run.sorted_by:
                     positions = positions[seq_nos[positions].argsort()]
-                if len(positions):
+                if isinstance(block, StoredBlock) and count_pieces(block) > 1:
+                    yield from _list_pieces(block, schema, positions, seq_nos)
+                elif len(positions):
                     yield OrderedRows(
                         take=_BlockReader(block, schema).take, positions=positions, seq_nos=seq_nos[positions]
                     )
+
+
+def _list_pieces(
+    block: StoredBlock, schema: pa.Schema, positions: np.ndarray, seq_nos: np.ndarray
+) -> Iterator[OrderedRows]:
+    """Yield the rows at some positions of an oversized block, as many at a time as a piece has."""
+
+    def take(rows: np.ndarray, sources: Sequence[str]) -> pa.RecordBatch:
+        piece, names = BlockPiece(block, rows), _select_fields(schema, sources).names
+        return pa.RecordBatch.from_arrays([piece.column(name) for name in names], names)
+
+    step = -(-block.row_count // count_pieces(block))
+    for start in range(0, len(positions), step):
+        rows = positions[start : start + step]
+        yield OrderedRows(take=take, positions=rows, seq_nos=seq_nos[rows])
 
 
 def _read_seq_nos(block: StoredBlock | BufferedBlock | HeadBlock) -> np.ndarray:
@@ -213,9 +231,9 @@ def _list_windows(
 def _plan_windows(segment: Segment, run: Run, sources: Sequence[str], window_bytes: int) -> tuple[list[int], int]:
     """Return the last seq_no of each window of a run, and the memory of that list."""
     seq_nos = np.concatenate([_read_seq_nos(segment.blocks[index]) for index in run.blocks])
-    sample = segment.blocks[run.blocks[len(run.blocks) // 2]].batch_with_dictionaries(sources)
+    sample = split_block(segment.blocks[run.blocks[len(run.blocks) // 2]])[0].batch_with_dictionaries(sources)
     size = len(seq_nos) * (sample.nbytes // sample.num_rows + _ROW_BYTES)
-    count = min(-(-size // window_bytes), len(run.blocks))
+    count = min(-(-size // window_bytes), sum(count_pieces(segment.blocks[index]) for index in run.blocks))
     ends = [len(seq_nos) * (index + 1) // count - 1 for index in range(count)]
     seq_nos.partition(ends)
     return seq_nos[ends].tolist(), _ENTRY_BYTES
@@ -243,6 +261,8 @@ def _read_window(segment: Segment, run: Run, sources: Sequence[str], first: int,
 
 def _read_rows(block: StoredBlock, sources: Sequence[str], positions: np.ndarray) -> pa.RecordBatch:
     """Return some rows of a block. Ids and objects that are not stored as such are built only for these rows."""
+    if count_pieces(block) > 1:
+        return BlockPiece(block, positions).batch_with_dictionaries(sources)
     wanted, columns = pa.array(positions), []
     for source in sources:
         chunk = block.chunk_metadata(source)

@@ -15,6 +15,7 @@ import pyarrow as pa
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.types.arrow import stored_type
 from cratepy.types.fixed_width import from_numpy, is_fixed_width, view_numbers
+from cratepy.types.null_arrays import shared_nulls
 
 #: The key of the missing value in a field's metadata.
 _KEY: Final = b"missing"
@@ -41,7 +42,7 @@ def has_missing_value(field: pa.Field) -> bool:
 def fill_missing(field: pa.Field, count: int) -> pa.Array:
     """Return a stored column for ``count`` rows that lack it."""
     if not has_missing_value(field):
-        return pa.nulls(count, field.type)
+        return shared_nulls(count, field.type)
     value = pa.ipc.read_record_batch(pa.py_buffer(field.metadata[_KEY]), pa.schema([("v", field.type)])).column(0)
     return repeat_value(value, count)
 

@@ -38,6 +38,7 @@ from cratepy.storage.segment.shredding import shred, subcolumn_reader
 from cratepy.types.arrow import arrow_type
 from cratepy.types.casts import to_document_value
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, DataType, TypeKind, innermost
+from cratepy.types.null_arrays import shared_nulls
 
 ID: Final = "_id"
 SEQ_NO: Final = "_seq_no"
@@ -250,7 +251,7 @@ class Layout:
     def fill_missing(self, source: str, count: int) -> pa.Array:
         """Return a column in execution representation for ``count`` rows that lack it."""
         wanted, value = arrow_type(self.type_of(source)), self.missing.get(source)
-        return pa.nulls(count, wanted) if value is None else cast_stored_column(repeat_value(value, count), wanted)
+        return shared_nulls(count, wanted) if value is None else cast_stored_column(repeat_value(value, count), wanted)
 
     def stored_schema(self, schemas: Iterable[pa.Schema]) -> pa.Schema:
         """Return the schema for a segment built from batches with these schemas: the union of their columns, then the

@@ -13,12 +13,15 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
+from cratepy.resources import bulk
 from cratepy.storage.chunks.dictionary_arrays import concatenate, is_dictionary, listed_values
 from cratepy.storage.segment.blocks import ID, SEQ_NO
 from cratepy.types.fixed_width import from_numpy, is_fixed_width
 
-#: The dictionaries are extended whenever this much has been added. Each time, their values are hashed again.
-_FOLDED_BYTES: Final = limits.RUN_BYTES_MAX // 4
+#: The dictionaries are extended this often while a run's memory fills. Each time, their values are hashed again.
+_FOLDS_PER_RUN: Final = 4
+#: Longer strings are taken for documents, which rarely repeat, unless they come with a dictionary.
+_LABEL_BYTES_MAX: Final = 2 * limits.KIB
 #: A column of integers gets a dictionary only if its values occur this often on average.
 _REPEATS_MIN: Final = 4
 
@@ -47,7 +50,7 @@ class GatheredRows:
         for name, column in self._columns.items():
             column.add(batch.column(name))
         self.row_count += batch.num_rows
-        if self.held_bytes - self._folded_bytes >= _FOLDED_BYTES:
+        if self.held_bytes - self._folded_bytes >= bulk.run_bytes() // _FOLDS_PER_RUN:
             for column in self._columns.values():
                 column.fold()
             self._folded_bytes = self.held_bytes
@@ -86,6 +89,9 @@ class _GatheredColumn:
         if kind != pa.string() and (not is_fixed_width(kind) or pa.types.is_floating(kind)):
             return
         known = [] if self._dictionary is None else [self._dictionary]
+        is_plain = not known and not any(map(is_dictionary, self._added))
+        if is_plain and self.held_bytes > _LABEL_BYTES_MAX * sum(map(len, self._added)):
+            return
         # Values are numbered as they first occur, so the known ones keep their codes.
         encoded = pa.concat_arrays([*known, *map(listed_values, self._added)]).dictionary_encode()
         count = len(encoded.dictionary)

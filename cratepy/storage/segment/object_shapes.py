@@ -20,7 +20,7 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.model.catalog.subcolumns import Subcolumn, split_path
-from cratepy.storage.chunks.derivation import Derivation, DerivedChunk, SourceBlock
+from cratepy.storage.chunks.derivation import Derivation, DerivedChunk, SourceBlock, SourceColumns
 from cratepy.storage.chunks.dictionary_arrays import expanded_bytes, is_dictionary
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.rows.cells import CellReader
@@ -199,19 +199,20 @@ def derive_objects(batch: pa.RecordBatch) -> dict[str, DerivedChunk]:
     return chunks
 
 
-def stored_subcolumns(block: SourceBlock, source: str) -> list[str]:
+def stored_subcolumns(block: SourceColumns, source: str) -> list[str]:
     """Return the sources of the sub-columns of an object column for which the block has a chunk."""
     return [name for name in block.schema.names if name.startswith(f"{source}[")]
 
 
-def read_texts(block: SourceBlock, source: str, positions: np.ndarray | None) -> pa.Array:
+def read_texts(block: SourceColumns, source: str, positions: np.ndarray | None) -> pa.Array:
     """Return a stored column of strings at ``positions`` (all if None), as a dictionary array if it has one."""
     if positions is not None:
         return block.values(source, positions)
     return block.batch_with_dictionaries([source]).column(0)
 
 
-def _rebuild_rows(block: SourceBlock, source: str, positions: np.ndarray | None) -> pa.Array:
+def rebuild_rows(block: SourceColumns, source: str, positions: np.ndarray | None) -> pa.Array:
+    """Return the texts of a split object column at ``positions`` (all if None)."""
     subcolumns = {name: block.values(name, positions) for name in stored_subcolumns(block, source)}
     return rebuild_objects(read_texts(block, source + SHAPES_SUFFIX, positions), subcolumns)
 
@@ -259,7 +260,7 @@ def _fill_in(shape: dict[str, Any], readers: _Readers, row: int) -> dict[str, An
 
 
 SPLIT_OBJECTS: Final = Derivation(
-    values=_rebuild_rows,
+    values=rebuild_rows,
     reader=_make_reader,
     inputs=lambda block, source: [source + SHAPES_SUFFIX, *stored_subcolumns(block, source)],
 )

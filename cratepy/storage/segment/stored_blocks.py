@@ -22,7 +22,7 @@ from cratepy.storage.chunks.dictionary_arrays import expand, is_dictionary
 from cratepy.storage.chunks.dictionary_codes import Codes, has_codes, read_codes
 from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.chunks.packing import Section, read_sections
-from cratepy.storage.chunks.string_ranges import ReadStrings
+from cratepy.storage.chunks.string_ranges import ReadStrings, read_string_lengths
 from cratepy.storage.chunks.unpacked_chunks import UnpackedChunks
 from cratepy.storage.io.hashing import checksum_of
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
@@ -41,6 +41,8 @@ _FEW_ROWS: Final = 16
 #: The overhead of a cache entry in addition to its buffers.
 _ENTRY_BYTES: Final = 512
 _READER_BYTES: Final = 2_048
+#: The size of the offset of a string or a list.
+_OFFSET_BYTES: Final = 4
 
 _T = TypeVar("_T")
 
@@ -62,6 +64,7 @@ class StoredColumns:
         "own_schema",
         "schema",
         "unpacked",
+        "widths",
     )
 
     def __init__(
@@ -78,6 +81,8 @@ class StoredColumns:
         self.column_indexes: Mapping[str, int] = {name: column_index for column_index, name in enumerate(schema.names)}
         #: The serialized schema of the last columns, if only some blocks of the segment have them.
         self.own_schema = b""
+        #: The bytes that even a NULL takes in each decoded column, once a block has asked for them.
+        self.widths: Sequence[int] | None = None
 
     def extend(self, own_schema: bytes) -> StoredColumns:
         """Return these columns followed by those of a block's own serialized schema, which may be empty."""
@@ -111,7 +116,7 @@ class StoredBlock:
     Thread-safe.
     """
 
-    __slots__ = ("_checked", "_columns", "_valid_utf8", "chunks", "index", "readers", "row_count")
+    __slots__ = ("_checked", "_columns", "_sizes", "_valid_utf8", "chunks", "index", "readers", "row_count")
 
     def __init__(self, columns: StoredColumns, index: int, rows: int, chunks: Sequence[ColumnChunk]) -> None:
         self._columns = columns
@@ -125,6 +130,7 @@ class StoredBlock:
         self._checked = bytearray([columns.mapped is None]) * len(chunks)
         #: Cached UTF-8 validity by column index. Used only for segments that do not guarantee it.
         self._valid_utf8: dict[int, bool] = {}
+        self._sizes: tuple[int, int] | None = None
 
     @property
     def schema(self) -> pa.Schema:
@@ -147,6 +153,37 @@ class StoredBlock:
     def raw_bytes(self) -> int:
         """Return the size of the encoded columns before compression."""
         return sum(chunk.raw_size or chunk.size for chunk in self.chunks)
+
+    @property
+    def decoded_bytes(self) -> int:
+        """Estimate the memory of all columns as arrays, with dictionaries. A NULL takes as much as a number there."""
+        return (self._sizes or self._measure())[0]
+
+    @property
+    def expanded_bytes(self) -> int:
+        """Estimate the memory of all columns as arrays without dictionaries."""
+        return (self._sizes or self._measure())[1]
+
+    def _measure(self) -> tuple[int, int]:
+        columns, rows, decoded, repeated = self._columns, self.row_count, 0, 0
+        if columns.widths is None:
+            columns.widths = [kind.byte_width if is_fixed_width(kind) else _OFFSET_BYTES for kind in self.schema.types]
+        for chunk, width in zip(self.chunks, columns.widths, strict=True):
+            size = chunk.raw_size or chunk.size
+            decoded += max(size, rows * width)
+            if chunk.encoding is Encoding.DICTIONARY:
+                entry_bytes = (size - chunk.width * rows) // max(chunk.count, 1)
+                repeated += max(entry_bytes - width, 0) * (rows - chunk.null_count - chunk.count)
+        self._sizes = decoded, decoded + repeated
+        return self._sizes
+
+    def measure_strings(self, source: str) -> np.ndarray | None:
+        """Return the length of each string of a stored column, or None if that would mean unpacking the strings."""
+        column_index = self._columns.column_indexes[source]
+        if self.chunks[column_index].encoding is not Encoding.PLAIN or self.schema.field(source).type != pa.string():
+            return None
+        chunk = self._verified_chunk(column_index)
+        return read_string_lengths(chunk, self._columns.unpacked.read_stored(chunk), self.row_count)
 
     @property
     def batch(self) -> pa.RecordBatch:

@@ -31,6 +31,7 @@ from cratepy.resources.memory import LEDGER, Use
 from cratepy.runtime.loop_priority import give_way
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import FileEntry
+from cratepy.storage.segment.block_pieces import BlockPiece, split_block
 from cratepy.storage.segment.segment import LiveSegment, Segment, segment_name
 from cratepy.storage.segment.segment_writing import write_file
 from cratepy.storage.segment.stored_blocks import StoredBlock
@@ -147,13 +148,14 @@ def _build_in_pieces(
 ) -> TextMeta:
     """Index the segment's texts in the directory ``scratch``, within the memory that one build may hold."""
     piece_bytes = LEDGER.accounts[Use.TEXT_INDEXES].capacity_bytes // 2 // _MEMORY_PER_BYTE // len(fields)
-    groups: dict[int, list[StoredBlock]] = {}
+    groups: dict[int, list[StoredBlock | BlockPiece]] = {}
+    readable = [piece for block in segment.blocks for piece in split_block(block)]
     offset = 0
-    for block in segment.blocks:
+    for block in readable:
         groups.setdefault(offset // piece_bytes, []).append(block)
         offset += block.raw_bytes
     if len(groups) <= 1:
-        return _build(scratch, segment.blocks, fields, check)
+        return _build(scratch, readable, fields, check)
     pieces = []
     for number, blocks in groups.items():
         directory = scratch / f"piece-{number}"
@@ -166,7 +168,7 @@ def _build_in_pieces(
 
 
 def _build(
-    scratch: Path, blocks: Sequence[StoredBlock], fields: Sequence[TextField], check: Callable[[], None]
+    scratch: Path, blocks: Sequence[StoredBlock | BlockPiece], fields: Sequence[TextField], check: Callable[[], None]
 ) -> TextMeta:
     """Index the texts of some blocks in the directory ``scratch``, and return the index's metadata."""
     rows = sum(block.row_count for block in blocks)

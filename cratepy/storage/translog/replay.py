@@ -16,6 +16,7 @@ import pyarrow as pa
 import xxhash
 
 from cratepy.errors import ShardFailed
+from cratepy.resources import bulk
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.rows.tuple_rows import CONVERSION_ERRORS, TupleRow, decode_tuple_row, tuples_to_batch
@@ -198,7 +199,7 @@ def _batch_single_rows(operations: Iterator[Operation], ends: Collection[int]) -
     values: list[Sequence[Any]] = []
     schema: pa.Schema | None = None
     first = RecordHeader("index")
-    size = 0
+    size, size_max = 0, bulk.batch_bytes()
     for header, row_ids, rows, row_bytes in operations:
         row = rows if isinstance(rows, TupleRow) and header.versions == 1 and not header.operation else None
         if ids and not (
@@ -207,6 +208,7 @@ def _batch_single_rows(operations: Iterator[Operation], ends: Collection[int]) -
             and header.first_seq_no == first.first_seq_no + len(ids)
             and header.primary_term == first.primary_term
             and len(ids) < _BATCHED_ROWS_MAX
+            and size < size_max
             and header.first_seq_no - 1 not in ends
         ):
             yield from _join_rows(first, ids, schema, values, size)

@@ -14,6 +14,7 @@ from cratepy.model.catalog.schema import CheckConstraint
 from cratepy.model.plan.expressions import Column, Parameter
 from cratepy.model.plan.plans import Phase, QueryPlan, Recheck, ShardSource
 from cratepy.model.plan.relations import Filter, Item, OutputColumn, Scan, ScanColumn
+from cratepy.resources.memory import LEDGER
 from cratepy.types.data_types import BIGINT, INTEGER, TEXT, Field, array_of, object_of
 from tests.execution.writes.changing import IDENTITY, IDENTITY_SOURCES, by_key, delete, fill, update
 from tests.execution.writes.fakes import (
@@ -253,8 +254,9 @@ def test_rows_clustered_by_a_column_without_key_are_found(tmp_path: Path) -> Non
 
 
 def test_an_update_of_huge_rows_holds_few_of_them_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(limits, "UPDATE_FIRST_ROWS", 4)
-    monkeypatch.setattr(limits, "UPDATE_BYTES", 64 * limits.KIB)
+    monkeypatch.setattr(LEDGER, "limit_bytes", 32 * limits.MIB)
+    monkeypatch.setattr(LEDGER, "measure_use", lambda: 0)
+    monkeypatch.setattr(limits, "BULK_BATCH_BYTES_MAX", 64 * limits.KIB)
     definition = table(shards=1)
 
     async def main() -> None:

@@ -6,10 +6,12 @@ import math
 import random
 from pathlib import Path
 
+import numpy as np
 import pytest
 
 from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.operations import WriteBatch
+from cratepy.storage.segment.block_pieces import BlockPiece, split_block
 from cratepy.storage.shard import Shard
 from cratepy.types.data_types import DOUBLE, REAL, TEXT
 from tests import effort
@@ -89,3 +91,23 @@ def test_the_names_of_thousands_of_series_get_a_dictionary(tmp_path: Path) -> No
     shard = open_shard(tmp_path, definition=table(COLUMNS))
     write(shard, {str(n): (f"device number {chance.randrange(4_000)}", 0, 0) for n in range(40_000)})
     assert encodings(shard, "c1") == {Encoding.DICTIONARY}
+
+
+@pytest.mark.parametrize("codec", ["default", "best_compression"])
+def test_an_oversized_block_is_merged_in_pieces_of_equal_size(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, codec: str
+) -> None:
+    shard = open_shard(tmp_path, definition=table(COLUMNS, settings={"codec": codec}))
+    write(shard, {str(n): (f"{n:5}" * (2_000 if n > 1_800 else 1) if n % 7 else None, n, n % 3) for n in range(2_000)})
+    shard.optimize(max_num_segments=1)
+    monkeypatch.setattr(limits, "SEGMENT_BLOCK_BYTES", 100_000)
+    (block,) = shard.blocks()
+    assert max(piece.column("c1").nbytes for piece in split_block(block.stored)) < 120_000
+    scattered = np.array([1_999, 3, 1_850, 7])
+    assert BlockPiece(block.stored, scattered).column("c1") == block.stored.batch.column("c1").take(scattered)
+    shard.write(delete("5", "1900"))
+    shard.build_segment()
+    before = scanned(shard, SOURCES)
+    shard.optimize(max_num_segments=1)
+    assert scanned(shard, SOURCES) == before
+    assert max(block.stored.raw_bytes for block in shard.blocks()) < 200_000

@@ -174,17 +174,22 @@ class History:
         assert self.shard.get(ids, ["c4"]) == [(self.model[row_id][3],) for row_id in ids]
 
 
+@pytest.mark.parametrize("are_oversized", [False, True])
 @pytest.mark.parametrize("seed", effort.seeds(short=3, long=60))
 def test_histories_keep_their_rows_and_feed_a_mirror(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int, are_oversized: bool
 ) -> None:
+    if are_oversized:
+        # Every block seems to come from a node with far more memory, and is read in pieces.
+        row_bytes = 3 * limits.SEGMENT_BLOCK_BYTES // limits.SEGMENT_BLOCK_ROWS
+        monkeypatch.setattr(StoredBlock, "expanded_bytes", property(lambda block: row_bytes * block.row_count))
     chance = random.Random(seed)
     monkeypatch.setattr(limits, "MERGE_SEGMENTS", 3)
     monkeypatch.setattr(limits, "CHANGE_PAGE_ROWS", chance.choice((17, 100)))
     monkeypatch.setattr(limits, "CHANGE_PAGE_BYTES", chance.choice((1_500, 100_000)))
     monkeypatch.setattr(limits, "RUN_ROWS_MAX", chance.choice((150, 10_000, 10_000)))
     monkeypatch.setattr(limits, "RUN_BYTES_MAX", chance.choice((8_000, 10**6, 10**6)))
-    monkeypatch.setattr(gathered_rows, "_FOLDED_BYTES", chance.choice((300, 10**6)))
+    monkeypatch.setattr(gathered_rows, "_FOLDS_PER_RUN", limits.RUN_BYTES_MAX / chance.choice((300, 10**6)))
     monkeypatch.setattr(written_order, "_WINDOW_SHARE", chance.choice((1e-5, 0.1)))
     monkeypatch.setattr(limits, "RUN_OLD_MS", chance.choice((5_000, 5_000, DAY_MS)))
     monkeypatch.setattr(limits, "RUN_SPAN_MS", chance.choice((60_000, DAY_MS)))

@@ -12,6 +12,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
+from cratepy import limits
 from cratepy.storage.chunks.dictionary_arrays import expand
 from cratepy.storage.segment import gathered_rows
 from cratepy.storage.segment.gathered_rows import GatheredRows
@@ -62,7 +63,7 @@ def test_rows_are_ordered_as_a_stable_sort_of_tuples_orders_them(seed: int) -> N
 @pytest.mark.parametrize("seed", effort.seeds(short=6, long=40))
 def test_gathered_rows_keep_their_values(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     chance = random.Random(seed)
-    monkeypatch.setattr(gathered_rows, "_FOLDED_BYTES", chance.choice((1, 10_000, 10**6)))
+    monkeypatch.setattr(limits, "RUN_BYTES_MAX", gathered_rows._FOLDS_PER_RUN * chance.choice((1, 10_000, 10**6)))
     rows, batches = GatheredRows(), []
     for number in range(chance.randint(1, 12)):
         count = chance.choice((1, 50, 200))
@@ -82,7 +83,7 @@ def exact(value: Any) -> Any:
 
 
 def test_labels_that_repeat_only_across_batches_are_held_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(gathered_rows, "_FOLDED_BYTES", 4_000_000)
+    monkeypatch.setattr(limits, "RUN_BYTES_MAX", gathered_rows._FOLDS_PER_RUN * 4_000_000)
     labels, rows = pa.array([f"{number:0200}" for number in range(5_000)]), GatheredRows()
     for _ in range(40):
         rows.add(pa.record_batch([labels], ["c1"]))

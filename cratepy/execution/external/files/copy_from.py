@@ -30,7 +30,12 @@ from cratepy.execution.external.files.chunks import read_beginning, read_chunks
 from cratepy.execution.external.files.detection import choose_line_options, is_log_for_copy
 from cratepy.execution.external.files.formats.csv_header import match_table_columns
 from cratepy.execution.external.files.formats.csv_rows import CsvParseState, parse_csv
-from cratepy.execution.external.files.formats.json_rows import JsonParseState, make_json_parse_state, parse_json
+from cratepy.execution.external.files.formats.json_rows import (
+    JsonParseState,
+    make_json_parse_state,
+    parse_json,
+    split_sparse_chunk,
+)
 from cratepy.execution.external.files.formats.long_numbers import Digits
 from cratepy.execution.external.files.formats.parquet_rows import column_type, parse_parquet
 from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
@@ -59,6 +64,7 @@ from cratepy.model.plan.plans import CopyFromPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.log_reader.context import is_log_table
+from cratepy.resources import bulk
 from cratepy.resources.scheduler import limit_threads
 from cratepy.types.data_types import BIGINT, OBJECT, TEXT, UNDEFINED, DataType, is_undetermined
 
@@ -205,13 +211,23 @@ class _CopyFromState:
             return
         if self._path_values:
             self._use_layout(self._layout)
-        chunks = read_chunks(file, self._options)
-        gate = trio.Semaphore(limits.COPY_CHUNKS_AHEAD)
+        chunks = (
+            piece
+            for chunk in read_chunks(file, self._options)
+            for piece in split_sparse_chunk(chunk, columns=len(self._wanted))
+        )
+        with bulk.BatchGate(limits.COPY_CHUNKS_AHEAD) as gate:
+            await self._copy_chunks(file, chunks, summary, gate)
+
+    async def _copy_chunks(
+        self, file: SourceFile, chunks: Iterator[Chunk], summary: FileSummary, gate: bulk.BatchGate
+    ) -> None:
+        """Read the chunks of a file in turn, and parse and write as many of them at once as the gate admits."""
         failures: list[CrateError] = []
         start_bytes = self._progress.bytes_done
         async with trio.open_nursery() as nursery:
             while not failures:
-                await gate.acquire()
+                await gate.acquire(limits.COPY_CHUNK_BYTES)
                 try:
                     chunk = await trio.to_thread.run_sync(
                         next, chunks, None, limiter=self._threads, abandon_on_cancel=True
@@ -384,7 +400,7 @@ class _CopyFromState:
             self._use_layout(make_layout(definition))
 
     async def _copy_chunk(
-        self, chunk: Chunk, summary: FileSummary, gate: trio.Semaphore, failures: list[CrateError]
+        self, chunk: Chunk, summary: FileSummary, gate: bulk.BatchGate, failures: list[CrateError]
     ) -> None:
         """Parse and write one chunk, then release ``gate``. A CrateError is appended to ``failures``."""
         try:
@@ -401,7 +417,7 @@ class _CopyFromState:
         except CrateError as error:
             failures.append(error)
         finally:
-            gate.release()
+            gate.release(limits.COPY_CHUNK_BYTES)
 
     def _parse(
         self, chunk: Chunk, layout: TableLayout, stored: TableLayout, wanted: tuple[str, ...], memory: JsonParseState

@@ -27,6 +27,7 @@ from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.cluster.state.node_directory import sync_directory
 from cratepy.errors import BadRequest, DiskFull, OutputFailed, UnsupportedFeature
+from cratepy.execution.batches import split_batch
 from cratepy.execution.column_values import evaluate_constants
 from cratepy.execution.external.files.formats.parquet_export import ParquetColumns
 from cratepy.execution.results import Result, RunQuery
@@ -40,6 +41,7 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.http.replies import JsonLines
 from cratepy.protocols.postgres.copy_output import LineOutput
+from cratepy.resources import bulk
 from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime import portability
 from cratepy.runtime.tasks import run_in_thread
@@ -47,7 +49,6 @@ from cratepy.types.arrow import from_arrow
 
 #: The bytes that are gathered for one row group of a Parquet file.
 PARQUET_ROW_GROUP_BYTES: Final = 16 * limits.MIB
-
 _GZIP_LEVEL: Final = 6
 _NULLS_NOTICE: Final = "NULLs were written as empty cells; COPY FROM reads them with unquoted_empty_as_null = true"
 _NO_SPACE: Final = frozenset({28, 122})  # ENOSPC, EDQUOT
@@ -92,7 +93,8 @@ class CopyToExecutor:
             result = await self._run_query(plan.query, context)
             try:
                 while (batch := await result.receive()) is not None:
-                    await run_in_thread(files.append, batch, limiter=self._threads)
+                    for piece in split_batch(batch, batch.num_rows, bulk.batch_bytes()):
+                        await run_in_thread(files.append, piece, limiter=self._threads)
                     rows += batch.num_rows
             finally:
                 await result.aclose()

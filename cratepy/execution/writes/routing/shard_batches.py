@@ -25,10 +25,14 @@ from cratepy.storage.row_routing import routing_texts
 from cratepy.storage.rows.ids import IdArray, ids_at
 from cratepy.storage.rows.tuple_rows import TupleRow
 from cratepy.support.records import dataclass
+from cratepy.types.null_arrays import shared_nulls
 
 Kind = Literal["insert", "index", "delete"]
 #: If a shard gets less than this fraction (1/n) of the rows, each batch is copied instead of sliced.
 _SLICE_RATIO_MAX: Final = 16
+#: A write leaves out its empty columns only if it has this many cells. Smaller writes keep the
+#: table's schema, because each further schema is logged and keeps buffered batches from being joined.
+_EMPTY_CELLS_MIN: Final = 131_072
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -87,7 +91,7 @@ def take_rows(writes: RowWrites, positions: np.ndarray[Any, Any]) -> RowWrites:
     if isinstance(writes.ids, SeriesIds):
         series = writes.ids.rows.take(positions)
         return replace(writes, ids=SeriesIds(series, writes.ids.key), shards=shards, rows=series, expected=expected)
-    rows = None if writes.rows is None else writes.rows.take(pa.array(positions))
+    rows = None if writes.rows is None else _take_batch(writes.rows, pa.array(positions))
     return replace(writes, ids=ids_at(writes.ids, positions), shards=shards, rows=rows, expected=expected)
 
 
@@ -141,7 +145,7 @@ def split_by_shard(writes: RowWrites) -> list[ShardBatch]:
     if count == 1:
         return [ShardBatch(int(writes.shards[0]), None, writes)]
     shards = np.asarray(writes.shards, dtype=np.int64)
-    writes = replace(writes, shards=shards)
+    writes = replace(_drop_empty_columns(writes), shards=shards)
     lowest = shards.min()
     spread = shards.max() - lowest
     if not spread:
@@ -170,6 +174,40 @@ def split_by_shard(writes: RowWrites) -> list[ShardBatch]:
                     _make_shard_batch(writes, shard, positions, ids[start:stop], rows.slice(start, stop - start))
                 )
     return shard_batches
+
+
+def _drop_empty_columns(writes: RowWrites) -> RowWrites:
+    """Return a large, sparse write without the columns that are NULL in all its rows, which storage reads as NULL.
+
+    30,000 rows that fill 3 of 900 columns would otherwise take 216 MB in each copy, up to the segment.
+    """
+    rows = writes.rows
+    if not isinstance(rows, pa.RecordBatch) or rows.num_columns <= limits.EMPTY_COLUMNS_MIN:
+        return writes
+    if rows.num_rows * rows.num_columns < _EMPTY_CELLS_MIN:
+        return writes
+    # These columns would be filled in for rows that lack them. The first one stays too, and carries the row count.
+    filled = {
+        f"c{column.oid}"
+        for column in writes.definition.columns
+        if column.missing_value or column.default_sql or column.generated_sql
+    }
+    pairs = enumerate(zip(rows.schema.names, rows.columns, strict=True))
+    kept = [index for index, (name, array) in pairs if not index or array.null_count < len(array) or name in filled]
+    return (
+        writes if rows.num_columns - len(kept) < limits.EMPTY_COLUMNS_MIN else replace(writes, rows=rows.select(kept))
+    )
+
+
+def _take_batch(rows: pa.RecordBatch, positions: pa.Array) -> pa.RecordBatch:
+    """Return some rows of a batch, without making a copy for each empty column of a wide one."""
+    if rows.num_columns <= limits.EMPTY_COLUMNS_MIN or len(positions) * rows.num_columns < _EMPTY_CELLS_MIN:
+        return rows.take(positions)
+    arrays = [
+        array.take(positions) if array.null_count < len(array) else shared_nulls(len(positions), array.type)
+        for array in rows.columns
+    ]
+    return pa.RecordBatch.from_arrays(arrays, schema=rows.schema)
 
 
 def _reorder_for_slicing(

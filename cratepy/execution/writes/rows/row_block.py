@@ -25,6 +25,7 @@ from cratepy.model.series_rows import SeriesRows
 from cratepy.model.settings.access_paths import PathScope, PlanningScope
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL
 from cratepy.support.records import dataclass
+from cratepy.types.null_arrays import shared_nulls
 
 #: The values of one target column: a list of SQL values, or an array in the execution or storage representation.
 TargetValues: TypeAlias = list[Any] | pa.Array
@@ -133,7 +134,7 @@ class RowBlock:
         arrays = [
             array
             if (array := columns.get(column.oid)) is not None
-            else pa.nulls(count, self.layout.schema.field(i).type)
+            else shared_nulls(count, self.layout.schema.field(i).type)
             for i, column in enumerate(self.layout.columns)
         ]
         return pa.RecordBatch.from_arrays(arrays, schema=self.layout.schema)

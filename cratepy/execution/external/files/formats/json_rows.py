@@ -9,11 +9,14 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from decimal import Decimal
+from itertools import pairwise
 from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
+import numpy as np
 import pyarrow as pa
 import pyarrow.json as pajson
 
@@ -39,12 +42,16 @@ from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.functions.exact_values import EXACT_INTEGER_MAX
 from cratepy.model.catalog.inferred_types import is_inferred_at, types_by_keys
 from cratepy.model.catalog.schema import ColumnDefinition, Keys
+from cratepy.resources import bulk
 from cratepy.support.decoders import make_json_decoder
 from cratepy.support.records import dataclass
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import DOUBLE, UNDEFINED, DataType, TypeKind, innermost
 
+#: The size of a parsed cell, and the number of columns from which omitted ones can outweigh the text.
+_CELL_BYTES: Final = 8
+_SPARSE_COLUMNS_MIN: Final = 32
 _DECODER: Final = msgspec.json.Decoder()
 #: Returns the rows with the names of columns in place of their keys.
 RenameKeys = Callable[[list[dict[str, Any]]], list[dict[str, Any]]]
@@ -117,6 +124,32 @@ def _parse_with_arrow(data: bytes, schema: pa.Schema) -> pa.Table | None:
     except pa.ArrowInvalid:
         return None
     return None if may_be_misread(table, b"") else table  # JSON has no hexadecimal numbers.
+
+
+def split_sparse_chunk(chunk: Chunk, *, columns: int) -> Iterator[Chunk]:
+    """Split a chunk of JSON so that each piece fits into a block once its rows have all columns. Others stay whole.
+
+    The parsers make a cell for each key that a row omits, so 4 MiB of short rows could become 700 MB in 900 columns.
+    """
+    data, rows_max = chunk.data, bulk.block_bytes() // (_CELL_BYTES * max(columns, 1)) + 1
+    if (
+        columns < _SPARSE_COLUMNS_MIN
+        or chunk.has_cells
+        or not isinstance(data, bytes)
+        or count_line_ends(data) <= rows_max
+    ):
+        yield chunk
+        return
+    starts = np.flatnonzero(np.frombuffer(data, np.uint8)[:-1] == ord("\n"))[rows_max - 1 :: rows_max] + 1
+    for number, (start, end) in enumerate(pairwise([0, *starts.tolist(), len(data)])):
+        first = number * rows_max
+        yield replace(
+            chunk,
+            data=data[start:end],
+            first_line=chunk.line_of(first),
+            row_lines=None if chunk.row_lines is None else chunk.row_lines[first : first + rows_max],
+            faults={row - first: fault for row, fault in chunk.faults.items() if first <= row < first + rows_max},
+        )
 
 
 def parse_json(

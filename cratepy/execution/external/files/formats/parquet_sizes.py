@@ -11,9 +11,9 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from cratepy import limits
+from cratepy.resources import bulk
 from cratepy.types import lazy_compute as pc
-from cratepy.types.memory_checks import batch_bytes_max, check_result
+from cratepy.types.memory_checks import check_result
 
 _VALUE_BYTES: Final = 8
 
@@ -32,7 +32,7 @@ def choose_batch_rows(
     Raises CircuitBreaking if that size is too large for a single row. ``columns`` are those read, or None for all.
     ``dictionaries``, if given, is a second reader of the file that reads the `dictionary_columns` as dictionaries.
     """
-    batch_bytes, widest = batch_bytes_max() // limits.WIDE_BATCHES_HELD, 1
+    batch_bytes, widest = bulk.batch_bytes(), 1
     for number in groups:
         group, size = parquet.metadata.row_group(number), 0
         for chunk in map(group.column, range(group.num_columns)):

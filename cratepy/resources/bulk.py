@@ -1,0 +1,128 @@
+"""Derives from ``memory.limit`` how much data a load, an update, a scan or a merge holds at once.
+
+A count of rows says nothing about memory: 10,000 rows are 1 MB of readings, or 1 GB of documents. So bulk work is
+measured in bytes, and all its sizes follow one rule (docs/decisions/0155-batches-in-bytes.md)::
+
+                                               part of the limit   with 512 MiB   at most
+    a batch, which is on its way somewhere     1/128               4 MiB          16 MiB
+    a block of a segment                       2 batches           8 MiB          256 MiB
+    a run, which a merge sorts in memory       8 batches           32 MiB         256 MiB
+
+The parts are small because each step makes a few copies, and several steps run at once. A single row may exceed them.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import trio
+
+from cratepy import limits
+from cratepy.resources.memory import LEDGER, Use
+
+#: A batch takes the node's memory divided by this, up to a size beyond which longer batches are no faster.
+BULK_MEMORY_FRACTION: Final = 128
+BULK_BATCH_BYTES_MAX: Final = 16 * limits.MIB
+_BATCHES_PER_BLOCK: Final = 2
+_BATCHES_PER_RUN: Final = 8
+#: A batch is reserved this many times, since it is also converted, divided among shards, logged and sent.
+BATCH_COPIES: Final = 5
+#: The memory that a merge needs for each row of a run in order to sort it.
+_SORTED_ROW_BYTES: Final = 32
+#: A block may be larger by its usual size for each this many columns.
+_COLUMNS_PER_BLOCK: Final = 64
+#: Of rows that nobody has measured yet, a node asks for one for each this many bytes of its memory.
+_MEMORY_PER_UNSEEN_ROW_BYTES: Final = limits.MIB
+#: The first request for such rows is this many times shorter still.
+_FIRST_REQUEST_FRACTION: Final = 8
+
+
+def batch_bytes() -> int:
+    """Return the size of a batch that is loaded, updated, fetched or exported."""
+    return LEDGER.share(BULK_MEMORY_FRACTION, BULK_BATCH_BYTES_MAX)
+
+
+def block_bytes(columns: int = 1) -> int:
+    """Return the size of a block with so many columns.
+
+    The metadata of each column of each block stays in memory, so a table with hundreds of columns gets blocks as large
+    as a run. It can afford them, because they are encoded one column at a time.
+    """
+    batches = min(_BATCHES_PER_BLOCK * max(columns // _COLUMNS_PER_BLOCK, 1), _BATCHES_PER_RUN)
+    return LEDGER.share(BULK_MEMORY_FRACTION // batches, limits.SEGMENT_BLOCK_BYTES)
+
+
+def expanded_block_bytes() -> int:
+    """Return the size that a block may reach once its dictionaries are expanded, which few of its readers do."""
+    return LEDGER.share(BULK_MEMORY_FRACTION // _BATCHES_PER_RUN, limits.SEGMENT_BLOCK_BYTES)
+
+
+def run_bytes() -> int:
+    """Return the size of the rows that a merge sorts at once."""
+    return LEDGER.share(BULK_MEMORY_FRACTION // _BATCHES_PER_RUN, limits.RUN_BYTES_MAX)
+
+
+def run_rows() -> int:
+    """Return the number of rows that a merge sorts at once, however narrow they are."""
+    return LEDGER.share(BULK_MEMORY_FRACTION // _BATCHES_PER_RUN * _SORTED_ROW_BYTES, limits.RUN_ROWS_MAX)
+
+
+def count_batch_rows(*, rows: int, size_bytes: int) -> int:
+    """Return how many rows fill a batch if ``rows`` of them take ``size_bytes``. That is at least one."""
+    return max(1, batch_bytes() * rows // max(size_bytes, 1))
+
+
+class BatchSizer:
+    """Chooses how many rows to ask for when their size is known only once they have arrived.
+
+    It starts with a few, and then goes by the previous ones. Long rows may follow short ones, so a node of 512 MiB
+    never asks for more than 512.
+    """
+
+    def __init__(self, rows_max: int) -> None:
+        self._rows_max = max(1, LEDGER.share(_MEMORY_PER_UNSEEN_ROW_BYTES, rows_max))
+        self.rows = max(1, LEDGER.share(_MEMORY_PER_UNSEEN_ROW_BYTES * _FIRST_REQUEST_FRACTION, rows_max))
+
+    def record(self, *, rows: int, size_bytes: int) -> None:
+        """Choose the next number, given that ``rows`` rows took ``size_bytes``."""
+        if rows:
+            self.rows = min(self._rows_max, count_batch_rows(rows=rows, size_bytes=size_bytes))
+
+
+class BatchGate:
+    """Reserves the batches that one statement writes side by side. Leaving its ``with`` block releases the rest.
+
+    A statement always gets one batch, and further ones while the account has room. So it waits only for itself, and a
+    statement that is stuck on a missing shard holds up no other.
+    """
+
+    def __init__(self, batches_max: int) -> None:
+        self._account = LEDGER.accounts[Use.BULK_WRITES]
+        self._batches_max = batches_max
+        self._sizes: list[int] = []
+        self._released = trio.Event()
+
+    def __enter__(self) -> BatchGate:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        while self._sizes:
+            self.release(self._sizes[-1])
+
+    async def acquire(self, size_bytes: int) -> None:
+        """Wait until a batch of this size may start. Only one task may call this."""
+        await trio.lowlevel.checkpoint()
+        while self._sizes:
+            if len(self._sizes) < self._batches_max and self._account.try_reserve(BATCH_COPIES * size_bytes):
+                break
+            self._released = trio.Event()
+            await self._released.wait()
+        else:
+            self._account.reserve_anyway(BATCH_COPIES * size_bytes)
+        self._sizes.append(size_bytes)
+
+    def release(self, size_bytes: int) -> None:
+        """Report the end of a batch that was acquired with this size."""
+        self._sizes.remove(size_bytes)
+        self._account.release(BATCH_COPIES * size_bytes)
+        self._released.set()

@@ -1,0 +1,59 @@
+"""Takes large rows through every bulk operation, and checks that no node's real memory exceeds ``memory.limit``.
+
+The long form has twice as much data as memory in each shape. ``pytest --long -s`` prints the peaks.
+"""
+
+import pytest
+
+from harness.processes import Cluster, checked_out
+from tests import effort
+from tests.processes.storage.bulk_operations import SHAPES, TIMEOUT_S, BulkTable, measure
+
+pytestmark = pytest.mark.timeout(4 * TIMEOUT_S)
+
+LIMIT_MIB = 512
+#: Release 0.5.0, which wrote blocks of 256 MiB on any node.
+EARLIER = "b03299c8"
+EVERYTHING = (
+    "load insert merge query insert_query export_json export_parquet import_foreign update recover sort replicate "
+    "restore rewrite resize"
+)
+#: The shape, its MiB and the operations. The short form has those that take the most memory for their time.
+SHORT = [("texts", 250, "load merge query import_foreign update"), ("sparse", 2 * LIMIT_MIB, "load insert merge")]
+LONG = [(shape, 2 * LIMIT_MIB, EVERYTHING) for shape in SHAPES]
+
+
+def make_cluster(directory, operations):
+    settings = (f"memory.limit={LIMIT_MIB}mb", f"path.repo={directory}")
+    return Cluster(directory, size=2 if "replicate" in operations else 1, settings=settings)
+
+
+def check_peaks(cluster, table, operations):
+    peaks = {operation: measure(cluster, table, operation) for operation in operations.split()}
+    print(peaks)
+    assert {operation: peak for operation, peak in peaks.items() if peak >= LIMIT_MIB} == {}
+    reserved = "SELECT max(used_bytes) FROM sys.memory WHERE account IN ('bulk writes', 'foreign scans')"
+    assert cluster.nodes[0].sql(reserved)["rows"] == [[0]]
+    cluster.discard()
+
+
+@pytest.mark.parametrize(("shape", "size_mib", "operations"), effort.choose(short=SHORT, long=LONG))
+def test_bulk_operations_stay_below_the_limit(tmp_path, shape, size_mib, operations):
+    with make_cluster(tmp_path, operations) as cluster:
+        check_peaks(cluster, BulkTable(cluster, SHAPES[shape], size_mib=size_mib), operations)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("operations", ["recover query sort", "recover resize"])
+@pytest.mark.parametrize("shape", SHAPES)
+def test_the_large_blocks_of_an_earlier_version_fit_too(tmp_path, shape, operations):
+    cluster = make_cluster(tmp_path, operations)
+    (node,) = cluster.nodes
+    settings, node.prefix = node.settings, checked_out(EARLIER, tmp_path / "earlier")
+    node.settings = tuple(setting for setting in settings if not setting.startswith("memory.limit"))
+    with cluster:
+        table = BulkTable(cluster, SHAPES[shape], size_mib=2 * LIMIT_MIB)
+        table.load()
+        table.merge()
+        node.settings, node.prefix = settings, ()
+        check_peaks(cluster, table, operations)

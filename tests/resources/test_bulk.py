@@ -1,0 +1,42 @@
+"""Tests how the sizes of batches follow the memory limit, and how they are reserved."""
+
+import pytest
+import trio
+import trio.testing
+
+from cratepy.limits import MIB
+from cratepy.resources import bulk
+from cratepy.resources.memory import LEDGER, Account, Use
+
+
+@pytest.fixture(autouse=True)
+def small_node(monkeypatch):
+    monkeypatch.setattr(LEDGER, "limit_bytes", 512 * MIB)
+    monkeypatch.setattr(LEDGER, "measure_use", lambda: 0)
+
+
+def test_short_rows_never_lead_to_a_request_for_very_many():
+    sizer = bulk.BatchSizer(10_000)
+    assert sizer.rows == 64
+    for row_bytes, rows in [(10, 512), (MIB, 4), (100 * MIB, 1)]:
+        sizer.record(rows=3, size_bytes=3 * row_bytes)
+        assert sizer.rows == rows
+
+
+def test_a_statement_waits_only_for_its_own_batches(monkeypatch):
+    account = Account(200 * bulk.BATCH_COPIES)
+    monkeypatch.setitem(LEDGER.accounts, Use.BULK_WRITES, account)
+
+    async def main():
+        with bulk.BatchGate(8) as first, bulk.BatchGate(8) as second:
+            for gate in (first, first, second):
+                await gate.acquire(100)
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(second.acquire, 50)
+                await trio.testing.wait_all_tasks_blocked()
+                assert account.reserved_bytes == 300 * bulk.BATCH_COPIES
+                second.release(100)
+            assert account.reserved_bytes == 250 * bulk.BATCH_COPIES
+
+    trio.run(main)
+    assert account.reserved_bytes == 0
