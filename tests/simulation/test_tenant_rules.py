@@ -79,6 +79,21 @@ def test_an_agent_of_many_tenants_is_waited_for_even_if_none_of_its_known_series
     play(script)
 
 
+def test_a_tenants_own_view_does_not_make_another_agent_visible() -> None:
+    async def script(scene: Scene) -> None:
+        await _set_up(scene, *_VIEWS["no series"], ours="cpu,tenant=acme used=1", theirs="cpu,tenant=globex used=1")
+        for statement in (
+            "CREATE VIEW portal.noisy AS SELECT count(*) + random() AS value FROM portal.cpu",
+            "DROP ALERT portal.busy",
+            "CREATE ALERT portal.busy WITH (interval = '20s') AS SELECT * FROM portal.noisy",
+        ):
+            await scene.sql_as("acme", statement)
+        await _send(scene, 100, ours="cpu,tenant=acme used=1")
+        assert await _observe(scene) == (["busy"], [])
+
+    play(script)
+
+
 def test_a_stopped_host_of_a_tenant_holds_up_no_alert_of_its_other_hosts() -> None:
     async def script(scene: Scene) -> None:
         query = f"SELECT tags['host'] AS host FROM portal.cpu WHERE {_RECENT} GROUP BY 1 HAVING max(used) > 90"

@@ -150,6 +150,6 @@ class SqlSessions:
             await own.session.aclose()
 
     async def _close_lasting(self) -> None:
-        lasting, self._lasting, self._saved_state = self._lasting, None, None
-        if lasting is not None:
-            await lasting.aclose()
+        session, self._lasting, self._saved_state = self._lasting, None, None
+        if session is not None:
+            await session.aclose()

@@ -73,14 +73,23 @@ class ViewedTable(NamedTuple):
 def find_viewed_table(
     state: ClusterState, owner: str, name: RelationName, named: Iterable[RelationName]
 ) -> ViewedTable:
-    """Return a table with those of a rule's ``named`` views that read it. PromQL names none, so all readable count."""
+    """Return a table with the views that restrict it for a rule. If it has ``named`` none, as in PromQL, all count.
+
+    The views on top of those are left out, because the owner may have written them.
+    """
     access = Access(state.roles, owner)
 
-    def select(views: Iterable[RelationName]) -> tuple[RelationName, ...]:
-        readable = (view for view in views if access.may("DQL", view.schema, view.name))
-        return tuple(view for view in readable if name in _list_sources(state, view))
+    def is_restricting(view: RelationName) -> bool:
+        definition = state.views.get(str(view))
+        if definition is None or not access.may("DQL", view.schema, view.name):
+            return False
+        sources = (source.name for source in definition.sources)
+        hidden = (source for source in sources if not access.may("DQL", source.schema, source.name))
+        return any(name in _list_sources(state, source) for source in hidden)
 
-    return ViewedTable(name, select(named) or select(view.name for view in state.views.values()))
+    used = sorted({source for view in named for source in _list_sources(state, view)})
+    views = tuple(filter(is_restricting, used))
+    return ViewedTable(name, views or tuple(view.name for view in state.views.values() if is_restricting(view.name)))
 
 
 def _list_sources(state: ClusterState, view: RelationName) -> set[RelationName]:
@@ -149,7 +158,9 @@ class VisibleSenders:
         async with aclosing(open_session(self._services, group, end_ms)) as session:
             without = await self._summarize(session, window, "false")
             if await self._summarize(session, window, known) != without:
-                return _Visibility.VISIBLE
+                # A view may also change by itself, as with random().
+                is_stable = await self._summarize(session, window, "false") == without
+                return _Visibility.VISIBLE if is_stable else _Visibility.SUSPECTED
             if (
                 sender.stopped_ms
                 and sender.has_more_series
