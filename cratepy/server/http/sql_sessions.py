@@ -145,9 +145,9 @@ class SqlSessions:
         return self._lasting
 
     async def _close_own(self) -> None:
-        own, self._own = self._own, None
-        if own is not None:
-            await own.session.aclose()
+        ended, self._own = self._own, None
+        if ended is not None:
+            await ended.session.aclose()
 
     async def _close_lasting(self) -> None:
         session, self._lasting, self._saved_state = self._lasting, None, None
