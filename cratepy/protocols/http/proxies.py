@@ -17,7 +17,6 @@ _FORWARDING_HEADERS: Final = frozenset(
     | {f"x-forwarded-{name}" for name in ("for", "host", "port", "prefix", "proto", "scheme", "server", "user")}
 )
 _PORT: Final = re.compile(r":([0-9]{1,5})$")
-_ADDRESS: Final = re.compile(r"localhost|[0-9.]*|\[.*\]")
 
 
 class Sharing(enum.Enum):
@@ -42,7 +41,4 @@ def detect_sharing(request: Request, *, local_port: int | None, mode: str) -> Sh
     host = request.headers.get("host", "").strip()
     if (port := _PORT.search(host)) is not None:
         return Sharing.DIRECT if int(port[1]) == local_port else Sharing.UNCERTAIN
-    if local_port in (80, 443):
-        return Sharing.DIRECT
-    # Programs that write their own requests often give an address without its port.
-    return Sharing.UNCERTAIN if _ADDRESS.fullmatch(host) else Sharing.FORWARDED
+    return Sharing.DIRECT if local_port in (80, 443) else Sharing.UNCERTAIN

@@ -29,6 +29,10 @@ _LOST_STATE: Final = (
     f"{_OWN_SESSION}, so this statement has no effect on later ones. "
     "Send the header X-Cratepy-Settings or X-Cratepy-Session with each request"
 )
+_SHARED_SETTINGS: Final = (
+    "The header Host lacks this node's port. If a proxy shares the connection, its other clients get these settings too. "
+    "Let the proxy add X-Forwarded-For, or start the node with http.sessions=connection if there is none"
+)
 _LOST_ROLE: Final = f"The role has no effect, because the connection closes after this request. {_ROLE_ADVICE}"
 
 
@@ -74,6 +78,8 @@ class SqlSessions:
         self._sharing = Sharing.DIRECT
         #: The current user before a request after which the connection closes.
         self._user_before_closing: str | None = None
+        #: The version of the settings before the last statement, if other clients may share them.
+        self._shared_settings_version: int | None = None
 
     @property
     def may_repeat(self) -> bool:
@@ -91,7 +97,9 @@ class SqlSessions:
             return await self._choose_own(request, user)
         await self._close_own()
         session = await self._choose_lasting(request, user, state)
-        session.role_refusal = _ROLE_OF_CONNECTION if state is None and self._sharing is Sharing.UNCERTAIN else ""
+        may_be_shared = state is None and self._sharing is Sharing.UNCERTAIN
+        session.role_refusal = _ROLE_OF_CONNECTION if may_be_shared else ""
+        self._shared_settings_version = session.settings.version if may_be_shared else None
         self._user_before_closing = session.user if state is None and not request.is_kept_alive else None
         return session
 
@@ -103,11 +111,17 @@ class SqlSessions:
         return f"X-Cratepy-Session: {self._saved_state}\r\n"
 
     def list_warnings(self) -> tuple[str, ...]:
-        """Return a warning if the statement has changed its session in a way that the next request will not see."""
+        """Return a warning if the statement has made a change that does not last, or that others may inherit."""
         if self._own is not None:
             return (_LOST_STATE,) if self._own.is_changed else ()
         if self._lasting is not None and self._user_before_closing not in (None, self._lasting.user):
             return (_LOST_ROLE,)
+        if self._lasting is not None and self._shared_settings_version not in (None, self._lasting.settings.version):
+            self._shared_settings_version = self._lasting.settings.version
+            saved = self._lasting.settings.save()
+            # An application's own settings, such as ``app.tenant``, often decide which rows a view shows.
+            if any("." in name and text for name, text in (*saved.values.items(), *saved.local.items())):
+                return (_SHARED_SETTINGS,)
         return ()
 
     async def end_request(self) -> None:

@@ -20,6 +20,7 @@ _CONFIGURATIONS = {
     + _SERVER % 'proxy_pass http://nodes; proxy_http_version 1.1; proxy_set_header Connection "";',
 }
 _HEADERS = {"an address": {"X_Forwarded_For": "192.0.2.1"}, "another host": {"Host": "nodes"}}
+_WITHOUT_HEADERS = {"another host", "nginx without headers"}
 _NEEDS_NGINX = pytest.mark.skipif(not NGINX.exists(), reason="needs make .drivers/nginx")
 _ORDERS = "SELECT item FROM portal.orders"
 _CURSOR = "DECLARE c CURSOR WITH HOLD FOR SELECT 7"
@@ -70,7 +71,11 @@ def node(tmp_path_factory):
         yield cluster.nodes[0]
 
 
-@pytest.fixture(params=[*_HEADERS, *(pytest.param(name, marks=_NEEDS_NGINX) for name in _CONFIGURATIONS)])
+def _list_proxies(names):
+    return [pytest.param(name, marks=[_NEEDS_NGINX] if name in _CONFIGURATIONS else []) for name in sorted(names)]
+
+
+@pytest.fixture(params=_list_proxies([*_HEADERS, *_CONFIGURATIONS]))
 def proxy(request, node, tmp_path):
     if request.param in _HEADERS:
         with closing(Client(node.http_port, **_HEADERS[request.param])) as client:
@@ -92,6 +97,14 @@ def test_no_statement_changes_the_role(proxy):
     assert not {"error", "warnings"} & {*proxy.sql("RESET ROLE"), *proxy.sql("DISCARD ALL")}
 
 
+@pytest.mark.parametrize("proxy", _list_proxies(_WITHOUT_HEADERS), indirect=True)
+def test_a_setting_warns_where_a_proxy_cannot_be_told_from_a_mapped_port(proxy):
+    for change in ("SET app.tenant = 'globex'", "SELECT set_config('app.tenant', 'acme', false)"):
+        assert "X-Forwarded-For" in proxy.sql(change)["warnings"][-1]
+        assert "warnings" not in proxy.sql("SELECT current_schema")
+
+
+@pytest.mark.parametrize("proxy", _list_proxies({*_HEADERS, *_CONFIGURATIONS} - _WITHOUT_HEADERS), indirect=True)
 def test_a_request_inherits_nothing(proxy):
     def observe(query):
         reply = proxy.sql(query)
@@ -175,8 +188,9 @@ def test_a_role_does_not_lift_the_limits_of_an_agent(node):
         assert "max_active_series" in client.send("POST", "/write?db=metrics", "m,a=1 v=1\nm,a=2 v=1")[1]
 
 
-def test_a_mapped_port_keeps_all_but_the_role(node):
-    with closing(Client(node.http_port, Host="localhost:1")) as client:
+@pytest.mark.parametrize("host", ["localhost:1", "cratepy.default.svc"])
+def test_a_mapped_port_keeps_all_but_the_role(node, host):
+    with closing(Client(node.http_port, Host=host)) as client:
         client.sql(_CURSOR)
         assert "http.sessions" in client.sql("SET ROLE acme")["error"]["message"]
         assert client.sql("FETCH c")["rows"] == [[7]]
@@ -192,4 +206,5 @@ def test_the_setting_overrules_the_host(tmp_path, mode, headers, schema):
         cluster.nodes[0].sql("CREATE USER pool PASSWORD 'pw'")
         with closing(Client(cluster.nodes[0].http_port, **headers)) as client:
             client.sql("SET search_path = a")
+            assert ("warnings" in client.sql("SET app.tenant = 'a'")) == (mode == "request")
             assert client.sql("SELECT current_schema")["rows"] == [[schema]]

@@ -39,8 +39,7 @@ def request(
     body: bytes | str, *, path: str = "/_sql", method: str = "POST", headers: str = "", version: str = "1.1"
 ) -> bytes:
     data = body.encode() if isinstance(body, str) else body
-    head = f"{method} {path} HTTP/{version}\r\nHost: localhost\r\n{headers}Content-Length: {len(data)}\r\n\r\n"
-    return head.encode() + data
+    return f"{method} {path} HTTP/{version}\r\nHost: x\r\n{headers}Content-Length: {len(data)}\r\n\r\n".encode() + data
 
 
 class Wire:
