@@ -20,6 +20,7 @@ from cratepy.model.cluster.node_health import NodeHealth
 from cratepy.model.cluster.rule_states import GroupState
 from cratepy.model.cluster.state import ClusterState, NodeInfo
 from cratepy.model.plan.plans import PreparePlan
+from cratepy.resources.memory import MemoryUse
 from cratepy.resources.scheduler import Usage
 from cratepy.runtime.background import Task, TaskStatus
 from cratepy.shards.replication.replicas import RecoveryProgress
@@ -163,6 +164,8 @@ class LocalView:
     missing_nodes: Callable[[], Sequence[MissingNode]]
     ingest_counts: Callable[[], Sequence[IngestCount]]
     scheduler: Callable[[], Sequence[Usage]]
+    #: The memory of the services that keep their own count, outside the ledger.
+    memory_uses: Callable[[], Sequence[MemoryUse]]
     conflicts: Callable[[], Sequence[ConflictEntry]]
     #: The directory of the node's shards, used for disk metrics.
     data_path: str

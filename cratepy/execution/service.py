@@ -83,6 +83,7 @@ from cratepy.model.plan.plans import (
 from cratepy.model.plan.relations import RowCount
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.resources import machine
+from cratepy.resources.memory import MemoryUse
 from cratepy.resources.scheduler import CURRENT_USER
 from cratepy.runtime.background import Task
 from cratepy.runtime.clock import Clock
@@ -166,6 +167,7 @@ class ExecutionService:
         self._missing_nodes = MissingNodeTracker(clock)
         cluster.add_applier(self._missing_nodes.apply)
         self._scheduler = shards.workers.scheduler
+        self._engine = engine
         self.ingest_counts = IngestCounts(clock)
         self.load_history = LoadHistory(self._jobs.durations, clock)
         self._admission = WriteAdmission(cluster=cluster, jobs=self._jobs)
@@ -635,6 +637,10 @@ class ExecutionService:
             sessions=self.sessions,
             ingest_counts=self.ingest_counts.list_counts,
             scheduler=self._scheduler.list_usage,
+            memory_uses=lambda: (
+                self._engine.measure_pools(),
+                MemoryUse("write buffers", self._store.buffered_bytes, self._store.buffered_bytes_max),
+            ),
             conflicts=self._writes.conflicts.entries,
             progress=self.progress,
             data_path=str(self._store.path),

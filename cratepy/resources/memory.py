@@ -17,7 +17,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from enum import StrEnum
-from typing import Final
+from typing import Final, NamedTuple
 
 import pyarrow as pa
 
@@ -67,6 +67,14 @@ class Use(StrEnum):
     MERGES = "merges"
     BULK_WRITES = "bulk writes"
     FOREIGN_SCANS = "foreign scans"
+
+
+class MemoryUse(NamedTuple):
+    """A row of ``sys.memory``. ``used_bytes`` is None if it cannot be measured now."""
+
+    name: str
+    used_bytes: int | None
+    limit_bytes: int
 
 
 class Account:

@@ -62,7 +62,7 @@ from cratepy.model.plan.relations import ExchangeInput, Item, OutputColumn, Proj
 from cratepy.model.plan.walk import referenced_columns, substitute
 from cratepy.model.settings.access_paths import AccessPath, may_try, note_path, take_path
 from cratepy.model.settings.session_settings import OPERATION_LIMIT
-from cratepy.resources.memory import Promise
+from cratepy.resources.memory import MemoryUse, Promise
 from cratepy.resources.scheduler import Lane, Scheduler
 from cratepy.resources.work_budget import leave_event_loop
 from cratepy.runtime.abandonment import IS_ABANDONED, report_abandoned
@@ -472,6 +472,11 @@ class Engine:
                 self._sessions.put_back(session, kind)
 
         return _Fragment(session, sql, ctx, status, arrow_schema(output_columns(relation)), release, promise)
+
+    def measure_pools(self) -> MemoryUse:
+        """Return what the shared memory pools hold. This needs a worker thread."""
+        leave_event_loop()
+        return self._sessions.measure_pools()
 
     def held_bytes_max(self, context: StatementContext) -> int:
         """Return the memory that a fragment's inputs may take when they are read completely."""

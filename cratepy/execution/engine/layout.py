@@ -12,9 +12,10 @@ from typing import Final
 
 from cratepy import limits
 from cratepy.execution.batches import batch_bytes, widest_row_bytes
-from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS, limit_batch_rows
+from cratepy.execution.engine.batch_sizes import NARROWEST_BATCH_ROWS, WIDE_ROW_BYTES, limit_batch_rows
 from cratepy.execution.engine.inputs import EngineInput, FragmentInput, ParquetFiles, unread_bytes
 from cratepy.execution.engine.sessions import ExecutionMode, SessionOptions
+from cratepy.model.plan.expressions import Aggregate
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
@@ -26,6 +27,7 @@ from cratepy.model.plan.relations import (
     WindowCalculation,
 )
 from cratepy.model.plan.walk import operators
+from cratepy.types.data_types import TypeKind
 from cratepy.types.value_sizes import has_variable_size
 
 #: Inputs with fewer rows run in one partition, because starting threads would cost more than it saves.
@@ -50,6 +52,8 @@ _POOL_BYTES_PER_ROW: Final = 16 * limits.KIB
 _SHARED_BUILD_ROWS_MAX: Final = 2_000_000
 #: A string view or a decimal, or a number and one intermediate result.
 _VALUE_BYTES: Final = 16
+#: The engine counts keys that are lists once, but holds them this many times while it returns or spills their groups.
+_LIST_KEY_COPIES: Final = 3
 
 
 def choose_session_config(
@@ -75,7 +79,10 @@ def choose_session_config(
         batch_rows_max,
         LONG_BATCH_ROWS if is_parallel and has_enough_memory else NARROW_BATCH_ROWS.get(mode, BATCH_ROWS),
     )
-    batch_rows = limit_batch_rows(batch_rows, max(map(_streamed_row_bytes, inputs), default=0))
+    row_bytes = max(map(_streamed_row_bytes, inputs), default=0)
+    batch_rows = limit_batch_rows(batch_rows, row_bytes)
+    if row_bytes >= WIDE_ROW_BYTES and not has_own_pool and any(map(_groups_by_lists, nodes)):
+        memory_bytes, has_own_pool = memory_bytes // _LIST_KEY_COPIES, True
     if not is_parallel:
         batch_rows = min(batch_rows, max(NARROW_BATCH_ROWS[ExecutionMode.NARROW], memory_bytes // _POOL_BYTES_PER_ROW))
     scan_partitions = threads * (_JOIN_PARTITIONS if has_join(relation) else 1) if is_divided else 1
@@ -128,6 +135,17 @@ def _streamed_row_bytes(given: EngineInput) -> int:
         return 0
     spilled = sum(batch.get_total_buffer_size() for partition in given.partitions for batch in partition)
     return (spilled + sum(part.wide_bytes() for part in given.unread)) // max(given.row_count, 1)
+
+
+def _groups_by_lists(operator: Relation) -> bool:
+    """Return True for an aggregation that keeps the distinct values of an array or a vector."""
+    if not isinstance(operator, Aggregation):
+        return False
+    keys = [item.expression for item in operator.keys]
+    for item in operator.aggregates:
+        if isinstance(item.expression, Aggregate) and item.expression.is_distinct:
+            keys += item.expression.arguments
+    return any(key.type.kind in (TypeKind.ARRAY, TypeKind.FLOAT_VECTOR) for key in keys)
 
 
 def _row_bytes(given: FragmentInput) -> int:

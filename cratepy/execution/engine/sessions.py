@@ -12,8 +12,10 @@ from typing import TYPE_CHECKING, Final
 
 from cratepy import limits
 from cratepy.execution.engine.optimizer_rules import LOGICAL_RULES_REMOVED, PHYSICAL_RULES_DISABLED
+from cratepy.execution.engine.pool_usage import PoolProbe
 from cratepy.resources import machine
 from cratepy.resources.caches import Cache, CacheName
+from cratepy.resources.memory import MemoryUse
 from cratepy.runtime import portability
 from cratepy.support.records import dataclass
 
@@ -82,6 +84,7 @@ class SessionPool:
     def __init__(self, *, memory_bytes: int, spill_path: Path) -> None:
         self._memory_bytes = memory_bytes
         self._spill_path = spill_path
+        self._probe = PoolProbe(memory_bytes)
         self._pools: dict[bool, RuntimeEnvBuilder] = {}
         self._idle = Cache[SessionOptions, list["SessionContext"]](CacheName.ENGINE_SESSIONS, ENGINE_SESSION_KINDS_MAX)
 
@@ -115,6 +118,10 @@ class SessionPool:
             idle = self._idle.put(kind, [])
         if len(idle) < _IDLE_SESSIONS_MAX:
             idle.append(session)
+
+    def measure_pools(self) -> MemoryUse:
+        """Return what the two shared pools hold together. This blocks."""
+        return MemoryUse("engine pools", self._probe.measure(list(self._pools.values())), 2 * self._memory_bytes)
 
     def _environment(self, kind: SessionOptions) -> RuntimeEnvBuilder:
         """Return the DataFusion runtime, with its memory pool, for a session configuration.

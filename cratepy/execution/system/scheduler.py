@@ -7,6 +7,7 @@ from typing import Final
 
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.model.catalog.roles import Access
+from cratepy.resources.caches import COUNTERS
 from cratepy.resources.memory import LEDGER
 
 
@@ -31,11 +32,14 @@ def _scheduler(view: SystemView) -> Iterator[Row]:
 
 
 def _memory(view: SystemView) -> Iterator[Row]:
-    """Yield a row for the whole process, one for the promises, and one for each account of the ledger."""
+    """Yield a row for the whole process, one for the promises, and one for each use of memory."""
     local = view.local
-    entries = [
+    caches = [counters for name, counters in COUNTERS.items() if name.unit == "bytes"]
+    entries: list[tuple[str, int | None, int]] = [
         ("total", LEDGER.measure_use(), LEDGER.limit_bytes),
         ("promised", LEDGER.promised_bytes, LEDGER.limit_bytes),
+        ("caches", sum(cache.size for cache in caches), sum(cache.size_limit for cache in caches)),
+        *local.memory_uses(),
     ]
     entries += [(use.value, account.reserved_bytes, account.capacity_bytes) for use, account in LEDGER.accounts.items()]
     for name, used_bytes, limit_bytes in entries:
@@ -44,7 +48,7 @@ def _memory(view: SystemView) -> Iterator[Row]:
             "account": name,
             "used_bytes": used_bytes,
             "limit_bytes": limit_bytes,
-            "pressure": used_bytes / limit_bytes if limit_bytes else 0.0,
+            "pressure": None if used_bytes is None else used_bytes / limit_bytes if limit_bytes else 0.0,
         }
 
 

@@ -43,6 +43,7 @@ from cratepy.storage.maintenance.merged_rows import MergePlan, map_rows_to_merge
 from cratepy.storage.maintenance.old_runs import RunSize, describe_runs, find_newest_ms, list_joins
 from cratepy.storage.maintenance.segment_sizes import describe_segment, estimate_written_bytes
 from cratepy.storage.read.vectors import add_vector_indexes, indexed_bytes_max, indexed_sources, missing_indexes
+from cratepy.storage.segment.block_pieces import count_pieces
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import LiveSegment, Segment
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
@@ -295,7 +296,7 @@ class ShardMerger:
         Each form first waits for the running merges.
         """
         if segments_max is not None:
-            self._merge_ranges(partial(choose_optimize, segments_max=segments_max))
+            self._merge_ranges(partial(self._choose_optimize, segments_max=segments_max))
         elif only_expunge_deletes:
             self._merge_ranges(choose_expunge)
         elif not self._is_idle_and_optimized:
@@ -328,6 +329,14 @@ class ShardMerger:
                     pass
             finally:
                 self.table_newest_ms = None
+
+    def _choose_optimize(self, sizes: Sequence[SegmentSize], *, segments_max: int) -> list[tuple[int, int]]:
+        """Return the ranges that leave at most so many segments, and no block that is too large for this node."""
+        marked = [
+            replace(size, is_converted=False) if max(map(count_pieces, live.segment.blocks)) > 1 else size
+            for size, live in zip(sizes, self._core.state.segments, strict=True)
+        ]
+        return choose_optimize(marked, segments_max)
 
     def _choose_conversions(self, sizes: Sequence[SegmentSize], *, is_quiet: bool) -> list[tuple[int, int]]:
         """Return the ranges that convert the segments, without those for which the disk has no space."""

@@ -3,9 +3,10 @@
 The long form has twice as much data as memory in each shape. ``pytest --long -s`` prints the peaks.
 """
 
+import psycopg
 import pytest
 
-from harness.processes import Cluster, checked_out
+from harness.processes import Cluster, checked_out, polls
 from tests import effort
 from tests.processes.storage.bulk_operations import SHAPES, TIMEOUT_S, BulkTable, measure
 
@@ -19,7 +20,7 @@ EVERYTHING = (
     "restore rewrite resize"
 )
 #: The shape, its MiB and the operations. The short form has those that take the most memory for their time.
-SHORT = [("texts", 250, "load merge query import_foreign update"), ("sparse", 2 * LIMIT_MIB, "load insert merge")]
+SHORT = [("texts", 250, "load merge import_foreign update"), ("sparse", 2 * LIMIT_MIB, "load insert merge")]
 LONG = [(shape, 2 * LIMIT_MIB, EVERYTHING) for shape in SHAPES]
 
 
@@ -57,3 +58,26 @@ def test_the_large_blocks_of_an_earlier_version_fit_too(tmp_path, shape, operati
         table.merge()
         node.settings, node.prefix = settings, ()
         check_peaks(cluster, table, operations)
+
+
+def test_sys_memory_shows_what_buffers_caches_and_the_engine_hold(tmp_path):
+    with make_cluster(tmp_path, "") as cluster:
+        (node,) = cluster.nodes
+
+        def read_used():
+            return dict(node.sql("SELECT account, used_bytes FROM sys.memory")["rows"])
+
+        assert [read_used()[name] for name in ("engine pools", "write buffers", "merges")] == [0, 0, 0]
+        node.sql("CREATE TABLE t (body text) WITH (refresh_interval = 0)")
+        node.sql("INSERT INTO t SELECT repeat(n::text, 1000) FROM generate_series(1, 500) AS s (n)")
+        assert read_used()["write buffers"] > 1_000_000
+        node.sql("OPTIMIZE TABLE t")
+        node.sql("SELECT max(md5(body)) FROM t")
+        assert read_used()["caches"] > 1_000_000
+        with psycopg.connect(host="127.0.0.1", port=node.psql_port, user="crate") as connection:
+            connection.execute(
+                "DECLARE c NO SCROLL CURSOR FOR SELECT n FROM generate_series(1, 2000000) AS s (n) ORDER BY -n"
+            )
+            connection.execute("FETCH 1 FROM c")
+            assert any((read_used()["engine pools"] or 0) > 1_000_000 for _ in polls(20))
+        cluster.discard()

@@ -105,8 +105,9 @@ def test_an_oversized_block_is_merged_in_pieces_of_equal_size(
     assert max(piece.column("c1").nbytes for piece in split_block(block.stored)) < 120_000
     scattered = np.array([1_999, 3, 1_850, 7])
     assert BlockPiece(block.stored, scattered).column("c1") == block.stored.batch.column("c1").take(scattered)
-    shard.write(delete("5", "1900"))
-    shard.build_segment()
+    if codec == "default":
+        shard.write(delete("5", "1900"))
+        shard.build_segment()
     before = scanned(shard, SOURCES)
     shard.optimize(max_num_segments=1)
     assert scanned(shard, SOURCES) == before

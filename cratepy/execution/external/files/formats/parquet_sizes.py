@@ -32,7 +32,8 @@ def choose_batch_rows(
     Raises CircuitBreaking if that size is too large for a single row. ``columns`` are those read, or None for all.
     ``dictionaries``, if given, is a second reader of the file that reads the `dictionary_columns` as dictionaries.
     """
-    batch_bytes, widest = bulk.batch_bytes(), 1
+    # The estimate counts a number twice, in its page and in its array.
+    batch_bytes, widest = 2 * bulk.batch_bytes(), 1
     for number in groups:
         group, size = parquet.metadata.row_group(number), 0
         for chunk in map(group.column, range(group.num_columns)):
