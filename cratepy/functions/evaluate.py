@@ -35,6 +35,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Limit
+from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.types.casts import convert, try_convert
 from cratepy.types.data_types import DataType
 
@@ -160,6 +161,7 @@ def _evaluate_call(expression: Call, row: Row, context: StatementContext) -> Any
     arguments = [evaluate_expression(argument, row, context) for argument in expression.arguments]
     if not declaration.takes_null and None in arguments:
         return None
+    end_if_abandoned()  # A few rows can take minutes if their values are large.
     compute = row_function(function, tuple(a.type for a in expression.arguments), expression.type)
     return compute(context, *arguments) if declaration.takes_context else compute(*arguments)
 

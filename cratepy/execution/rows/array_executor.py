@@ -44,7 +44,7 @@ from cratepy.resources.caches import Cache, CacheName
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import arrow_schema, is_text
 
-#: The array executor cannot be cancelled, so it computes at most this many values with NumPy.
+#: Work in NumPy cannot be cancelled, so the array executor computes at most this many values with it.
 ARRAY_EXECUTOR_VALUES_MAX: Final = 8_388_608
 #: The nodes of all expressions of a plan that the array executor compiles.
 ARRAY_EXECUTOR_NODES_MAX: Final = 1_024

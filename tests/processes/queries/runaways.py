@@ -144,7 +144,7 @@ def slow_expression(random: Random) -> str:
     text = f"repeat(t || ' ', {length})"
     value = random.choice(
         [
-            f"length(regexp_replace({text}, '(e)(?=\\d)', '\\1\\1', 'g'))",
+            f"length(regexp_replace({text}, '(e)(?=\\d)', '\\1\\1'))",
             f"array_length(array_unique(string_to_array({text}, ' ')), 1)",
             f"length(initcap(translate(reverse({text}), 'e1', 'äö')))",
             f"ascii(md5(upper({text})))",

@@ -189,6 +189,10 @@ def test_a_generated_runaway_stops(nodes: Nodes, seed: int) -> None:
             "SELECT max((SELECT count(*) FROM visits b WHERE b.n::double < -a.n::double)) FROM visits a",
             id="filter that no pair passes",
         ),
+        pytest.param(
+            "SELECT count(*) FROM few WHERE length(initcap(reverse(repeat(t || ' ', 300000)))) > 0",
+            id="few large values",
+        ),
     ],
 )
 def test_a_known_runaway_stops(nodes: Nodes, statement: str) -> None:

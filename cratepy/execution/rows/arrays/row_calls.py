@@ -25,6 +25,7 @@ from cratepy.functions.registry import declaration_of
 from cratepy.functions.scalar.cast_kernels import find_cast_kernel
 from cratepy.model.plan.expressions import Call, Cast
 from cratepy.model.plan.plans import StatementContext
+from cratepy.runtime.abandonment import end_if_abandoned
 from cratepy.types.arrow import arrow_type, from_arrow
 from cratepy.types.casts import convert, try_convert
 from cratepy.types.data_types import DataType, TypeKind
@@ -97,10 +98,9 @@ def find_row_function(expression: Call | Cast) -> ComputeRows:
 
     def compute_rows(inputs: Sequence[Iterable[Any]], context: StatementContext) -> Iterable[Any]:
         leading, takes_null = (context,) if declaration.takes_context else (), declaration.takes_null
-        # A constant is an endless input.
-        return (
-            compute(*leading, *row) if takes_null or None not in row else None for row in zip(*inputs, strict=False)
-        )
+        for row in zip(*inputs, strict=False):  # A constant is an endless input.
+            end_if_abandoned()
+            yield compute(*leading, *row) if takes_null or None not in row else None
 
     return compute_rows
 

@@ -11,7 +11,6 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import TypeVar, TypeVarTuple
 
 import pyarrow as pa
-import trio
 
 from cratepy import limits
 from cratepy.errors import CircuitBreaking, CrateError, ScriptStopped, VersionConflict
@@ -24,6 +23,7 @@ from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns, replace_subexpressions, subexpressions
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.types.arrow import arrow_type
 from cratepy.types.memory_checks import reserve
 
@@ -37,12 +37,12 @@ async def compute_inline_or_in_thread(
     """Call ``compute`` on the event loop, or on a thread for user-defined functions and large values.
 
     With large values it is called a second time, so it must be safe to repeat. If the caller is cancelled, the thread
-    is abandoned and runs on.
+    is abandoned, and ends at its next call of a SQL function.
     """
     if not context.calls_user_functions:
         with contextlib.suppress(NeedsWorkerThread):
             return WorkBudget().run(compute, *arguments)
-    return await trio.to_thread.run_sync(compute, *arguments, abandon_on_cancel=True)
+    return await run_in_thread(compute, *arguments, abandon_on_cancel=True)
 
 
 def is_deterministic(expression: Expression) -> bool:
