@@ -6,6 +6,7 @@ import trio.testing
 
 from cratepy.limits import MIB
 from cratepy.resources import bulk
+from cratepy.resources.batch_gate import BatchGate
 from cratepy.resources.memory import LEDGER, Account, Use
 
 
@@ -28,7 +29,7 @@ def test_a_statement_waits_only_for_its_own_batches(monkeypatch):
     monkeypatch.setitem(LEDGER.accounts, Use.BULK_WRITES, account)
 
     async def main():
-        with bulk.BatchGate(8) as first, bulk.BatchGate(8) as second:
+        with BatchGate(8) as first, BatchGate(8) as second:
             for gate in (first, first, second):
                 await gate.acquire(100)
             async with trio.open_nursery() as nursery:

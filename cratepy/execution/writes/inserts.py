@@ -64,6 +64,7 @@ from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import InsertPlan, QueryPlan, StatementContext
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path, run_path_async
 from cratepy.resources import bulk
+from cratepy.resources.batch_gate import BatchGate
 from cratepy.runtime.future import Future
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.rows.ids import ids_at
@@ -218,7 +219,7 @@ class InsertExecutor:
         """
         program = insert_program(plan)
         in_order = plan.conflict is not None or bool(plan.returning)
-        gate = bulk.BatchGate(1 if in_order else limits.WRITE_BATCHES_IN_FLIGHT_MAX)
+        gate = BatchGate(1 if in_order else limits.WRITE_BATCHES_IN_FLIGHT_MAX)
         pieces: list[WrittenRows] = []
         failures: list[CrateError] = []
         written = 0

@@ -211,6 +211,7 @@ class Updater:
         pending = [position for position in range(len(candidates.ids)) if position not in outcome.errors]
         others = {-oid: array for oid, array in (proposed or {}).items()} | dict(candidates.computed)
         compute = partial(self._compute_new_rows, candidates, changes, context, others, assigned, stops_at_error)
+        sizer = sizer or bulk.BatchSizer(len(pending))
 
         async def decide(found: ReadRows) -> Decision:
             sizer.record(rows=len(found.positions), size_bytes=found.size_bytes)
@@ -220,7 +221,6 @@ class Updater:
             return replace(await compute(matching.rows), undecided=matching.undecided)
 
         stuck_rounds = 0
-        sizer = sizer or bulk.BatchSizer(len(pending))
         if proposed and sizer.rows < len(pending):
             # The stored rows are probably like the proposed ones, and each further round costs a durable write.
             sizer.record(rows=len(candidates.ids), size_bytes=sum(array.nbytes for array in proposed.values()))

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Any, Final, Literal, TypeVar
 
@@ -36,7 +37,9 @@ from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.head.head_segment import HeadBlock
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.lookup import ShardState
+from cratepy.storage.rows.cells import cast_stored_column
 from cratepy.storage.rows.missing_values import repeat_value
+from cratepy.storage.segment.block_pieces import BlockPiece, count_pieces
 from cratepy.storage.segment.blocks import ID, Layout, make_batch
 from cratepy.storage.segment.derived_chunks import DERIVATIONS
 from cratepy.storage.segment.object_keys import key_codes, key_column, key_metadata
@@ -48,7 +51,7 @@ from cratepy.storage.segment.time_slice import TimeSlice
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text, to_arrow
 from cratepy.types.casts import has_time_form, to_json_value
-from cratepy.types.data_types import innermost
+from cratepy.types.data_types import TypeKind, innermost
 from cratepy.types.fixed_width import is_fixed_width, to_numpy, view_numbers
 from cratepy.types.null_arrays import shared_nulls
 
@@ -168,12 +171,23 @@ class LiveBlock:
         block = self.live.segment.blocks[0 if self.time_slice else self.index]
         return block.raw_bytes // block.row_count if source in ("_doc", "_raw") else block.value_bytes(source)
 
+    def _read_piece(self, stored: StoredBlock, source: str, positions: np.ndarray) -> pa.Array:
+        """Return some live rows of an oversized block in execution representation, without decoding the others."""
+        try:
+            array = BlockPiece(stored, self.stored_positions(positions).astype(np.int64)).values(source, None)
+        except SegmentDamaged as error:
+            raise self.fail_as_corrupt(error) from error
+        return cast_stored_column(array, arrow_type(self.layout.type_of(source)))
+
     def open_strings(self, source: str) -> Callable[[np.ndarray], pa.Array] | None:
         """Return a function that reads the strings at some ascending positions, and leaves nothing in the caches.
 
         It holds all strings between the first position and the last. Return None if only :meth:`column` can read them.
         """
         stored = self.stored
+        if isinstance(stored, StoredBlock) and stored.has(source) and count_pieces(stored) > 1:
+            if self.layout.type_of(source).kind == TypeKind.OBJECT:
+                return partial(self._read_piece, stored, source)
         if isinstance(stored, TimeSlice) or not stored.has(source) or not is_text(self.layout.type_of(source)):
             return None
         try:

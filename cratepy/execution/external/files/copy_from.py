@@ -64,7 +64,7 @@ from cratepy.model.plan.plans import CopyFromPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.outbound.access_policy import ExternalAccessPolicy
 from cratepy.protocols.log_reader.context import is_log_table
-from cratepy.resources import bulk
+from cratepy.resources.batch_gate import BatchGate
 from cratepy.resources.scheduler import limit_threads
 from cratepy.types.data_types import BIGINT, OBJECT, TEXT, UNDEFINED, DataType, is_undetermined
 
@@ -216,11 +216,11 @@ class _CopyFromState:
             for chunk in read_chunks(file, self._options)
             for piece in split_sparse_chunk(chunk, columns=len(self._wanted))
         )
-        with bulk.BatchGate(limits.COPY_CHUNKS_AHEAD) as gate:
+        with BatchGate(limits.COPY_CHUNKS_AHEAD) as gate:
             await self._copy_chunks(file, chunks, summary, gate)
 
     async def _copy_chunks(
-        self, file: SourceFile, chunks: Iterator[Chunk], summary: FileSummary, gate: bulk.BatchGate
+        self, file: SourceFile, chunks: Iterator[Chunk], summary: FileSummary, gate: BatchGate
     ) -> None:
         """Read the chunks of a file in turn, and parse and write as many of them at once as the gate admits."""
         failures: list[CrateError] = []
@@ -400,7 +400,7 @@ class _CopyFromState:
             self._use_layout(make_layout(definition))
 
     async def _copy_chunk(
-        self, chunk: Chunk, summary: FileSummary, gate: bulk.BatchGate, failures: list[CrateError]
+        self, chunk: Chunk, summary: FileSummary, gate: BatchGate, failures: list[CrateError]
     ) -> None:
         """Parse and write one chunk, then release ``gate``. A CrateError is appended to ``failures``."""
         try:

@@ -140,7 +140,7 @@ def split_sparse_chunk(chunk: Chunk, *, columns: int) -> Iterator[Chunk]:
     ):
         yield chunk
         return
-    starts = np.flatnonzero(np.frombuffer(data, np.uint8)[:-1] == ord("\n"))[rows_max - 1 :: rows_max] + 1
+    starts: np.ndarray = np.flatnonzero(np.frombuffer(data, np.uint8)[:-1] == ord("\n"))[rows_max - 1 :: rows_max] + 1
     for number, (start, end) in enumerate(pairwise([0, *starts.tolist(), len(data)])):
         first = number * rows_max
         yield replace(
