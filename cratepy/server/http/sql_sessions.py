@@ -30,7 +30,7 @@ _LOST_STATE: Final = (
     "Send the header X-Cratepy-Settings or X-Cratepy-Session with each request"
 )
 _SHARED_SETTINGS: Final = (
-    "The header Host lacks this node's port. If a proxy shares the connection, its other clients get these settings too. "
+    "The header Host lacks this node's port. If a proxy shares the connection, its other clients get its settings too. "
     "Let the proxy add X-Forwarded-For, or start the node with http.sessions=connection if there is none"
 )
 _LOST_ROLE: Final = f"The role has no effect, because the connection closes after this request. {_ROLE_ADVICE}"
