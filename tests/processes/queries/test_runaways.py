@@ -190,7 +190,7 @@ def test_a_generated_runaway_stops(nodes: Nodes, seed: int) -> None:
             id="filter that no pair passes",
         ),
         pytest.param(
-            "SELECT count(*) FROM few WHERE length(initcap(reverse(repeat(t || ' ', 300000)))) > 0",
+            "SELECT count(*) FROM few WHERE length(initcap(initcap(initcap(repeat(t || ' ', 100000))))) > 0",
             id="few large values",
         ),
     ],
