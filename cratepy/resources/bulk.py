@@ -70,6 +70,11 @@ def count_batch_rows(*, rows: int, size_bytes: int) -> int:
     return max(1, batch_bytes() * rows // max(size_bytes, 1))
 
 
+def count_unmeasured_rows(rows_max: int) -> int:
+    """Return how many rows to ask for without relying on the size of earlier ones. That is 64 with 512 MiB."""
+    return max(1, LEDGER.share(_MEMORY_PER_UNSEEN_ROW_BYTES * _FIRST_REQUEST_FRACTION, rows_max))
+
+
 class BatchSizer:
     """Chooses how many rows to ask for when their size is known only once they have arrived.
 
@@ -79,7 +84,7 @@ class BatchSizer:
 
     def __init__(self, rows_max: int) -> None:
         self._rows_max = max(1, LEDGER.share(_MEMORY_PER_UNSEEN_ROW_BYTES, rows_max))
-        self.rows = max(1, LEDGER.share(_MEMORY_PER_UNSEEN_ROW_BYTES * _FIRST_REQUEST_FRACTION, rows_max))
+        self.rows = count_unmeasured_rows(rows_max)
 
     def record(self, *, rows: int, size_bytes: int) -> None:
         """Choose the next number, given that ``rows`` rows took ``size_bytes``."""

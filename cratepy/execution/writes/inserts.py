@@ -632,5 +632,5 @@ async def execute_one_by_one(
             if stops_at_error:
                 break
         else:
-            items.append(BulkItem(max(result.rowcount, 0, 0), batches=await _receive_all(result)))
+            items.append(BulkItem(max(result.rowcount, 0), batches=await _receive_all(result)))
     return items

@@ -39,6 +39,7 @@ from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import RunQuery
 from cratepy.execution.scan.row_reader import Row, RowReader
 from cratepy.execution.writes.conflict_subqueries import run_conflict_query
+from cratepy.execution.writes.leading_rows import read_leading_rows
 from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.recheck import recheck_rows
 from cratepy.execution.writes.refused_rows import find_refused_updates
@@ -60,6 +61,7 @@ from cratepy.resources import bulk
 from cratepy.resources.memory import LEDGER, Use
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
+from cratepy.types.value_sizes import has_variable_size
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,6 +109,8 @@ class ReadRows:
     #: ``_version``, which counts the changes of a row.
     counts: list[int]
     columns: dict[int, pa.Array]
+    #: How many positions at the end were not read, because the rows before them fill the round.
+    unread_count: int = 0
 
     @property
     def size_bytes(self) -> int:
@@ -231,7 +235,10 @@ class Updater:
                     pending = [position for position in pending if position < first_error]
                 now, pending = _split_first_occurrences(pending, candidates.ids, keeps_order=stops_at_error)
                 now, pending = now[: sizer.rows], now[sizer.rows :] + pending
-                decision = await self.read_and_decide(candidates, now, outcome, decide)
+                found = await self._read_rows(candidates, now, outcome, must_be_durable=False, may_stop=True)
+                if found.unread_count:
+                    now, pending = now[: -found.unread_count], now[-found.unread_count :] + pending
+                decision = await self._decide_durably(candidates, now, found, outcome, decide)
                 found, block = decision.rows, decision.block
                 if decision.column_conflict is not None:
                     outcome.errors.update(dict.fromkeys((*found.positions, *pending), decision.column_conflict))
@@ -372,6 +379,17 @@ class Updater:
         be durable as they were read, ``decide`` is therefore called a second time, with durable rows.
         """
         found = await self._read_rows(candidates, positions, outcome, must_be_durable=False)
+        return await self._decide_durably(candidates, positions, found, outcome, decide)
+
+    async def _decide_durably(
+        self,
+        candidates: Candidates,
+        positions: list[int],
+        found: ReadRows,
+        outcome: UpdateOutcome,
+        decide: Callable[[ReadRows], Awaitable[Decision]],
+    ) -> Decision:
+        """Do the work of :meth:`read_and_decide` for rows that have been read already."""
         try:
             decision = await decide(found)
         except CrateError:
@@ -404,16 +422,27 @@ class Updater:
         return durable == [versions_read.get(position) for position in positions]
 
     async def _read_rows(
-        self, candidates: Candidates, positions: list[int], outcome: UpdateOutcome, *, must_be_durable: bool
+        self,
+        candidates: Candidates,
+        positions: list[int],
+        outcome: UpdateOutcome,
+        *,
+        must_be_durable: bool,
+        may_stop: bool = False,
     ) -> ReadRows:
-        """Read the latest versions of the candidates at ``positions``, leaving out those that no longer exist."""
+        """Read the latest versions of the candidates at ``positions``, leaving out those that no longer exist.
+
+        With ``may_stop``, only as many are read as fit in memory.
+        """
         ids = [candidates.ids[position] for position in positions]
         shards = [candidates.shards[position] for position in positions]
         with _unknown_after_writes(outcome):
-            layout, rows = await self._read_whole_rows(candidates.definition, ids, shards, must_be_durable)
+            layout, rows = await self._read_whole_rows(
+                candidates.definition, ids, shards, must_be_durable, may_stop=may_stop
+            )
         present: list[int] = []
         values: list[Row] = []
-        for position, row in zip(positions, rows, strict=True):
+        for position, row in zip(positions, rows, strict=not may_stop):
             if row is not None:
                 present.append(position)
                 values.append(row)
@@ -425,6 +454,7 @@ class Updater:
             positions=present,
             versions=list(zip(columns[0], columns[1], strict=True)),
             counts=list(columns[2]),
+            unread_count=len(positions) - len(rows),
             columns={
                 column.oid: column_of_values(list(columns[i + 3]), column.type)
                 for i, column in enumerate(layout.columns)
@@ -432,7 +462,7 @@ class Updater:
         )
 
     async def _read_whole_rows(
-        self, definition: TableDefinition, ids: list[str], shards: list[int], must_be_durable: bool
+        self, definition: TableDefinition, ids: list[str], shards: list[int], must_be_durable: bool, *, may_stop: bool
     ) -> tuple[TableLayout, list[Row | None]]:
         """Read complete rows using the latest table definition, and return its layout with them.
 
@@ -442,10 +472,16 @@ class Updater:
         earlier_versions: list[Row | None] | None = None
         for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
             sources = ["_seq_no", "_primary_term", "_version", *layout.schema.names]
+            read = partial(
+                self._reader.read,
+                layout.definition,
+                sources=sources,
+                for_change=not must_be_durable,
+                waits_for_definition=True,
+            )
+            measured = [i + 3 for i, column in enumerate(layout.columns) if may_stop and has_variable_size(column.type)]
             try:
-                rows = await self._reader.read(
-                    layout.definition, ids, shards, sources, for_change=not must_be_durable, waits_for_definition=True
-                )
+                rows = await read_leading_rows(read, ids, shards, measured=measured)
             except (StaleRouting, ShardUnavailable):
                 # A shard refuses to read a column that has just been dropped.
                 newest = self._newest_layout(definition)

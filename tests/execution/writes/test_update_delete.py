@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from cratepy.errors import CheckViolation, NotNullViolation, SQLParseError
+from cratepy.execution.scan.row_reader import RowReader
 from cratepy.model.catalog.schema import CheckConstraint
 from cratepy.model.plan.expressions import Column, Parameter
 from cratepy.model.plan.plans import Phase, QueryPlan, Recheck, ShardSource
@@ -270,5 +271,35 @@ def test_an_update_of_huge_rows_holds_few_of_them_in_memory(tmp_path: Path, monk
             assert (await cluster.first.writes.update(plan, context())).rowcount == 100
             assert [row[2] for row in sorted(cluster.rows(("c1", "c2", "c3")))] == [i + 1 for i in range(100)]
             assert cluster.first.engine.calls >= 100 // 7, "about six rows at a time"
+
+    trio.run(main)
+
+
+def test_an_update_stops_reading_where_long_rows_follow_short_ones(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(LEDGER, "limit_bytes", 128 * limits.MIB)
+    monkeypatch.setattr(LEDGER, "measure_use", lambda: 0)
+    monkeypatch.setattr(limits, "BULK_BATCH_BYTES_MAX", 16 * limits.KIB)
+    definition, read, long_rows_read = table(shards=1), RowReader.read, []
+
+    async def count_long_rows(*arguments, **options):
+        rows = await read(*arguments, **options)
+        long_rows_read.append(sum("x" * 10_000 in row for row in rows))
+        return rows
+
+    async def main() -> None:
+        async with open_cluster(tmp_path, definition) as cluster:
+            values = [(i, "x" * (10_000 if 40 <= i < 120 else 1), i) for i in range(200)]
+            await cluster.first.writes.insert(values_plan(values, definition), context())
+            seen = await trio.to_thread.run_sync(cluster.rows, ("_id", "_seq_no", "_primary_term"))
+            columns = [pa.array(column) for column in zip(*sorted(seen, key=lambda row: row[1]), strict=True)]
+            cluster.first.queries.batches = [pa.RecordBatch.from_arrays(columns, names=["c901", "c902", "c903"])]
+            monkeypatch.setattr(RowReader, "read", count_long_rows)
+            plan = update(by_search(-1), ("n", call("op_+", BIGINT, N, literal(1, BIGINT))))
+            assert (await cluster.first.writes.update(plan, context())).rowcount == 200
+            assert sorted(cluster.rows(("c1", "c2", "c3"))) == [(i, text, n + 1) for i, text, n in values]
+            assert max(long_rows_read) <= 16
+            assert cluster.first.engine.calls >= 80 // 7, "at most seven long rows in a round"
 
     trio.run(main)
