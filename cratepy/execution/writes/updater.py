@@ -282,15 +282,37 @@ class Updater:
     ) -> tuple[int, CrateError] | None:
         """Rehearse upserts in their order without writing, and return the position and error of the first that fails.
 
-        ``proposed`` has the rows to insert, one for each candidate. Each round takes the next occurrence of every key.
+        ``proposed`` has the rows to insert, one for each candidate. Keys do not affect each other, so they are
+        rehearsed in groups whose stored rows fit in memory.
         """
         ids = candidates.ids
+        unread, repeats = _split_first_occurrences(list(range(len(ids))), ids, keeps_order=False)
+        errors: dict[int, CrateError] = {}
+        while unread:
+            stored = await self._read_rows(candidates, unread, UpdateOutcome(), must_be_durable=True, may_stop=True)
+            if stored.layout.definition.columns != candidates.definition.columns:
+                return None
+            count = len(unread) - stored.unread_count
+            firsts, unread = unread[:count], unread[count:]
+            errors |= await self._rehearse(
+                candidates, changes, context, proposed, stored, firsts=firsts, repeats=repeats
+            )
+        return min(errors.items(), default=None)
+
+    async def _rehearse(
+        self,
+        candidates: Candidates,
+        changes: Changes,
+        context: StatementContext,
+        proposed: Mapping[int, pa.Array],
+        stored: ReadRows,
+        *,
+        firsts: list[int],
+        repeats: list[int],
+    ) -> dict[int, CrateError]:
+        """Return the errors for the keys that first occur at ``firsts``. Each round takes their next occurrences."""
+        ids, layout = candidates.ids, stored.layout
         others = {-oid: array for oid, array in proposed.items()} | dict(candidates.computed)
-        firsts, repeats = _split_first_occurrences(list(range(len(ids))), ids, keeps_order=False)
-        stored = await self._read_rows(candidates, firsts, UpdateOutcome(), must_be_durable=True)
-        layout = stored.layout
-        if layout.definition.columns != candidates.definition.columns:
-            return None
         # The images hold every version of a row so far, and ``latest`` has the index of the newest one of each key.
         images = {column.oid: proposed[column.oid] for column in layout.columns}
         latest = {ids[position]: position for position in firsts}
@@ -301,7 +323,7 @@ class Updater:
             images.update({oid: pa.concat_arrays([images[oid], array]) for oid, array in columns.items()})
 
         add_versions(stored.positions, stored.columns)
-        pending = sorted(stored.positions + repeats)
+        pending = sorted(stored.positions + [position for position in repeats if ids[position] in latest])
         errors: dict[int, CrateError] = {}
         while pending:
             await trio.lowlevel.checkpoint()
@@ -315,7 +337,7 @@ class Updater:
             if decision.block is not None and pending:
                 changed = dict(zip(images, decision.block.batch().columns, strict=True))
                 add_versions(decision.rows.positions, _take_columns(changed, list(decision.block_rows)))
-        return min(errors.items(), default=None)
+        return errors
 
     async def _compute_new_rows(
         self,
