@@ -79,11 +79,11 @@ class BatchSizer:
     """Chooses how many rows to ask for when their size is known only once they have arrived.
 
     It starts with a few, and then goes by the previous ones. Long rows may follow short ones, so a node of 512 MiB
-    never asks for more than 512.
+    never asks for more than 512, unless the caller measures the rows as they arrive (``stops_when_full``).
     """
 
-    def __init__(self, rows_max: int) -> None:
-        self._rows_max = max(1, LEDGER.share(_MEMORY_PER_UNSEEN_ROW_BYTES, rows_max))
+    def __init__(self, rows_max: int, *, stops_when_full: bool = False) -> None:
+        self._rows_max = max(1, rows_max if stops_when_full else LEDGER.share(_MEMORY_PER_UNSEEN_ROW_BYTES, rows_max))
         self.rows = count_unmeasured_rows(rows_max)
 
     def record(self, *, rows: int, size_bytes: int) -> None:

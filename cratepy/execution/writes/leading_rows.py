@@ -33,7 +33,13 @@ async def read_leading_rows(
     for start in range(0, len(ids), step):
         if start:
             await trio.lowlevel.checkpoint()
-        for row in await read(ids[start : start + step], shards[start : start + step]):
+        found = await read(ids[start : start + step], shards[start : start + step])
+        size_bytes = sum(_measure([row[index] for row in found if row is not None]) for index in measured)
+        if size_bytes <= room_bytes:
+            rows += found
+            room_bytes -= size_bytes
+            continue
+        for row in found:
             rows.append(row)
             if row is not None:
                 for index in measured:
@@ -41,3 +47,8 @@ async def read_leading_rows(
             if room_bytes < 0:
                 return rows
     return rows
+
+
+def _measure(values: list[object]) -> int:
+    """Estimate the bytes of a column. That is fastest in one call, except for arrays, which it would print as JSON."""
+    return sum(map(value_bytes, values)) if list in map(type, values) else value_bytes(values)

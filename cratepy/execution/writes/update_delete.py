@@ -77,6 +77,7 @@ from cratepy.resources import bulk
 from cratepy.storage.segment.shredding import shred
 from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.data_types import is_undetermined
+from cratepy.types.value_sizes import has_variable_size
 
 
 class UpdateDeleteExecutor:
@@ -131,7 +132,9 @@ class UpdateDeleteExecutor:
         pieces: list[WrittenRows] = []
         changed = read = 0
         before = self._cluster.state
-        sizer = bulk.BatchSizer(limits.WRITE_BATCH_ROWS)
+        # Stored rows are measured as they are read, but assigned values only when a whole round has been computed.
+        may_grow = any(has_variable_size(item.expression.type) for item in changes.assignments)
+        sizer = bulk.BatchSizer(limits.WRITE_BATCH_ROWS, stops_when_full=not may_grow)
 
         async def change(found: FoundRows) -> UpdateOutcome:
             nonlocal changed, read
