@@ -40,7 +40,7 @@ SETUP = (
     "CREATE TYPE vault.motive AS ENUM ('motive_label')",
     "CREATE TYPE vault.couple AS (couple_field int)",
     f"CREATE FUNCTION vault.formula() {_BODY} 'function formula() {{ return \"formula_result\" }}'",
-    f"CREATE BLOB TABLE scans {_ONE_SHARD}",
+    f"CREATE BLOB TABLE faxes {_ONE_SHARD}",
     "CREATE SERVER remote FOREIGN DATA WRAPPER postgres_fdw OPTIONS (host '127.0.0.1', port '$PORT')",
     "CREATE USER MAPPING FOR public SERVER remote",
     "CREATE FOREIGN TABLE vault.abroad (id int, abroad_column text) SERVER remote",
@@ -70,7 +70,7 @@ SETUP = (
 )
 PROTECTED = (
     "vault",
-    "blob.scans",
+    "blob.faxes",
     *(f"vault.{name}" for name in ("wages", "shifts", "recap", "tickets", "motive", "couple", "formula", "abroad")),
     *("vault.former", "vault.bygone", "vault.synopsis", "vault.tally"),
 )
@@ -113,7 +113,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         f"{_RESTORE} TABLE vault.synopsis WITH ({WAIT}, schema_rename_replacement = 'own')",
     ),
     "DQL vault.abroad": ("EXPLAIN SELECT * FROM vault.abroad",),
-    "DQL blob.scans": ("SELECT * FROM blob.scans",),
+    "DQL blob.faxes": ("SELECT * FROM blob.faxes",),
     "DQL vault": ("SELECT vault.formula()", "CREATE TABLE own.made (a text DEFAULT vault.formula())"),
     "INSERT vault.wages": (
         "INSERT INTO vault.wages (id) VALUES (2) [ON CONFLICT DO NOTHING] [RETURNING *]",
@@ -187,7 +187,7 @@ _TEMPLATES: dict[str, tuple[str, ...]] = {
         "ALTER MATERIALIZED VIEW vault.synopsis [RENAME TO other|SET (\"refresh.every\" = '1 day')]",
         "DROP TABLE own.feed CASCADE",
     ),
-    "DDL blob.scans": ("DROP [BLOB TABLE scans|BLOB TABLE IF EXISTS scans|TABLE IF EXISTS blob.scans]",),
+    "DDL blob.faxes": ("DROP [BLOB TABLE faxes|BLOB TABLE IF EXISTS faxes|TABLE IF EXISTS blob.faxes]",),
     "DDL blob": ("CREATE BLOB TABLE made",),
     "DDL vault": (
         "CREATE [OR REPLACE] ALERT vault.made AS SELECT 1 AS value",

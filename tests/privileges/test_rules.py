@@ -143,7 +143,7 @@ async def test_a_subscription_creates_no_table_in_a_denied_schema(node: LocalNod
         subscribe("vault")
 
 
-@with_node("GRANT ALL ON SCHEMA own", "GRANT DQL, DDL ON SCHEMA blob", "DENY ALL ON TABLE blob.scans")
+@with_node("GRANT ALL ON SCHEMA own", "GRANT DQL, DDL ON SCHEMA blob", "DENY ALL ON TABLE blob.faxes")
 async def test_uploads_and_blob_requests_need_privileges(node: LocalNode) -> None:
     def request(method: str, path: str) -> Request:
         body = b"id\n5\n"
@@ -154,7 +154,7 @@ async def test_uploads_and_blob_requests_need_privileges(node: LocalNode) -> Non
         async def reserve(_size_bytes: int) -> None:
             pass
 
-        asked = request(method, "/_blobs/scans/{}")
+        asked = request(method, "/_blobs/faxes/{}")
         return (
             await handle_blob_request(
                 node.services.for_sessions, user, asked, "", reserve=reserve, audit=lambda _: None
@@ -165,7 +165,7 @@ async def test_uploads_and_blob_requests_need_privileges(node: LocalNode) -> Non
     await node.run("GRANT DQL ON TABLE vault.shifts TO ann")
     state, data = node.read_state(), await node.read_data()
     assert {await ask_blob("ann", method) for method in ("GET", "HEAD", "PUT", "DELETE")} == {b"404"}
-    for table in ("vault.wages", "vault.shifts", "vault.made", "blob.scans"):
+    for table in ("vault.wages", "vault.shifts", "vault.made", "blob.faxes"):
         with pytest.raises(CrateError):
             await upload(node.open_session("ann"), request("POST", f"/_upload/{table}"))
     assert (node.read_state(), await node.read_data()) == (state, data)

@@ -19,7 +19,7 @@ SECURABLES = {
     "vault.abroad": "ON TABLE vault.abroad",
     "vault.recap": "ON VIEW vault.recap",
     "vault.synopsis": "ON TABLE vault.synopsis",
-    "blob.scans": "ON TABLE blob.scans",
+    "blob.faxes": "ON TABLE blob.faxes",
 }
 _RELATIONS = [name for name in SECURABLES if "." in name]
 #: Maps a permission and a securable to True for GRANT, or False for DENY.
