@@ -17,6 +17,7 @@ import msgspec
 
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.storage.io.filesystem import FileSystem
+from cratepy.support.decoders import make_json_decoder
 
 TABLES_DIRECTORY: Final = "indices"
 KEPT_DIRECTORY: Final = "kept"
@@ -51,4 +52,4 @@ def keep_copy(files: FileSystem, node_path: Path, definition: TableDefinition, s
 
 def read_kept_definition(files: FileSystem, directory: Path) -> TableDefinition:
     """Return the definition that the table of a kept copy had. Raises OSError and msgspec.MsgspecError."""
-    return msgspec.json.decode(files.read(directory / _DEFINITION), type=TableDefinition)
+    return make_json_decoder(TableDefinition).decode(files.read(directory / _DEFINITION))
