@@ -19,6 +19,7 @@ from tests.named_limits import limits
 from tests.privileges.checking import check_statements
 from tests.privileges.node import LocalNode, start_node
 from tests.privileges.users import User
+from tests.simulation.nodes.scenarios import wait_until
 
 STORE = "CREATE REPOSITORY store TYPE fs WITH (location = 'store')"
 WAIT = "WITH (wait_for_completion = true)"
@@ -240,6 +241,7 @@ def test_a_restored_table_has_the_denials_of_its_original_under_any_name(partiti
 
 
 async def run_round(retention: RetentionSchedule) -> None:
+    await wait_until(lambda: retention._cluster.time.is_known)  # The schedule waits for this too.
     async with trio.open_nursery() as nursery:
         await retention._run_round(nursery)
 

@@ -14,6 +14,7 @@ from cratepy.errors import CrateError, OutcomeUnknown, PeerUnavailable
 from cratepy.execution.writes.received_changes import CHANGE
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.storage.replica.replication import ShardReplication
+from tests.named_limits import limits
 from tests.simulation.nodes.lost_writes import DELETE, ZERO, Shards
 from tests.simulation.nodes.row_requests import intercept_once, record_row_requests
 from tests.simulation.nodes.scenarios import find_master, run_scenario, wait_all_started
@@ -80,7 +81,11 @@ def test_a_change_whose_reply_is_lost_returns_the_row_that_it_wrote(statement: s
                 shards.world.crash(shards.primary.name, is_power_cut=True)
             raise PeerUnavailable("", sent=True)
 
-        with intercept_once(shards.handler, CHANGE, lose_reply):
+        with (
+            # A simulated shard is otherwise flushed after three quiet seconds, which is less than a failover takes.
+            mock.patch.multiple(limits, SHARD_INACTIVE_S=300.0, SHARD_INACTIVE_CROWDED_S=60.0),
+            intercept_once(shards.handler, CHANGE, lose_reply),
+        ):
             assert await fetch(shards.handler, f"{statement} RETURNING n, _version") == [(11, 2)]
         assert await fetch(shards.handler, _READ) == [(111,)]
 
