@@ -25,6 +25,7 @@ make_local_view = partial(
     health=lambda: HEALTHY,
     dangling_tables=tuple,
     kept_names=tuple,
+    memory_uses=tuple,
     pending_changes=int,
     transport_connections=int,
     state_reserve_bytes=int,

@@ -21,7 +21,7 @@ _CONFIGURATIONS = {
 }
 _HEADERS = {"an address": {"X_Forwarded_For": "192.0.2.1"}, "another host": {"Host": "nodes"}}
 _WITHOUT_HEADERS = {"another host", "nginx without headers"}
-_NEEDS_NGINX = pytest.mark.skipif(not NGINX.exists(), reason="needs make .drivers/nginx")
+_NEEDS_NGINX = pytest.mark.skipif(not NGINX.exists(), reason="nginx is not installed: make clients")
 _ORDERS = "SELECT item FROM portal.orders"
 _CURSOR = "DECLARE c CURSOR WITH HOLD FOR SELECT 7"
 
