@@ -37,6 +37,8 @@ const ADVICE = {
     127: "Create a snapshot policy. If the cluster needs no backup, set cluster.backups.warn_after to 0.",
     130: "See the rule's error in the Alerts view. If a restore has paused its group, run ALTER RULE GROUP … RESUME.",
     131: "Create the receiver if it is missing. Otherwise see its error in the Alerts view, and check the network.",
+    132: "Correct the clock of that machine.",
+    133: "Correct the date at once if it is wrong. Otherwise wait, or set cluster.clock.confirmed_date.",
   },
   node: {
     5: DISK,
@@ -49,6 +51,9 @@ const ADVICE = {
     104: "Read the error in sys.background_tasks, and its traceback in the node's log.",
     105: "Restore the node's access to the repository, or put the damaged files back.",
     106: "Exclude the target from ingest.grouped_targets, and copy the rows into a new table.",
+    201: "Repair the node's disk or its network. It then returns by itself.",
+    210: "Get the rows with cratepy node export-kept, and then delete the kept files.",
+    220: "Find the statement in sys.jobs. If it does not end, restart the node.",
   },
 };
 
