@@ -62,8 +62,8 @@ def broken(target: str) -> Iterator[None]:
         ("GET", "/health/ready", "http.connection:HttpConnection._render_readiness", 500),
         ("GET", "/_console/console.js", "http.connection:console_reply", 500),
         ("GET", "/ping", "cratepy.telemetry.ingest.influx:reply_without_login", 500),
-        ("POST", "/_sql", "http.connection:HttpConnection._resume_session", 500),
-        ("POST", "/_sql", "http.connection:HttpConnection._report_session", 500),
+        ("POST", "/_sql", "http.sql_sessions:SqlSessions.choose", 500),
+        ("POST", "/_sql", "http.sql_sessions:SqlSessions.report_state", 500),
         ("POST", "/write?db=t", "cratepy.telemetry.ingest.calls:Call.__init__", 503),
     ],
 )
