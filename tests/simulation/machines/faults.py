@@ -69,7 +69,7 @@ async def _slow_most_disks(scene: Scene) -> None:
     names = scene.chance.choice((scene.world.names, scene.world.names, (scene.victim, scene.other)))
     with scene.progress.limit_departures(0):
         with mock.patch.multiple(limits, SHARD_INACTIVE_S=300.0, SHARD_INACTIVE_CROWDED_S=300.0):
-            await trio.sleep(1)
+            await trio.sleep(2)  # The nodes read these limits once a second, and their last flushes have to end.
             scene.world.slow_syncs_s.update((name, scene.chance.uniform(3, 7)) for name in names)
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(_change_the_state, scene)
