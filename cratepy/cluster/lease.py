@@ -16,7 +16,7 @@ needs none, because the process is gone.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from typing import Final, Literal, NamedTuple
 
 from cratepy import limits
@@ -95,6 +95,5 @@ class Lease:
 
     def _majority_confirmed_at(self, voters: tuple[str, ...]) -> float:
         """Return the latest time at which a majority of the voters is known to have recognized this node."""
-        heard: Mapping[str, float] = self._confirmed_at
-        times = sorted(math.inf if voter == self._node_id else heard.get(voter, -math.inf) for voter in voters)
+        times = sorted(math.inf if voter == self._node_id else self.get_confirmed_at(voter) for voter in voters)
         return times[(len(times) - 1) // 2] if times else math.inf

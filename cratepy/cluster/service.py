@@ -472,7 +472,7 @@ class ClusterService:
         self._update_master()
 
     def _on_health(self) -> None:
-        """Act on the node's verdict, and let the tasks that wait for a state see whether the node is cut off."""
+        """Leave or rejoin the cluster as the node's health demands, and recheck the waits for a cluster state."""
         assert self._driver is not None
         self._driver.set_problem(self.health.problem if self.health.has_withdrawn else None)
         self._update_master()
