@@ -165,8 +165,10 @@ class BlockRows(msgspec.Struct, frozen=True):
 
     def codes(self, source: str) -> Codes | None:
         """Return the dictionary codes of a column for the selected rows, or None if it is not stored as codes."""
-        codes = self.block.codes(source)
-        return codes if codes is None or self.positions is None else codes.take(self.positions)
+        if self.positions is None:
+            return self.block.codes(source)
+        codes = self.block.with_deleted.codes(source)
+        return None if codes is None else codes.take(self.block.stored_positions(self.positions))
 
     def with_positions(self, positions: np.ndarray) -> BlockRows:
         """Return a selection of the block's rows at ``positions``, which replace the current positions."""

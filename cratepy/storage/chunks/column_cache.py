@@ -145,7 +145,7 @@ def live_rows(segment: BlockStarts, index: int, deletes: BitMap) -> np.ndarray |
     if not dead:
         return None
     alive: np.ndarray = np.ones(end - start, dtype=bool)
-    alive[np.array(dead, dtype=np.int64) - start] = False
+    alive[np.array(dead.to_array(), dtype=np.int64) - start] = False
     return np.flatnonzero(alive)
 
 

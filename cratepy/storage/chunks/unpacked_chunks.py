@@ -29,8 +29,6 @@ from cratepy.types.data_types import DataType
 
 #: Threads that need the same column chunk of this size wait for one of them to unpack it.
 SHARED_UNPACKING_BYTES_MIN: Final = 4 * limits.MIB
-#: Cached columns that point into one unpacked column chunk. With one more, the earlier ones are removed.
-UNPACKED_CHUNK_SHARERS_MAX: Final = 8
 #: The memory of a cache entry and its reader, in addition to the chunk's bytes.
 _ENTRY_BYTES: Final = 2_048
 #: Strings are unpacked as a whole once single reads have cost one part in this many of that work.
@@ -147,11 +145,6 @@ class UnpackedChunks:
         entry: _Unpacked | None = self._cache.peek((self._key, chunk.offset)) if size else None
         if entry is None or cache_key is None:
             return size
-        if len(entry.sharers) >= UNPACKED_CHUNK_SHARERS_MAX:
-            # Each delete gives the column a new key, so most of these entries are outdated.
-            outdated, entry.sharers = entry.sharers, set()
-            for key in list(outdated):
-                self._columns.remove(key)
         entry.sharers.add(cache_key)
         return 0
 

@@ -4,6 +4,9 @@ Start at ``live_blocks``, which returns a ``LiveBlock`` for each block that may 
 *source*, the stored name, such as ``c3``. Their *positions* count live rows: if row 1 of four is deleted, the block's
 ``selection`` is [0, 2, 3], and position 1 is stored row 2.
 
+Decoded columns and codes are cached with their deleted rows, which each read leaves out afterwards. Changing a row
+therefore discards only what was computed from the live rows of its own block (``LiveBlock.compute_cached``).
+
 Each block gives one batch, with columns named by source and in execution representation. Concurrent writes do not
 affect a scan, because rows are immutable and the refresh fixed which of them exist and which are deleted.
 
@@ -17,16 +20,16 @@ loop.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Hashable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal, NamedTuple, TypeVar
 
 import msgspec
 import numpy as np
 import pyarrow as pa
+from pyroaring import BitMap
 
-from cratepy import limits
 from cratepy.errors import ShardFailed
 from cratepy.functions.exact_values import has_large_integer, holds_large_integers
 from cratepy.resources.work_budget import leave_event_loop, spend_bytes, spend_work
@@ -75,6 +78,10 @@ _CELL_NS: Final = 1_000
 _FEW_BLOCKS: Final = 8
 #: Extracting a key from any objects of a block takes at least this long.
 _EXTRACTION_NS: Final = 500_000
+#: Leaving out the deleted rows of a column takes this long for each row.
+_SELECT_NS: Final = 2
+#: The sources that are computed from the live rows, and are never cached.
+_COMPUTED_SOURCES: Final = frozenset({"_doc", "_raw", "_docid", "_score"})
 T = TypeVar("T")
 #: Returns the ascending indexes of the blocks to read, by the key of their segment. Statistics decide for the others.
 ChooseBlocks = Callable[[Sequence[SearchableSegment], Layout], Mapping[object, Sequence[int]]]
@@ -93,15 +100,29 @@ class ValueTable(msgspec.Struct, frozen=True, gc=False):
     buffers: Sequence[pa.Buffer] = ()
     #: If this is set, ``values`` are distances from it, which take half the memory of times.
     base: np.int64 | None = None
+    #: The stored positions of the live rows, or None if all rows are live.
+    selection: np.ndarray | None = None
 
     def pick(self, positions: np.ndarray | slice) -> tuple[np.ndarray, np.ndarray | None]:
         """Return the values of some rows, and a mask of those that are not NULL (None if all are)."""
+        if self.selection is not None:
+            positions = self.selection[positions]
         if self.base is not None:
             return np.add(self.values[positions], self.base, dtype=np.int64), None
         # Unlike ``take``, indexing does not hand the interpreter's lock to another thread for a few rows.
         if self.codes is not None:
             positions = self.codes[positions].astype(np.intp)
         return self.values[positions], None if self.is_valid is None else self.is_valid[positions]
+
+
+class _BlockDeletes(NamedTuple):
+    """Which rows of a block were deleted when a scan last listed it."""
+
+    dead: BitMap
+    selection: np.ndarray | None
+    #: The generations of the segment's deletes in which a scan saw exactly these rows first and last.
+    first_generation: int
+    last_generation: int
 
 
 @dataclass(slots=True)
@@ -122,6 +143,8 @@ class LiveBlock:
     cache: ColumnCache
     #: Fails the shard copy on corruption and returns the error to raise.
     fail_as_corrupt: Callable[[SegmentDamaged], Exception]
+    #: Identifies ``selection`` in cache keys. Deletes in other blocks of the segment do not change it.
+    generation: int = 0
     #: Set if the rows are not a block of the segment. ``index`` then only names them, and ``first`` has no meaning.
     time_slice: TimeSlice | None = None
     #: Keeps alive what the scan has said about the blocks that it will read.
@@ -133,6 +156,13 @@ class LiveBlock:
         return self.time_slice or self.live.segment.blocks[self.index]
 
     @property
+    def with_deleted(self) -> LiveBlock:
+        """Return the block as if none of its rows were deleted. Its cache entries outlast all deletes."""
+        if self.selection is None:
+            return self
+        return replace(self, selection=None, row_count=self.stored.row_count)
+
+    @property
     def long_run(self) -> Run | None:
         """Return the block's run if that is sorted and has several blocks."""
         runs = self.live.segment.runs
@@ -141,6 +171,10 @@ class LiveBlock:
 
     def column(self, source: str, positions: np.ndarray | None = None) -> pa.Array:
         """Return a column in execution representation: all live rows, or only those at ``positions``."""
+        if self.selection is not None and source not in _COMPUTED_SOURCES:
+            if positions is not None:
+                return self.with_deleted.column(source, self.selection[positions])
+            return self._drop_deleted(self.with_deleted.column(source))
         spend_work(_CALL_NS if positions is None else _CALL_NS + _DECODE_NS * len(positions))
         if positions is not None:
             if (codes := self.codes(source)) is not None:
@@ -158,9 +192,14 @@ class LiveBlock:
             raise self.fail_as_corrupt(error) from error
         return whole if positions is None else take_rows(whole, positions)
 
+    def _drop_deleted(self, whole: pa.Array) -> pa.Array:
+        assert self.selection is not None
+        spend_work(_SELECT_NS * self.row_count)
+        return take_rows(whole, self.selection)
+
     def column_once(self, source: str) -> pa.Array:
         """Return all live rows of a column for a caller that caches its own form of them, without adding an entry."""
-        key = _column_key(self.live, self.index, self.selection, source, self.layout)
+        key = _column_key(self.with_deleted, source)
         was_cached, whole = self.cache.peek(key) is not None, self.column(source)
         if not was_cached:
             self.cache.remove(key)
@@ -251,9 +290,9 @@ class LiveBlock:
 
         The costs of partial reads are added up. Once they reach that of the whole column, caching it is cheaper.
         """
-        if self.find_cached(source, name) is not None:
+        if self.with_deleted.find_cached(source, name) is not None:
             return False
-        key = _column_key(self.live, self.index, self.selection, source, self.layout, "rebuilt rows")
+        key = _column_key(self.with_deleted, source, "rebuilt rows")
         spent: list[int] = self.cache.get(key, lambda: ([0], _ENTRY_BYTES))
         total = spent[0] + count + _REBUILD_SETUP_ROWS
         spent[0] = total if total < count_of_all else 0
@@ -264,11 +303,16 @@ class LiveBlock:
 
         A code is an index into a dictionary, or an offset from a base value.
         """
+        if self.selection is not None:
+            if (codes := self.with_deleted.codes(source)) is None:
+                return None
+            spend_work(_SELECT_NS * self.row_count)
+            return codes.take(self.selection)
         stored = self.stored
         if not stored.has(source) and self.chunk_metadata(source) is None:
             return None
         try:
-            return self.compute_cached(source, "codes", lambda: self.read_codes(source, self.selection))
+            return self.compute_cached(source, "codes", lambda: self.read_codes(source, None))
         except SegmentDamaged as error:
             raise self.fail_as_corrupt(error) from error
 
@@ -318,6 +362,10 @@ class LiveBlock:
 
         They are those of the block's dictionary. If it has none, the strings are hashed.
         """
+        if self.selection is not None:
+            stored_codes, code_of = self.with_deleted.codes_by_value(source)
+            spend_work(_SELECT_NS * self.row_count)
+            return stored_codes.take(self.selection), code_of
 
         def make() -> tuple[tuple[np.ndarray, dict[Any, int]], int]:
             codes = self.codes(source)
@@ -340,9 +388,9 @@ class LiveBlock:
         """
         if positions is None:
             return to_numpy(self.column(source))
-        table: ValueTable | None = self.cache.find(
-            _column_key(self.live, self.index, self.selection, source, self.layout, "table")
-        )
+        if self.selection is not None:
+            return self.with_deleted.numbers(source, self.selection[positions])
+        table: ValueTable | None = self.cache.find(_column_key(self, source, "table"))
         if table is None and (few := self._unpack_few(source, positions)) is not None:
             return to_numpy(few)
         table = table or self.value_table(source)
@@ -360,7 +408,10 @@ class LiveBlock:
 
     def value_table(self, source: str) -> ValueTable | None:
         """Return the live rows of a column that has a fixed width or a dictionary of strings, and otherwise None."""
-        key = _column_key(self.live, self.index, self.selection, source, self.layout, "table")
+        if self.selection is not None:
+            whole = self.with_deleted.value_table(source)
+            return None if whole is None else msgspec.structs.replace(whole, selection=self.selection)
+        key = _column_key(self, source, "table")
         table: ValueTable | Literal[False] | None = self.cache.find(key)
         if table is None:
             table = self.get_cached(key, source, lambda: self._make_value_table(source))
@@ -420,14 +471,14 @@ class LiveBlock:
     def compute_cached(self, source: str, name: Hashable, make: Callable[[], tuple[T, int]]) -> T:
         """Return a value computed from a column, cached under ``name`` in the node's column cache.
 
-        ``make`` returns it and its size.
+        ``make`` returns it and its size. It is made again once another row of this block is deleted.
         """
-        key = _column_key(self.live, self.index, self.selection, source, self.layout, name)
+        key = _column_key(self, source, name)
         return self.get_cached(key, source, make)
 
     def find_cached(self, source: str, name: Hashable) -> Any:
         """Return what :meth:`compute_cached` has kept under a name, or None."""
-        return self.cache.find(_column_key(self.live, self.index, self.selection, source, self.layout, name))
+        return self.cache.find(_column_key(self, source, name))
 
     def cells(self, source: str, positions: np.ndarray) -> list[Any] | None:
         """Return the SQL values at ``positions``, read cell by cell, or None if there are too many or the column is not
@@ -482,15 +533,16 @@ def live_blocks(
                 raise on_corrupt(error) from error
         for index in indexes:
             start = starts[index]
-            if deletes is None:
-                selection = None
-                preceding = first + start
-            else:
-                selection = _selection(live, index, cache)
-                preceding = first + start - deletes.range_cardinality(0, start)
+            selection, generation, preceding = None, 0, first + start
+            if deletes is not None:
+                preceding -= deletes.range_cardinality(0, start)
+                if deletes.range_cardinality(start, starts[index + 1]):
+                    _, selection, generation, _ = _find_deletes(live, index, deletes, cache)
             count = starts[index + 1] - start if selection is None else len(selection)
             if count:
-                blocks.append(LiveBlock(live, index, selection, count, preceding, layout, cache, on_corrupt))
+                blocks.append(
+                    LiveBlock(live, index, selection, count, preceding, layout, cache, on_corrupt, generation)
+                )
         first += starts[-1] - (0 if deletes is None else len(deletes))
     return blocks
 
@@ -510,22 +562,21 @@ def expect_reads(blocks: Sequence[LiveBlock], sources: Sequence[str], *, is_cert
     return expected
 
 
-def _selection(live: SearchableSegment, index: int, cache: ColumnCache) -> np.ndarray | None:
-    """Return the cached positions of a block's live rows, or None if all are live."""
-    deletes = live.deletes
-    if deletes is None:
-        return None
-
-    def make() -> tuple[np.ndarray | None, int]:
-        spend_bytes(
-            _DECODE_NS * limits.SEGMENT_BLOCK_ROWS + _CELL_NS * min(len(deletes), limits.SEGMENT_BLOCK_ROWS) // 8
-        )
-        rows = live_rows(live.segment, index, deletes)
-        return rows, 64 if rows is None else rows.nbytes
-
-    # The cache also stores None, so "all rows are live" is remembered too.
-    selection: np.ndarray | None = cache.get((live.segment.key, "rows", index, live.generation), make)
-    return selection
+def _find_deletes(live: SearchableSegment, index: int, deletes: BitMap, cache: ColumnCache) -> _BlockDeletes:
+    """Return the deleted and the live rows of a block. They replace its earlier ones in the cache."""
+    key, generation = (live.segment.key, "rows", index), live.generation
+    known: _BlockDeletes | None = cache.find(key)
+    if known is not None and known.last_generation == generation:
+        return known
+    rows = range(*live.segment.starts[index : index + 2])
+    dead = deletes & BitMap(rows)
+    if known is not None and known.dead == dead:
+        known = known._replace(last_generation=generation)
+    else:
+        spend_bytes(_SELECT_NS * len(rows) + _DECODE_NS * len(dead))
+        known = _BlockDeletes(dead, live_rows(live.segment, index, dead), generation, generation)
+    cache.put(key, known, size=8 * len(rows) + _ENTRY_BYTES)
+    return known
 
 
 def _column(rows: LiveBlock, source: str) -> pa.Array:
@@ -542,7 +593,7 @@ def _column(rows: LiveBlock, source: str) -> pa.Array:
         return _documents(live, index, selection, layout)
     data_type = layout.type_of(source)
     leaf = layout.subcolumns.get(source)
-    key = _column_key(live, index, selection, source, layout)
+    key = _column_key(rows, source)
     if source in layout.missing and not block.has(source if leaf is None else leaf.base):
         filled: pa.Array = rows.get_cached(key, source, lambda: _repeat_missing_value(source, layout, count))
         return filled
@@ -555,16 +606,14 @@ def _column(rows: LiveBlock, source: str) -> pa.Array:
     return column
 
 
-def _column_key(
-    live: SearchableSegment, index: int, selection: np.ndarray | None, source: str, layout: Layout, name: Hashable = ""
-) -> tuple[Any, ...]:
+def _column_key(rows: LiveBlock, source: str, name: Hashable = "") -> tuple[Any, ...]:
     """Return the cache key of the live rows of a column, or of something that is derived from them."""
-    generation = 0 if selection is None else live.generation
+    generation, layout = 0 if rows.selection is None else rows.generation, rows.layout
     # Scans from before and after a widening read the same stored column as different types.
     kind = layout.types.get(source)
     if kind is None or kind.element is not None:
         kind = innermost(layout.type_of(source))
-    return live.segment.key, source, index, generation, kind.kind, kind.precision, name
+    return rows.live.segment.key, source, rows.index, generation, kind.kind, kind.precision, name
 
 
 def _repeat_missing_value(source: str, layout: Layout, count: int) -> tuple[pa.Array, int]:

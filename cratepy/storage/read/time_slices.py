@@ -179,7 +179,12 @@ def _open_slice(some: LiveBlock, run: Run, time: str, number: int, slice_rows: _
         selection = cache.get(key, partial(_find_live_rows, some, run, slice_rows.rows))
     count = len(slice_rows.rows) if selection is None else len(selection)
     return replace(
-        some, index=index, selection=selection, row_count=count, time_slice=TimeSlice(time, slice_rows.bounds, read)
+        some,
+        index=index,
+        selection=selection,
+        row_count=count,
+        generation=some.live.generation,
+        time_slice=TimeSlice(time, slice_rows.bounds, read),
     )
 
 

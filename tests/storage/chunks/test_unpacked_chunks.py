@@ -112,14 +112,14 @@ def test_a_cached_column_does_not_count_its_unpacked_chunk_and_leaves_with_it(tm
 
 def test_deletes_do_not_pile_up_cached_columns_of_one_unpacked_chunk(tmp_path: Path) -> None:
     shard = merged_shard(tmp_path)
-    for n in range(3 * limits.UNPACKED_CHUNK_SHARERS_MAX):
+    for n in range(24):
         shard.write(delete(f"k{n}"))
         shard.refresh()
         (block,) = shard.blocks()
         assert block.column("c8").to_pylist()[0] == row_of(n + 1)[7]
     keys: list[Any] = []
     block.cache.drop(lambda key: bool(keys.append(key)))  # type: ignore[func-returns-value]
-    assert sum(key[1] == "c8" for key in keys) <= limits.UNPACKED_CHUNK_SHARERS_MAX
+    assert sum(key[1] == "c8" for key in keys) == 1
 
 
 def test_a_flipped_bit_in_a_packed_chunk_fails_every_way_of_reading_it(tmp_path: Path) -> None:

@@ -141,6 +141,10 @@ def mask_numbers(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnR
 
 def _mask_strings(block: LiveBlock, positions: np.ndarray | None, wanted: ColumnRange) -> np.ndarray:
     """Return a mask of the rows at ``positions`` (or of all rows) whose string is among the range's values."""
+    if block.selection is not None:
+        if positions is not None:
+            return _mask_strings(block.with_deleted, block.selection[positions], wanted)
+        return _mask_strings(block.with_deleted, None, wanted)[block.selection]
     cached_codes = block.find_cached(wanted.source, "by value")
     is_small_block = positions is None and block.row_count < POSTINGS_ROWS_MIN
     if cached_codes or is_small_block or has_small_dictionary(block, wanted.source):
