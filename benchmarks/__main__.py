@@ -50,10 +50,12 @@ from benchmarks.promql import report as promql
 from benchmarks.requests import report as requests
 from benchmarks.scale import report as scale
 from benchmarks.series import report as series
+from benchmarks.shop import report as shop
 from benchmarks.size import report as size
 from benchmarks.traces import report as traces
 
 BENCHMARKS = {
+    "shop": shop.run,
     "machine_data": machine_data.run,
     "series": series.run,
     "requests": requests.run,

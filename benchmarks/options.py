@@ -1,4 +1,4 @@
-"""Defines the options of the benchmarks ``promql``, ``requests`` and ``series``, which compare several servers."""
+"""Defines the options of the benchmarks that have parts and compare several servers."""
 
 from __future__ import annotations
 

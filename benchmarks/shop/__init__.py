@@ -1,0 +1,1 @@
+"""Measures the small reads and writes of an application, on tables that keep changing, beside PostgreSQL."""
