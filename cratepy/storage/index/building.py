@@ -1,0 +1,191 @@
+"""Sorts the entries of an index into sections, each as large as the node can sort in memory.
+
+Texts are never compared as such. The distinct ones are sorted by one word after the other, and only until the words
+tell nearly all rows apart. An index of UUIDs thus keeps 8 of their 36 bytes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.resources import bulk
+from cratepy.storage.index.entries import Entries, IndexedBlock, read_entries
+from cratepy.storage.index.keys import INDEX_TEXT_BYTES_MAX, WORD_BYTES, Form
+from cratepy.storage.index.sorted_index import Section, WordColumn
+from cratepy.storage.index.specs import IndexSpec
+from cratepy.storage.segment.blocks import Layout
+from cratepy.types.fixed_width import to_numpy
+
+#: The memory for sorting: for each entry, for each of its parts, and as a multiple of the bytes of its values.
+_ENTRY_BYTES: Final = 24
+_PART_BYTES: Final = 16
+_VALUE_COPIES: Final = 4
+#: The assumed length of a text that has not been read yet.
+_USUAL_TEXT_BYTES: Final = 64
+#: A section with at most this many distinct texts keeps all their words.
+_FEW_TEXTS: Final = 4_096
+#: Texts are cut once at most one in so many shares its words with another, and no such words have more than a few rows.
+_SHARED_FRACTION: Final = 50
+_SHARED_ROWS: Final = 8
+#: For each number of bytes that a text has left, the mask that keeps them in a word.
+_BYTE_MASKS: Final = np.array([2**64 - 2 ** (64 - 8 * count) for count in range(WORD_BYTES + 1)], np.uint64)
+
+
+class _RankedPart(NamedTuple):
+    """One part of the keys of a section's entries."""
+
+    #: 1 for each entry that is NULL, or None if none is.
+    nulls: np.ndarray | None
+    #: A number for each entry that sorts as its value does (int64).
+    ranks: np.ndarray
+    #: For texts, each word by rank. The rank of a number is its word.
+    words: list[np.ndarray] | None = None
+    is_cut: bool = False
+
+
+def build_sections(
+    blocks: Iterable[IndexedBlock], spec: IndexSpec, layout: Layout, check: Callable[[], None] = lambda: None
+) -> Iterator[Section]:
+    """Yield the sections of the index of adjacent blocks. ``check`` is called often, and may raise to end the work."""
+    waiting: list[Entries] = []
+    size = 0
+    for entries in read_entries(blocks, spec, layout, check):
+        waiting.append(entries)
+        size += _measure(len(entries.positions), spec, sum(part.nbytes for part in entries.parts))
+        if size >= bulk.run_bytes():
+            yield _sort(waiting)
+            waiting, size = [], 0
+    if waiting:
+        yield _sort(waiting)
+
+
+def estimate_build_bytes(rows: int, spec: IndexSpec) -> int:
+    """Estimate the memory that :func:`build_sections` holds at once."""
+    are_numbers = (part.form in (Form.INTEGER, Form.FLOAT) and not part.has_elements for part in spec.parts)
+    value_bytes = rows * sum(WORD_BYTES if is_number else _USUAL_TEXT_BYTES for is_number in are_numbers)
+    return min(_measure(rows, spec, value_bytes), bulk.run_bytes())
+
+
+def _measure(count: int, spec: IndexSpec, value_bytes: int) -> int:
+    return count * (_ENTRY_BYTES + _PART_BYTES * len(spec.parts)) + _VALUE_COPIES * value_bytes
+
+
+def _sort(batches: Sequence[Entries]) -> Section:
+    positions = np.concatenate([batch.positions for batch in batches])
+    parts = [_rank(pa.concat_arrays(arrays)) for arrays in zip(*(batch.parts for batch in batches), strict=True)]
+    columns = [column for part in parts for column in (part.nulls, part.ranks) if column is not None]
+    order = _find_order(columns)
+    firsts = _mark_changes([column[order] for column in columns]).nonzero()[0]
+    has_starts = 2 * len(firsts) <= len(order)
+    keys = order[firsts] if has_starts else order
+    return Section(
+        key_count=len(keys),
+        parts=tuple(_list_words(part, keys) for part in parts),
+        are_cut=tuple(part.is_cut for part in parts),
+        starts=_shrink(np.append(firsts, len(order))) if has_starts else None,
+        positions=_shrink(positions[order]),
+        unknown=np.array(sorted({row for batch in batches for row in batch.unknown}), np.uint32).data,
+    )
+
+
+def _rank(values: pa.Array) -> _RankedPart:
+    encoded = values.dictionary_encode() if values.type == pa.binary() else None
+    numbers, is_valid = to_numpy(values if encoded is None else encoded.indices)
+    nulls = None if is_valid is None else (~is_valid).astype(np.int64)
+    if values.null_count == len(values):
+        return _RankedPart(nulls, np.zeros(len(values), np.int64))
+    present = numbers if is_valid is None else numbers[is_valid]
+    if is_valid is not None:
+        numbers = np.where(is_valid, numbers, present[0])  # All NULLs get one value, which widens no array.
+    if encoded is None:
+        return _RankedPart(nulls, numbers)
+    ranks, words, is_cut = _rank_texts(encoded.dictionary, np.bincount(present))
+    return _RankedPart(nulls, ranks[numbers], words, is_cut)
+
+
+def _rank_texts(texts: pa.Array, counts: np.ndarray) -> tuple[np.ndarray, list[np.ndarray], bool]:
+    """Return the rank of each distinct text, the words of each rank, and whether more words are left out.
+
+    ``counts`` has the number of entries with each text.
+    """
+    _, offset_buffer, characters = texts.buffers()
+    offsets = np.frombuffer(offset_buffer, np.int32, len(texts) + 1)
+    starts, ends, size = offsets[:-1], offsets[1:], int(offsets[-1])
+    raised: np.ndarray = np.zeros(size + WORD_BYTES, np.uint8)
+    np.add(np.frombuffer(characters or b"", np.uint8, size), 1, out=raised[:size])
+    word_at: np.ndarray = np.ndarray(size + 1, ">u8", raised, strides=1)
+    needed = int((ends - starts).max()) // WORD_BYTES + 1
+    depth = min(needed, INDEX_TEXT_BYTES_MAX // WORD_BYTES)
+    if len(texts) > _FEW_TEXTS:
+        depth = min(depth, 2 * size // len(texts) // WORD_BYTES + 2)  # A few long texts must not widen all keys.
+    ranks: np.ndarray = np.zeros(len(texts), np.int64)
+    examples: np.ndarray = np.zeros(1, np.int64)
+    words: list[np.ndarray] = []
+    while len(words) < depth and (len(texts) <= _FEW_TEXTS or not _are_told_apart(ranks, counts, len(examples))):
+        lengths = np.minimum(ends - starts, WORD_BYTES)
+        words.append(word := word_at[starts] & _BYTE_MASKS[lengths])
+        starts = starts + lengths
+        if len(examples) < len(texts):
+            order = word.argsort()
+            if len(examples) > 1:
+                order = order[_find_order([ranks[order]])]
+            is_new = _mark_changes([ranks[order], word[order]])
+            ranks[order] = is_new.cumsum() - 1
+            examples = order[is_new]
+    return ranks, [word[examples] for word in words], len(words) < needed
+
+
+def _are_told_apart(ranks: np.ndarray, counts: np.ndarray, rank_count: int) -> bool:
+    """Return True if a search for any of the texts would find few rows of the others."""
+    if (len(ranks) - rank_count) * _SHARED_FRACTION > len(ranks):
+        return False
+    return bool(np.bincount(ranks, counts)[np.bincount(ranks) > 1].max(initial=0) <= _SHARED_ROWS)
+
+
+def _find_order(columns: Sequence[np.ndarray]) -> np.ndarray:
+    """Return the stable order of entries by some columns of int64.
+
+    If the columns and an entry's number fit into one integer, sorting those is ten times as fast as ``lexsort``.
+    """
+    count = len(columns[0])
+    packed: np.ndarray = np.arange(count, dtype=np.uint64)
+    bits = count.bit_length()
+    for column in reversed(columns):
+        lowest = int(column.min())
+        width = (int(column.max()) - lowest).bit_length()
+        if bits + width > 8 * WORD_BYTES:
+            return np.lexsort(columns[::-1])
+        packed |= (column - lowest).view(np.uint64) << np.uint64(bits)
+        bits += width
+    packed.sort()
+    packed &= np.uint64(2 ** count.bit_length() - 1)
+    return packed.view(np.int64)
+
+
+def _mark_changes(columns: Sequence[np.ndarray]) -> np.ndarray:
+    """Return a mask of the first entry, and of those that differ from their predecessor in any column."""
+    is_new: np.ndarray = np.zeros(len(columns[0]), bool)
+    is_new[0] = True
+    for column in columns:
+        is_new[1:] |= column[1:] != column[:-1]
+    return is_new
+
+
+def _list_words(part: _RankedPart, entries: np.ndarray) -> tuple[WordColumn, ...]:
+    ranks = part.ranks[entries]
+    words = [ranks] if part.words is None else (word[ranks] for word in part.words)
+    return WordColumn(0, None) if part.nulls is None else _to_column(part.nulls[entries]), *map(_to_column, words)
+
+
+def _to_column(words: np.ndarray) -> WordColumn:
+    base = words.min()
+    return WordColumn(int(base), None if base == words.max() else _shrink((words - base).view(np.uint64)))
+
+
+def _shrink(numbers: np.ndarray) -> memoryview:
+    """Return numbers, of which none is negative, in the narrowest unsigned type."""
+    return numbers.astype(np.min_scalar_type(int(numbers.max())), copy=False).data

@@ -1,0 +1,97 @@
+"""Gives a segment a file for each index of its table, and takes away those of dropped indexes.
+
+No answer depends on these files, since a scan reads a segment without one as if there were no index.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from cratepy.resources import bulk
+from cratepy.resources.memory import LEDGER, Use
+from cratepy.runtime.loop_priority import give_way
+from cratepy.storage.index.building import build_sections, estimate_build_bytes
+from cratepy.storage.index.index_file import encode_index
+from cratepy.storage.index.specs import IndexSpec, list_declared
+from cratepy.storage.io.filesystem import FileSystem
+from cratepy.storage.manifest import FileEntry, SegmentEntry
+from cratepy.storage.read.segment_indexes import STORED_INDEX_ROWS_MIN
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.segment import Segment, index_file_name, list_index_files, segment_name
+from cratepy.storage.segment.segment_writing import sync_file, write_file
+
+#: The assumed size of a file for each row and part, to tell whether the disk has space for it.
+_ROW_BYTES: Final = 24
+
+
+def list_wanted(entry: SegmentEntry, layout: Layout) -> dict[str, IndexSpec]:
+    """Return the indexes for which a segment should have a file, by their signatures."""
+    specs = list_declared(layout).values() if entry.rows >= STORED_INDEX_ROWS_MIN else ()
+    return {spec.signature: spec for spec in specs}
+
+
+def has_wanted_files(entry: SegmentEntry, layout: Layout) -> bool:
+    """Return True if a segment lacks no file of an index, and has none to spare."""
+    return list_index_files(entry).keys() == list_wanted(entry, layout).keys()
+
+
+def list_missing(segment: Segment, layout: Layout) -> list[IndexSpec]:
+    """Return the indexes whose files a segment lacks."""
+    return [spec for spec in list_wanted(segment.entry, layout).values() if spec.signature not in segment.index_files]
+
+
+def estimate_missing_bytes(segment: Segment, layout: Layout) -> int:
+    """Estimate the size of the files that a segment lacks."""
+    return _ROW_BYTES * segment.rows * sum(len(spec.parts) for spec in list_missing(segment, layout))
+
+
+def list_kept(segment: Segment, layout: Layout) -> list[FileEntry]:
+    """Return the files of a segment's indexes that are still wanted."""
+    wanted = list_wanted(segment.entry, layout)
+    return [stored.entry for signature, stored in segment.index_files.items() if signature in wanted]
+
+
+def write_missing(
+    files: FileSystem,
+    directory: Path,
+    segment: Segment,
+    layout: Layout,
+    *,
+    number: int,
+    check: Callable[[], None] | None,
+) -> list[FileEntry]:
+    """Write the files that a segment lacks, and return their entries. After an error, none of them is left.
+
+    ``number`` is the segment's own while it is new, and otherwise an unused one. The files are then synced, because a
+    flush syncs only new segments. ``check`` may raise to end the work. Without it, the work never waits for memory.
+    """
+    path, account = directory / segment_name(segment.number), LEDGER.accounts[Use.MERGES]
+    missing = {index_file_name(spec.signature, number): spec for spec in list_missing(segment, layout)}
+    written = []
+
+    def pause() -> None:
+        give_way()
+        if check is not None:
+            check()
+
+    try:
+        for name, spec in missing.items():
+            size = estimate_build_bytes(segment.rows, spec)
+            with (
+                account.hold_nowait(size) if check is None or size <= bulk.block_bytes() else account.hold(size, check)
+            ):
+                sections = build_sections(segment.blocks, spec, layout, pause)
+                written.append(write_file(files, path, name, encode_index(sections, has_elements=spec.has_elements)))
+        if number != segment.number:
+            for name in missing:
+                sync_file(files, path / name)
+            files.sync_directory(path)
+    except BaseException:
+        for name in missing:
+            with suppress(OSError):  # The next flush removes what is left.
+                files.unlink(path / name)
+        raise
+    return written

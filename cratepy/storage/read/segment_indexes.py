@@ -1,0 +1,123 @@
+"""Gives a scan the sorted index of a segment, whether that is stored or is built in memory.
+
+    a segment with a file for the index                     the file, read in place
+    buffered rows or a small segment, for a declared index  built by the first scan, and cached
+    any other segment                                       *adaptive*: built in the background once scans ask for it
+
+An adaptive index costs nothing on writes or on disk (Idreos, Kersten and Manegold, "Database Cracking", 2007).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
+
+from cratepy.resources.memory import LEDGER, Use
+from cratepy.resources.work_budget import run_to_fill_cache, spend_bytes
+from cratepy.storage.buffer.buffered_segment import BufferedSegment
+from cratepy.storage.chunks.column_cache import ColumnCache
+from cratepy.storage.head.head_segment import HeadSegment
+from cratepy.storage.index.building import build_sections, estimate_build_bytes
+from cratepy.storage.index.entries import IndexedBlock
+from cratepy.storage.index.index_file import open_index
+from cratepy.storage.index.keys import Form
+from cratepy.storage.index.sorted_index import SortedIndex
+from cratepy.storage.index.specs import IndexSpec, list_declared
+from cratepy.storage.segment.blocks import Layout
+from cratepy.storage.segment.segment import Segment
+
+#: A segment with fewer rows stores no index, because sorting them takes less time than syncing a file.
+STORED_INDEX_ROWS_MIN: Final = 2_048
+#: An adaptive index is built once scans have read its segment this often. If it would evict others, they must have
+#: read it so often that the build is a small part of their cost, since it may be evicted in turn.
+_SCANS_PER_BUILD: Final = 2
+_SCANS_PER_EVICTING_BUILD: Final = 64
+#: The assumed size of an index that has never been built, for each row and part.
+_ROW_BYTES: Final = 12
+_DEMAND_BYTES: Final = 256
+#: Rough times in nanoseconds for each part: for any build, for sorting a value, and for computing one in Python.
+_BUILD_NS: Final = 150_000
+_SORTED_VALUE_NS: Final = 150
+_COMPUTED_VALUE_NS: Final = 4_000
+#: The bytes whose checksum is computed in a nanosecond.
+_CHECKED_BYTES_PER_NS: Final = 2
+
+IndexedSegment = Segment | BufferedSegment | HeadSegment
+
+
+@dataclass(slots=True)
+class _Demand:
+    """The size of a missing index, and the rows that scans have read for lack of it."""
+
+    size_bytes: int
+    scanned_rows: int = 0
+
+
+def find_index(
+    segment: IndexedSegment, spec: IndexSpec, layout: Layout, cache: ColumnCache, *, at_once: bool = False
+) -> SortedIndex | None:
+    """Return an index of a segment, or None if it has none yet. With ``at_once``, a missing one is built now.
+
+    Raises SegmentDamaged.
+    """
+    if isinstance(segment, Segment) and (stored := segment.index_files.get(spec.signature)) is not None:
+        if not stored.is_verified:
+            spend_bytes(stored.entry.size // _CHECKED_BYTES_PER_NS)
+            stored.file.check_size()
+        index = stored.file.load(open_index)
+        stored.is_verified = True
+        return index
+    key = (segment.key, spec.signature)
+    found: SortedIndex | None = cache.indexes.find(key)
+    if found is None and (at_once or _is_built_on_demand(segment, spec, layout)):
+        found = cache.indexes.get(key, partial(build_in_memory, segment.blocks, spec, layout))
+    return found
+
+
+def request_index(
+    segment: IndexedSegment, spec: IndexSpec, layout: Layout, cache: ColumnCache, *, scanned_rows: int
+) -> None:
+    """Record that a selective scan has read rows for lack of an index, and schedule its build once that pays."""
+    if not _is_declared(spec, layout) and not all(part.source in layout.indexed for part in spec.parts):
+        return  # A column has INDEX OFF.
+    indexes, key = cache.indexes, (segment.key, spec.signature)
+    assumed_bytes = _ROW_BYTES * segment.rows * len(spec.parts)
+    demand: _Demand = indexes.get((*key, "demand"), lambda: (_Demand(assumed_bytes), _DEMAND_BYTES))
+    demand.scanned_rows += scanned_rows
+    has_room = indexes.cached_bytes + demand.size_bytes <= indexes.bytes_max
+    scans = _SCANS_PER_BUILD if has_room and segment.is_mapped else _SCANS_PER_EVICTING_BUILD
+    if demand.scanned_rows < scans * segment.rows or 2 * demand.size_bytes > indexes.bytes_max:
+        return
+
+    def build() -> tuple[SortedIndex | None, int]:
+        index, demand.size_bytes = build_in_memory(segment.blocks, spec, layout)
+        demand.scanned_rows = 0
+        return index, demand.size_bytes
+
+    indexes.schedule_build(key, build)
+
+
+def build_in_memory(blocks: Sequence[IndexedBlock], spec: IndexSpec, layout: Layout) -> tuple[SortedIndex, int]:
+    """Build the index of adjacent blocks, and return it with its size in bytes."""
+    rows = sum(block.row_count for block in blocks)
+    for part in spec.parts:
+        is_computed = part.expression is not None or part.form is Form.ORDER_KEY
+        spend_bytes(_BUILD_NS + rows * (_COMPUTED_VALUE_NS if is_computed else _SORTED_VALUE_NS))
+        if part.has_elements and part.source:
+            spend_bytes(
+                sum(block.value_bytes(part.source) * block.row_count for block in blocks) * _SORTED_VALUE_NS // 8
+            )
+    with LEDGER.accounts[Use.MERGES].hold_nowait(estimate_build_bytes(rows, spec)):
+        sections = run_to_fill_cache(lambda: list(build_sections(blocks, spec, layout)))
+    index = SortedIndex(sections, has_elements=spec.has_elements)
+    return index, index.size_bytes
+
+
+def _is_built_on_demand(segment: IndexedSegment, spec: IndexSpec, layout: Layout) -> bool:
+    return (isinstance(segment, BufferedSegment) or segment.rows < STORED_INDEX_ROWS_MIN) and _is_declared(spec, layout)
+
+
+def _is_declared(spec: IndexSpec, layout: Layout) -> bool:
+    return any(declared.signature == spec.signature for declared in list_declared(layout).values())
