@@ -10,7 +10,7 @@ file's name. :mod:`cratepy.storage.translog.replay` reads the translogs.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -130,10 +130,18 @@ def deletes_generation(name: str) -> int:
     return int(name.removeprefix(segments.DELETES_PREFIX))
 
 
-def remove_orphans(files: FileSystem, directory: Path, manifest: Manifest, *, spared: Iterable[int] = ()) -> None:
+def remove_orphans(
+    files: FileSystem,
+    directory: Path,
+    manifest: Manifest,
+    *,
+    spared: Iterable[int] = (),
+    changing: Collection[int] = (),
+) -> None:
     """Remove the files and segments that the manifest does not list, which a crash left behind or a merge replaced.
 
-    ``spared`` are the numbers of uncommitted segments to keep, because they are in use or being written.
+    ``spared`` are the numbers of uncommitted segments to keep, because they are in use or being written. The
+    segments ``changing`` may have files of indexes that the manifest does not list yet.
     """
     kept_names = {segments.segment_name(number) for number in spared}
     live = {segments.segment_name(entry.number): entry for entry in manifest.segments}
@@ -153,5 +161,5 @@ def remove_orphans(files: FileSystem, directory: Path, manifest: Manifest, *, sp
     for name, entry in live.items():
         kept = {file.name for file in entry.all_files}
         for inner in files.names(directory / name):
-            if inner not in kept:
+            if inner not in kept and not (entry.number in changing and inner.startswith(segments.INDEX_PREFIX)):
                 files.unlink(directory / name / inner)

@@ -44,6 +44,7 @@ from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.head.series_head import SeriesHead
 from cratepy.storage.io.filesystem import FileSystem
 from cratepy.storage.maintenance.downloading import ReadFile, download_segments
+from cratepy.storage.maintenance.index_files import has_wanted_files
 from cratepy.storage.maintenance.maintainer import ShardMaintainer
 from cratepy.storage.maintenance.merger import Pause, ShardMerger, no_pause
 from cratepy.storage.maintenance.run_planning import fills_half_a_block
@@ -1082,6 +1083,21 @@ class Shard:
             self._maintainer.flush()
         if was_idle:
             self.make_idle(is_early=True)  # Otherwise, all old partitions of a table would be active at once.
+
+    def update_indexes(self) -> None:
+        """Build the sorted indexes that segments lack, remove those that were dropped, and flush.
+
+        Writes and scans go on meanwhile. Raises DiskFull and SegmentBuildFailed. Call on a worker thread.
+        """
+        core, was_idle = self._core, self.is_idle
+        is_committed = all(has_wanted_files(entry, core.layout) for entry in core.manifest.segments)
+        if core.cold is not None or (was_idle and is_committed):
+            return
+        self._merger.update_indexes()
+        if core.open_segments:
+            self._maintainer.flush()
+        if was_idle:
+            self.make_idle(is_early=True)
 
     # --- cold partitions ---
 

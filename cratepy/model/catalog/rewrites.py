@@ -39,6 +39,7 @@ def apply_rewrite(table: TableDefinition) -> TableDefinition:
         required_parts=target.required_parts,
         part_defaults=target.part_defaults,
         indexes=target.indexes,
+        sorted_indexes=target.sorted_indexes,
         analyzers=target.analyzers,
     )
 

@@ -20,6 +20,7 @@ from cratepy.model.catalog.mirrors import FormerIdentity, MirrorSource, Resize
 from cratepy.model.catalog.names import AUDIT_LOG, RelationName
 from cratepy.model.catalog.rollups import RollupProgress
 from cratepy.model.catalog.shard_growth import AUTO_SHARDS, IdLayout, ShardGrowth
+from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.types.data_types import BIGINT, OBJECT, REAL, TEXT, VARCHAR, DataType, TypeKind, innermost, with_element
 
@@ -261,6 +262,8 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     stays_local: bool = False
     #: Set once the master has chosen a number of shards for a table or partition with ``auto_shards``.
     growth: ShardGrowth | None = None
+    #: The indexes that CREATE INDEX has added. Partitions use those of their table.
+    sorted_indexes: tuple[SortedIndexDefinition, ...] = ()
 
     @property
     def has_auto_shards(self) -> bool:

@@ -5,23 +5,27 @@ No answer depends on these files, since a scan reads a segment without one as if
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from cratepy.errors import ShardFailed
 from cratepy.resources import bulk
 from cratepy.resources.memory import LEDGER, Use
 from cratepy.runtime.loop_priority import give_way
 from cratepy.storage.index.building import build_sections, estimate_build_bytes
 from cratepy.storage.index.index_file import encode_index
 from cratepy.storage.index.specs import IndexSpec, list_declared
-from cratepy.storage.io.filesystem import FileSystem
+from cratepy.storage.io.filesystem import FileSystem, is_disk_full
 from cratepy.storage.manifest import FileEntry, SegmentEntry
 from cratepy.storage.read.segment_indexes import STORED_INDEX_ROWS_MIN
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import Segment, index_file_name, list_index_files, segment_name
 from cratepy.storage.segment.segment_writing import sync_file, write_file
+
+logger = logging.getLogger(__name__)
 
 #: The assumed size of a file for each row and part, to tell whether the disk has space for it.
 _ROW_BYTES: Final = 24
@@ -52,6 +56,25 @@ def list_kept(segment: Segment, layout: Layout) -> list[FileEntry]:
     """Return the files of a segment's indexes that are still wanted."""
     wanted = list_wanted(segment.entry, layout)
     return [stored.entry for signature, stored in segment.index_files.items() if signature in wanted]
+
+
+def add_to_new_segment(
+    files: FileSystem, directory: Path, segment: Segment, layout: Layout, *, check: Callable[[], None] | None
+) -> None:
+    """Give an unpublished segment its files, or else leave that to a later attempt, which reports its error.
+
+    Neither a lack of space nor the rows may keep a flush or a merge from ending. Faults of the disk are raised.
+    """
+    if not list_missing(segment, layout):
+        return
+    try:
+        segment.set_index_files(write_missing(files, directory, segment, layout, number=segment.number, check=check))
+    except Exception as error:
+        if isinstance(error, ShardFailed) or (isinstance(error, OSError) and not is_disk_full(error)):
+            raise
+        if check is not None:
+            check()  # The error may have been its own.
+        logger.info("%s gets its indexes later: %s", segment.source.locate(segment.number), type(error).__name__)
 
 
 def write_missing(

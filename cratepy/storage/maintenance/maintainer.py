@@ -41,7 +41,7 @@ from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.idle_state import IdleState
 from cratepy.storage.core.shard_core import ShardCore
 from cratepy.storage.io.filesystem import is_disk_full
-from cratepy.storage.maintenance import segment_files
+from cratepy.storage.maintenance import index_files, segment_files
 from cratepy.storage.maintenance.head_contents import HeadContents
 from cratepy.storage.maintenance.preloading import preload_queried_blocks
 from cratepy.storage.manifest import Manifest
@@ -423,6 +423,7 @@ class ShardMaintainer:
         try:
             with core.build_lock_for(rows):
                 segment = write(number=number, cache=core.cache)
+                index_files.add_to_new_segment(core.files, core.directory, segment, core.layout, check=None)
             core.text.add_index(segment, core.layout, core.state.segments, check=lambda: None)
         except BaseException:
             segment_files.remove_segment(core.files, core.directory, number)
@@ -436,9 +437,11 @@ class ShardMaintainer:
         core = self._core
         if core.cold is not None:
             return False
-        committed = [(entry.number, entry.deleted) for entry in core.manifest.segments]
+        committed = [(entry.number, entry.deleted, entry.files) for entry in core.manifest.segments]
         state = core.held
-        now = committed if isinstance(state, IdleState) else [(s.segment.number, s.deleted) for s in state.segments]
+        now = committed
+        if not isinstance(state, IdleState):
+            now = [(live.segment.number, live.deleted, live.segment.entry.files) for live in state.segments]
         is_point_moved = core.manifest.deletes_known_from != core.tombstones.known_from
         is_certain_now = self._replicated_seq_no(core.manifest.max_seq_no) > core.manifest.local_checkpoint
         return core.log.operations > 0 or committed != now or is_point_moved or is_certain_now
@@ -552,7 +555,12 @@ class ShardMaintainer:
         with self._pins_lock:
             if not self._file_pins and core.cold is None:
                 spared = {live.segment.number for live in core.open_segments} | core.merges.outputs()
-                recovery.remove_orphans(core.files, core.directory, core.manifest, spared=spared)
+                committed = {entry.number: entry.files for entry in core.manifest.segments}
+                entries = (live.segment.entry for live in core.open_segments)
+                changing = core.merges.sources().union(
+                    entry.number for entry in entries if entry.files != committed.get(entry.number)
+                )
+                recovery.remove_orphans(core.files, core.directory, core.manifest, spared=spared, changing=changing)
 
 
 def _ranges_of(buffer: WriteBuffer, state: ShardState) -> tuple[LiveRange, ...]:

@@ -139,6 +139,7 @@ class Layout:
         "columns",
         "definition",
         "has_sealed_times",
+        "index_specs",
         "indexed",
         "inferred_doubles",
         "is_sealed",
@@ -173,6 +174,8 @@ class Layout:
         self.subcolumns, self.types, self.columns = shared.subcolumns, shared.types, shared.columns
         self.inferred_doubles, self.indexed, self.missing = shared.inferred_doubles, shared.indexed, shared.missing
         self.widenings = shared.widenings
+        #: What :mod:`cratepy.storage.index.specs` has derived from this definition.
+        self.index_specs: dict[object, Any] = {}
 
     @property
     def is_compacted(self) -> bool:

@@ -9,6 +9,7 @@
   directory      from format 4 on, the series of a sorted segment and where their rows are, if its rows form series
   filters        from format 4 on, the blocks in which each value of a column may be, if a column has such a filter
   vectors-<col>  the usearch index of a vector column, if there is one
+  index-<s>-<n>  the sorted index with the signature s. Such files may be added and removed while the segment lives.
   deletes-<gen>  roaring bitmap of deleted rows; written by a flush, and only the newest is valid
 
 Other components, such as the text index, are further files in the manifest entry. A segment does not know which rows
@@ -66,6 +67,7 @@ DIRECTORY: Final = "directory"
 FILTERS: Final = "filters"
 DELETES_PREFIX: Final = "deletes-"
 VECTORS_PREFIX: Final = "vectors-"
+INDEX_PREFIX: Final = "index-"
 
 COLUMNS_MAGIC: Final = b"CRPYCOLS"
 META_MAGIC: Final = b"CRPYMETA"
@@ -100,6 +102,24 @@ class SegmentMeta(msgspec.Struct, frozen=True, array_like=True):
 
 #: Created at import, because msgspec crashes if two threads first inspect a type concurrently.
 decode_meta: Final = make_msgpack_decoder(SegmentMeta).decode
+
+
+class StoredIndex(msgspec.Struct):
+    """The open file of a sorted index."""
+
+    entry: FileEntry
+    file: SegmentFile
+    is_verified: bool = False
+
+
+def index_file_name(signature: str, number: int) -> str:
+    """Return the name of an index's file. The number keeps it from replacing that of a dropped index of its kind."""
+    return f"{INDEX_PREFIX}{signature}-{number}"
+
+
+def list_index_files(entry: SegmentEntry) -> dict[str, FileEntry]:
+    """Return the files of a segment's sorted indexes by their signatures."""
+    return {file.name.split("-")[1]: file for file in entry.files if file.name.startswith(INDEX_PREFIX)}
 
 
 def segment_name(number: int) -> str:
@@ -138,6 +158,7 @@ class Segment:
         "entry",
         "filters",
         "id_file",
+        "index_files",
         "is_mapped",
         "key",
         "key_search",
@@ -166,6 +187,9 @@ class Segment:
         #: The file of each vector index, by source.
         self.vector_files: dict[str, SegmentFile] = {}
         self.open_vector_files()
+        #: The file of each sorted index, by its signature. The dictionary is replaced, and never changed.
+        self.index_files: dict[str, StoredIndex] = {}
+        self._open_index_files(entry)
         schema = pa.ipc.read_schema(pa.py_buffer(meta.schema))
         self._columns = StoredColumns(
             opened[COLUMNS], schema, cache=cache, key=self.key, has_sound_texts=meta.has_sound_texts
@@ -241,10 +265,25 @@ class Segment:
                 self.vector_files[column] = self.source.open(self.number, file)
                 self._checked_files.append(self.vector_files[column])
 
+    def set_index_files(self, files: Sequence[FileEntry]) -> None:
+        """Replace the files of the sorted indexes. Call under the maintenance lock if the segment is published."""
+        others = (file for file in self.entry.files if not file.name.startswith(INDEX_PREFIX))
+        entry = msgspec.structs.replace(self.entry, files=(*others, *files))
+        self._open_index_files(entry)
+        self.entry = entry
+
+    def _open_index_files(self, entry: SegmentEntry) -> None:
+        self.index_files = {
+            signature: self.index_files.get(signature) or StoredIndex(file, self.source.open(self.number, file))
+            for signature, file in list_index_files(entry).items()
+        }
+
     def check_sizes(self) -> None:
         """Raise SegmentDamaged if a mapped file was truncated."""
         for file in self._checked_files:
             file.check_size()
+        for stored in self.index_files.values():
+            stored.file.check_size()
 
     def locate(self, row: int) -> tuple[StoredBlock, int]:
         """Return the block that holds a row, and the row's position in that block."""
