@@ -1093,7 +1093,11 @@ class Shard:
         is_committed = all(has_wanted_files(entry, core.layout) for entry in core.manifest.segments)
         if core.cold is not None or (was_idle and is_committed):
             return
-        self._merger.update_indexes()
+        try:
+            self._merger.update_indexes()
+        except DiskFull:
+            self._maintainer.flush()  # This frees the space of the dropped indexes.
+            raise
         if core.open_segments:
             self._maintainer.flush()
         if was_idle:

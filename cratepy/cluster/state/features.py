@@ -241,6 +241,12 @@ FEATURES: Final = (
         lambda state: any(table.definition.growth for table in state.tables.values()),
         marks_log=False,
     ),
+    StateFeature(
+        Capability.SORTED_INDEXES,
+        "indexes that CREATE INDEX has built",
+        lambda state: any(table.definition.sorted_indexes for table in state.tables.values()),
+        marks_log=False,
+    ),
     StateFeature(Capability.RETENTION_BY_SIZE, "retention by size", _limits_sizes),
     StateFeature(
         Capability.SERIES_PLACEMENT,

@@ -224,6 +224,9 @@ class SnapshotStatements:
         needs_upgrade = lowest_protocol_level(self._cluster) < Capability.MISSING_VALUES
         if needs_upgrade and has_missing_values(table.definition for table in command.tables):
             raise upgrade_needed("The defaults that ADD COLUMN has given to the snapshot's rows")
+        has_indexes = any(table.definition.sorted_indexes for table in command.tables)
+        if has_indexes and lowest_protocol_level(self._cluster) < Capability.SORTED_INDEXES:
+            raise upgrade_needed("The indexes of the snapshot's tables")
         if lowest_protocol_level(self._cluster) < FORMAT_CAPABILITIES.get(contents.segment_format, 0):
             raise upgrade_needed("The format of the snapshot's segments")
         disk = await self._snapshots.fetcher.measure_disk() if command.settings else None

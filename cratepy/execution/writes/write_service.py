@@ -19,6 +19,7 @@ import trio
 from cratepy import limits
 from cratepy.cluster.service import ClusterService
 from cratepy.errors import (
+    CrateError,
     NoMaster,
     PeerUnavailable,
     PrimaryResigned,
@@ -72,6 +73,7 @@ from cratepy.shards.primary.write_requests import (
     LARGE_INTEGERS,
     OPTIMIZE,
     REFRESH,
+    UPDATE_INDEXES,
     WRITE,
     WRITE_BATCHES,
     Counted,
@@ -80,6 +82,7 @@ from cratepy.shards.primary.write_requests import (
     OptimizeShards,
     ShardsOf,
     ShardWrite,
+    UpdateIndexes,
 )
 from cratepy.shards.primary.writer import PrimaryWriter
 from cratepy.storage.shard import Shard
@@ -212,6 +215,7 @@ class WriteService:
         self.reserver.register()
         self._transport.register(REFRESH, ShardsOf, self._on_refresh)
         self._transport.register(OPTIMIZE, OptimizeShards, self._on_optimize)
+        self._transport.register(UPDATE_INDEXES, UpdateIndexes, self._on_update_indexes)
         self._transport.register(LARGE_INTEGERS, LargeIntegers, self._growth.on_large_integers)
 
     # --- statements --------------------------------------------------------------------------------------------------
@@ -315,6 +319,30 @@ class WriteService:
 
         return await self._on_all_shards(plan.tables, ask, with_replicas=True)
 
+    async def update_indexes(self, table_uuid: str) -> tuple[str, ...]:
+        """Wait until all started copies of a table's shards have exactly its indexes, and return the warnings.
+
+        A copy that fails to do so is no error, because it answers without the index and tries again by itself.
+        """
+        problems: list[CrateError] = []
+
+        async def ask(node_id: str, shards: list[tuple[str, int]]) -> list[tuple[str, int]]:
+            request = UpdateIndexes(shards=shards, state_version=self._cluster.state.version)
+            try:
+                if node_id == self._cluster.node_id:
+                    return (await self._on_update_indexes(node_id, request)).missing
+                return await self._request_shard_action(node_id, UPDATE_INDEXES, request, timeout_s=OPTIMIZE_TIMEOUT_S)
+            except CrateError as error:
+                problems.append(error)
+                return []
+
+        skipped: tuple[str, ...] = ()
+        try:
+            skipped = (await self._on_all_shards((table_uuid,), ask, with_replicas=True, is_implicit=True)).warnings
+        except ShardUnavailable as error:
+            problems.append(error)
+        return *skipped, *(f"some shards will update their indexes later: {error.message}" for error in problems[:1])
+
     async def _on_all_shards(
         self, tables: Sequence[str], ask: _Ask, *, with_replicas: bool = False, is_implicit: bool = False
     ) -> Result:
@@ -377,7 +405,7 @@ class WriteService:
         raise ShardUnavailable(f"[{missing[0][0]}][{missing[0][1]}] could not be reached")
 
     async def _request_shard_action(
-        self, node_id: str, action: str, request: ShardsOf | OptimizeShards, *, timeout_s: float
+        self, node_id: str, action: str, request: ShardsOf | OptimizeShards | UpdateIndexes, *, timeout_s: float
     ) -> list[tuple[str, int]]:
         """Send a request about shards to a node, and return the shards that it does not have, or all of them if it does
         not reply.
@@ -486,6 +514,20 @@ class WriteService:
         """Return False if the shard's primary is here and shows all its rows, which spares a trip to a thread."""
         copy = self._store.shard(*shard)
         return copy is None or copy.has_unrefreshed_changes
+
+    async def _on_update_indexes(self, _source: str, request: UpdateIndexes) -> Counted:
+        """Update the indexes of the requested local shards, and reply with those that are missing on this node."""
+        await self._cluster.wait_for(
+            lambda state: state.version >= request.state_version, timeout_s=limits.ROUTING_WAIT_S
+        )
+        missing = await self._run_on_local_shards(
+            request.shards,
+            self._store.copy,
+            lambda copy: copy.update_indexes(),
+            self._optimizing,
+            may_be_abandoned=True,
+        )
+        return Counted(missing=missing)
 
     async def _on_optimize(self, _source: str, request: OptimizeShards) -> Counted:
         """Optimize the requested local shards, and reply with those that are missing on this node."""

@@ -114,6 +114,7 @@ class Capability(IntEnum):
     COPY_HISTORIES = 23  # Compares the histories of shard copies, and applies ``PrimariesOutdated`` as master.
     SESSION_NAMES = 24  # Restores a saved HTTP session that has a name.
     THIRD_REVISION = 25  # Obeys the comment ``revised rules 3`` in stored SQL, and has the functions of those rules.
+    SORTED_INDEXES = 26  # Keeps ``TableDefinition.sorted_indexes``, and builds those indexes.
 
 
 #: The protocol level of this node.

@@ -30,6 +30,7 @@ GET: Final = "shard/get"
 COUNT: Final = "shard/count"
 REFRESH: Final = "shard/refresh"
 OPTIMIZE: Final = "shard/optimize"
+UPDATE_INDEXES: Final = "shard/update_indexes"
 LARGE_INTEGERS: Final = "shard/large_integers"
 _IDS_SCHEMA: Final = pa.schema([pa.field("_id", pa.string())])
 
@@ -145,6 +146,13 @@ class OptimizeShards(msgspec.Struct, frozen=True, kw_only=True):
     only_expunge_deletes: bool = False
     flush: bool = True
     is_quiet: bool = False
+
+
+class UpdateIndexes(msgspec.Struct, frozen=True, kw_only=True):
+    """A request to give shards the indexes that their table has in a version of the cluster state, or a later one."""
+
+    shards: list[tuple[str, int]]
+    state_version: int
 
 
 class LargeIntegers(msgspec.Struct, frozen=True, kw_only=True):

@@ -655,6 +655,26 @@ class ScriptNode(msgspec.Struct, frozen=True):
     are_independent: bool = True
 
 
+class IndexKeyNode(msgspec.Struct, frozen=True, kw_only=True):
+    """A column or expression in CREATE INDEX, with its text."""
+
+    expression: Node
+    text: str
+    is_descending: bool = False
+    nulls_first: bool | None = None
+
+
+class CreateIndexNode(msgspec.Struct, frozen=True, kw_only=True):
+    name: str | None
+    table: tuple[str, ...]
+    method: str
+    keys: tuple[IndexKeyNode, ...]
+
+
+class DropIndexNode(msgspec.Struct, frozen=True, kw_only=True):
+    name: tuple[str, ...]
+
+
 class CommentNode(msgspec.Struct, frozen=True, kw_only=True):
     """A COMMENT ON a table, view or column."""
 
@@ -772,6 +792,8 @@ DdlStatement = (
     | CreateTypeNode
     | AddLabelNode
     | CommentNode
+    | CreateIndexNode
+    | DropIndexNode
 )
 RoleStatement = CreateRoleNode | AlterRoleNode | DropRoleNode | CreateTokenNode | DropTokenNode | PrivilegesNode
 SnapshotStatement = (

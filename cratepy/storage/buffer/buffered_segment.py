@@ -92,6 +92,8 @@ class BufferedBlock:
         #: Identifies these rows in the node's cache.
         self.key = object()
         self.encoded_bytes = 0
+        #: True once the node's cache may have a sorted index of these rows.
+        self.has_index = False
         self.buffer = buffer
         self._layout = layout
         self._cache = cache

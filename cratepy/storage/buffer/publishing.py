@@ -146,7 +146,7 @@ class BufferPublisher:
         heads = {live.segment.head for live in after if isinstance(live.segment, HeadSegment)}
         self.reads.encoded_bytes = sum(map(_measure, after)) + sum(head.labels.held_bytes for head in heads)
         kept = {live.segment.key for live in after}
-        read = (live.segment.key for live in before if _measure(live) or live.deletes)
+        read = (live.segment.key for live in before if _measure(live) or live.deletes or _has_index(live))
         self._replaced_keys.update(key for key in read if key not in kept)
         earlier_heads = {live.segment.head for live in before if isinstance(live.segment, HeadSegment)}
         self._replaced_keys.update(head.identity for head in earlier_heads - heads)
@@ -160,6 +160,10 @@ def _measure(live: LiveRange) -> int:
     """Return the memory that a range holds outside the node's caches."""
     segment = live.segment
     return segment.rows_by_series.held_bytes if isinstance(segment, HeadSegment) else segment.block.encoded_bytes
+
+
+def _has_index(live: LiveRange) -> bool:
+    return isinstance(live.segment, BufferedSegment) and live.segment.block.has_index
 
 
 def _should_join(rows: int, later_rows: int, rows_max: int) -> bool:

@@ -16,8 +16,10 @@ import numpy as np
 
 from cratepy import __version__
 from cratepy.model.catalog.sorted_indexes import IndexKey
+from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.plan.expressions import Column, Expression
 from cratepy.model.plan.walk import subexpressions, transform
+from cratepy.plan_analysis.volatility import is_immutable
 from cratepy.storage.index.keys import (
     NO_VALUE,
     NOT_NULL,
@@ -113,10 +115,18 @@ class IndexSpec:
 
 
 def list_declared(layout: Layout) -> Mapping[str, IndexSpec]:
-    """Return the table's indexes by name, without those whose columns are gone or no longer fit their expressions."""
+    """Return the table's indexes by name, without those whose columns are gone or no longer fit their expressions.
+
+    A table with any index also has one of its primary key, under the name "".
+    """
     found: dict[str, IndexSpec] | None = layout.index_specs.get(None)
     if found is None:
-        specs = ((index.name, _resolve(index.keys, layout)) for index in layout.definition.sorted_indexes)
+        table = layout.definition
+        specs = [(index.name, _resolve(index.keys, layout)) for index in table.sorted_indexes]
+        key = [get_key_column(table, name) for name in table.primary_key] if specs else []
+        # A time series is sorted by its key and has a directory. The index would be many times as large as its rows.
+        if key and not any(column.type.is_timestamp for column in key):
+            specs.append(("", make_spec(layout, *(column.source for column in key))))
         found = layout.index_specs[None] = {name: spec for name, spec in specs if spec is not None}
     return found
 
@@ -157,7 +167,7 @@ def _read_expression(encoded: bytes, layout: Layout) -> Expression | None:
             kind = _find_type(node.name, layout)
             if kind is None or _without_fields(kind) != _without_fields(node.type):
                 return None
-    return expression
+    return expression if is_immutable(expression) else None
 
 
 def _find_type(source: str, layout: Layout) -> DataType | None:

@@ -20,7 +20,7 @@ from cratepy.storage.index.index_file import encode_index
 from cratepy.storage.index.specs import IndexSpec, list_declared
 from cratepy.storage.io.filesystem import FileSystem, is_disk_full
 from cratepy.storage.manifest import FileEntry, SegmentEntry
-from cratepy.storage.read.segment_indexes import STORED_INDEX_ROWS_MIN
+from cratepy.storage.read.segment_indexes import stores_indexes
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import Segment, index_file_name, list_index_files, segment_name
 from cratepy.storage.segment.segment_writing import sync_file, write_file
@@ -33,7 +33,7 @@ _ROW_BYTES: Final = 24
 
 def list_wanted(entry: SegmentEntry, layout: Layout) -> dict[str, IndexSpec]:
     """Return the indexes for which a segment should have a file, by their signatures."""
-    specs = list_declared(layout).values() if entry.rows >= STORED_INDEX_ROWS_MIN else ()
+    specs = list_declared(layout).values() if stores_indexes(entry.rows) else ()
     return {spec.signature: spec for spec in specs}
 
 

@@ -16,7 +16,7 @@ from typing import Final
 
 from cratepy.resources.memory import LEDGER, Use
 from cratepy.resources.work_budget import run_to_fill_cache, spend_bytes
-from cratepy.storage.buffer.buffered_segment import BufferedSegment
+from cratepy.storage.buffer.buffered_segment import BufferedBlock, BufferedSegment
 from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.index.building import build_sections, estimate_build_bytes
@@ -91,7 +91,7 @@ def request_index(
     if demand.scanned_rows < scans * segment.rows or 2 * demand.size_bytes > indexes.bytes_max:
         return
 
-    def build() -> tuple[SortedIndex | None, int]:
+    def build() -> tuple[SortedIndex, int]:
         index, demand.size_bytes = build_in_memory(segment.blocks, spec, layout)
         demand.scanned_rows = 0
         return index, demand.size_bytes
@@ -99,9 +99,16 @@ def request_index(
     indexes.schedule_build(key, build)
 
 
+def stores_indexes(rows: int) -> bool:
+    """Return True if a segment with so many rows gets a file for each index of its table."""
+    return rows >= STORED_INDEX_ROWS_MIN
+
+
 def build_in_memory(blocks: Sequence[IndexedBlock], spec: IndexSpec, layout: Layout) -> tuple[SortedIndex, int]:
     """Build the index of adjacent blocks, and return it with its size in bytes."""
     rows = sum(block.row_count for block in blocks)
+    if isinstance(blocks[0], BufferedBlock):
+        blocks[0].has_index = True
     for part in spec.parts:
         is_computed = part.expression is not None or part.form is Form.ORDER_KEY
         spend_bytes(_BUILD_NS + rows * (_COMPUTED_VALUE_NS if is_computed else _SORTED_VALUE_NS))
@@ -116,7 +123,7 @@ def build_in_memory(blocks: Sequence[IndexedBlock], spec: IndexSpec, layout: Lay
 
 
 def _is_built_on_demand(segment: IndexedSegment, spec: IndexSpec, layout: Layout) -> bool:
-    return (isinstance(segment, BufferedSegment) or segment.rows < STORED_INDEX_ROWS_MIN) and _is_declared(spec, layout)
+    return (isinstance(segment, BufferedSegment) or not stores_indexes(segment.rows)) and _is_declared(spec, layout)
 
 
 def _is_declared(spec: IndexSpec, layout: Layout) -> bool:

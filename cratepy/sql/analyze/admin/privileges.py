@@ -92,6 +92,8 @@ def check_statement_privileges(context: Context, node: statement_tree.Statement)
             | statement_tree.CreateTypeNode()
             | statement_tree.AddLabelNode()
             | statement_tree.CommentNode()
+            | statement_tree.CreateIndexNode()
+            | statement_tree.DropIndexNode()
             | statement_tree.RuleStatement()
         ):
             pass  # checked when their relations, or the schema of a new one, are resolved

@@ -15,7 +15,7 @@ from cratepy.sql.parse.statement_tree import NoOperation, Statement
 from cratepy.sql.parse.tokens import STRING, Cursor
 
 _MERGED: Final = "segments are merged in the background, or by OPTIMIZE TABLE"
-_NO_INDEXES: Final = "indexes are declared with their table"
+_NO_INDEXES: Final = "this form of the statement is not supported"
 #: The first words of each statement that has no effect, and the reason.
 _NO_OP_REASONS: Final = {
     "vacuum": _MERGED,
@@ -37,7 +37,7 @@ _UNSUPPORTED_OBJECTS: Final = {
 
 
 def parse_no_op_statement(cursor: Cursor) -> Statement | None:
-    """Parse a statement that is accepted without effect, such as VACUUM or CREATE INDEX.
+    """Parse a statement that is accepted without effect, such as VACUUM or ALTER INDEX.
 
     Return None for any other statement. CREATE UNIQUE INDEX and LOCK are also recorded in ``cursor.unenforced``. Raises
     UnsupportedFeature for an attempt to create an unsupported kind of object.

@@ -25,6 +25,7 @@ from cratepy.sql.parse.grammar.dml import (
 )
 from cratepy.sql.parse.grammar.expressions import parse_value
 from cratepy.sql.parse.grammar.foreign import parse_foreign, parse_import
+from cratepy.sql.parse.grammar.indexes import parse_index_statement
 from cratepy.sql.parse.grammar.materialized_views import (
     parse_create_materialized_view,
     parse_data,
@@ -124,6 +125,8 @@ def _dispatch_statement(cursor: Cursor) -> Statement:
     """Dispatch on the first word and parse a statement, without checking that the tokens end after it."""
     if cursor.key == "(" or cursor.key in ("select", "values", "table"):
         return parse_query(cursor)
+    if cursor.peek() == "index" and (index := parse_index_statement(cursor)) is not None:
+        return index
     parse = _STATEMENTS.get(cursor.key)
     if parse is None:
         if (no_op := parse_no_op_statement(cursor)) is not None:
