@@ -65,6 +65,8 @@ IDENTIFIER_BYTES_MAX: Final = 255
 PRIMARY_KEY_GETS_MAX: Final = 10_000
 #: The same within a larger query. With more keys, their table is refreshed and scanned, which is as fresh and streams.
 NESTED_KEY_READS_MAX: Final = 1_000
+#: The values in one list that a scan looks up, and the rows that a step of a lookup join may keep.
+LOOKUP_VALUES_MAX: Final = 4_096
 #: Keys that are read on the event loop, at some 5 µs each; more are read on a worker thread.
 GET_INLINE_KEYS: Final = 128
 #: The estimated work, in nanoseconds, that one attempt may do on the event loop (``cratepy.resources.work_budget``).

@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import trio
 
@@ -41,6 +41,7 @@ INLINE_TURN_WORK_NS: Final = 8_000_000
 INLINE_BACKOFF_DOUBLINGS_MAX: Final = 4
 #: The turns of the event loop that a short fragment waits for, before it takes a worker thread instead.
 INLINE_TURNS_AWAITED_MAX: Final = 16
+_T = TypeVar("_T")
 #: Returns the inputs of a fragment's leaves. It may be called more than once.
 ReadInputs = Callable[[], Sequence[FragmentInput]]
 
@@ -105,6 +106,19 @@ class ShortFragments:
             if turn == self._turn:
                 self._spent, self._turn = 0, turn + 1
 
+    def run_in_one_turn(self, work: Callable[[], _T]) -> _T:
+        """Run the fragments of one query with a whole turn's budget, so that earlier queries do not cut it short."""
+        earlier, self._spent = self._spent, 0
+        try:
+            return work()
+        finally:
+            self._add_spent(earlier)
+
+    def _add_spent(self, nanoseconds: float) -> None:
+        self._spent += nanoseconds
+        if self.is_busy:  # Otherwise the next query would be declined, however much later it came.
+            trio.lowlevel.spawn_system_task(self.wait_for_turn)
+
     def try_inline(
         self, program: FragmentProgram, read: ReadInputs, context: StatementContext
     ) -> tuple[Relation, OperatorResult] | None:
@@ -122,9 +136,7 @@ class ShortFragments:
         except NeedsWorkerThread:
             done = None
         finally:
-            self._spent += limits.INLINE_WORK_NS - budget.left_ns
-            if self.is_busy:  # Otherwise the next query would be declined, however much later it came.
-                trio.lowlevel.spawn_system_task(self.wait_for_turn)
+            self._add_spent(limits.INLINE_WORK_NS - budget.left_ns)
         if done is None:
             # If each execution reads other blocks, most attempts fail late, and their work is done twice.
             program.pace, program.trips_left = Pace.LONG, 2**program.failures

@@ -13,6 +13,7 @@ from tests.fuzz.analytical import AnalyticalQueries
 from tests.fuzz.closed_indexes import choose_closed
 from tests.fuzz.comparing import WRITE, Comparison, Failure
 from tests.fuzz.databases import TABLE_SETTINGS, Database, open_duckdb
+from tests.fuzz.lookups import LookupQueries
 from tests.fuzz.marks import plain
 from tests.fuzz.nesting import NestedQueries
 from tests.fuzz.postgres_meanings import DifferingQueries
@@ -31,6 +32,8 @@ GENERATORS = {
     "analytical": AnalyticalQueries,
     "subqueries": FailingSubqueries,
 }
+#: This grammar has turns of its own, in which the sessions force their paths.
+LOOKUPS = "lookups"
 #: The kind of cluster and the number of shards of each of cratepy's sessions.
 _SESSIONS = ((ORDINARY, 1), (ORDINARY, 4), (SMALL_BATCHES, 4))
 _WRITE_SHARE = 0.04
@@ -50,6 +53,10 @@ class Checker:
             self.ours.append(servers.connect(kind, name=name, schema=f"{kind}_{shards}"))
             self.ours[-1].is_postgres = servers.is_postgres
             self._create_tables(self.ours[-1], f" CLUSTERED INTO {shards} SHARDS WITH ({TABLE_SETTINGS.format(0)})")
+        #: A second session on the tables of the first.
+        self._without_lookups = servers.connect(ORDINARY, name="cratepy without lookups", schema=f"{ORDINARY}_1")
+        self._without_lookups.is_postgres = servers.is_postgres
+        self._without_lookups.do(f"SET closed_access_paths = '{AccessPath.LOOKUP_JOINS}'")
         self.postgres = servers.connect_postgres("tables")
         self.duckdb = servers.close_later(open_duckdb())
         self.is_postgres = servers.is_postgres
@@ -61,6 +68,7 @@ class Checker:
         #: The number of the tables that are loaded and whether they are for the grammar "time", and their rows.
         self._tables: tuple[int, bool] | None = None
         self._rows: list[tuple[str, str]] = []
+        self._is_forced = False
         self._kinds_seen: set[str] = set()
 
     def check(self, seed: int, grammar: str, *, shrinks: bool) -> Failure | None:
@@ -69,11 +77,18 @@ class Checker:
         number, is_time = seed // SEEDS_PER_TABLES, grammar == "time"
         if self._tables != (number, is_time):
             self._fill(number, is_time=is_time)
+        if self._is_forced != (grammar == LOOKUPS):
+            self._is_forced = grammar == LOOKUPS
+            for database in self.ours:
+                database.do(f"SET force_optimizations = {'on' if self._is_forced else 'off'}")
         if is_time:
             text, templates = times.TimeQueries(random.Random(seed), number, self.is_postgres).statement(), []
         else:
             text, templates = self._generate(seed, grammar)
         comparisons = list(self._comparisons(seed, self.duckdb if " ASOF " in text else self.postgres, templates))
+        if grammar == LOOKUPS:
+            self._without_lookups.forget_answers()
+            comparisons.append(Comparison(self._without_lookups, self.ours[0]))
         if comparisons[0].other.cold_column and any(name in text for name in (*NAMES, times.TABLE)):
             self.counts[COLD_STATEMENTS] += 1
         for comparison in comparisons:
@@ -87,6 +102,8 @@ class Checker:
         """Return a statement over the ordinary tables, and the templates of rewritten forms to compare it with."""
         chance = random.Random(seed)
         generators = GENERATORS | ({"differing": DifferingQueries} if self.is_postgres else {})
+        if grammar == LOOKUPS:
+            generators = {LOOKUPS: LookupQueries}
         queries = generators[[*generators][seed % len(generators)] if grammar == "all" else grammar](chance)
         if chance.random() < _WRITE_SHARE:
             return queries.write("written"), []

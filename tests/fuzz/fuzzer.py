@@ -8,7 +8,7 @@ from typing import Final, Protocol
 import psycopg
 
 from cratepy.model.settings.session_settings import CRATEDB
-from tests.fuzz.checking import GENERATORS, Checker
+from tests.fuzz.checking import GENERATORS, LOOKUPS, Checker
 from tests.fuzz.comparing import Failure
 from tests.fuzz.dashboards.checking import DashboardChecker
 from tests.fuzz.databases import Refused
@@ -27,12 +27,24 @@ OPERANDS: Final = "operands"
 SAMPLES: Final = "samples"
 LARGE: Final = "large"
 TYPED: Final = "typed"
-GRAMMARS: Final = ("all", "time", "differing", *GENERATORS, DASHBOARDS, OPERANDS, SAMPLES, SCALARS, LARGE, TYPED)
+GRAMMARS: Final = (
+    "all",
+    "time",
+    "differing",
+    *GENERATORS,
+    DASHBOARDS,
+    OPERANDS,
+    SAMPLES,
+    SCALARS,
+    LARGE,
+    TYPED,
+    LOOKUPS,
+)
 #: The turns of the grammar "all", each for one set of tables. In its own turns, the seeds rotate through the grammars
 #: that share the three small tables.
 _TURNS: Final = (
     *("all", DASHBOARDS, OPERANDS, "all", "time", DASHBOARDS, OPERANDS, "all", DASHBOARDS, OPERANDS, "all", SAMPLES),
-    *(OPERANDS, LARGE, "all", DASHBOARDS, TYPED),
+    *(OPERANDS, LARGE, "all", DASHBOARDS, TYPED, LOOKUPS),
 )
 _CHECKERS: Final = {
     DASHBOARDS: DashboardChecker,

@@ -67,6 +67,14 @@ def test_dashboards_give_the_same_answers_and_take_their_paths(fuzzer: Fuzzer) -
     assert max(taken.values()) <= 2 * count
 
 
+def test_lookup_joins_give_the_answers_of_plain_joins(fuzzer: Fuzzer) -> None:
+    before, count = fuzzer.count_paths().copy(), effort.choose(short=40, long=600)
+    assert_no_failures(fuzzer, "lookups", range(count))
+    taken = fuzzer.count_paths() - before
+    assert taken[AccessPath.LOOKUP_JOINS] > count // 2
+    assert taken[AccessPath.EARLY_LIMITS] > count // 10
+
+
 @pytest.mark.long
 def test_half_of_the_small_tables_are_cold_in_two_of_three_sessions(fuzzer: Fuzzer) -> None:
     assert_no_failures(fuzzer, "nested", range(560, 630))

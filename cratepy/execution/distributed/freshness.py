@@ -10,9 +10,7 @@ import logging
 from collections.abc import Awaitable, Callable, Collection
 from typing import TYPE_CHECKING, Final
 
-from msgspec.structs import replace
-
-from cratepy.errors import NO_MASTER, CrateError, JobKilled, NoMaster, OutcomeUnknown, ShardUnavailable
+from cratepy.errors import NO_MASTER, CrateError, NoMaster, OutcomeUnknown, ShardUnavailable
 from cratepy.execution.bound_statement import BoundStatement, bind_statement
 from cratepy.execution.jobs import Job
 from cratepy.model.plan.plans import KeyedQuery, QueryPlan, RefreshPlan, StatementContext
@@ -55,18 +53,13 @@ class Freshness:
         job: Job,
         plan: QueryPlan,
         context: StatementContext,
-        fetch_inputs: Callable[[KeyedQuery, StatementContext], Awaitable[bool]],
+        fetch_inputs: Callable[[KeyedQuery, StatementContext], Awaitable[object | None]],
     ) -> QueryPlan:
         """Fetch the rows that a query reads by key, refresh what it scans for keys, and return the plan to run then."""
         if plan.by_key is not None:
-            try:
-                is_fetched = not self._cluster.is_cut_off and await fetch_inputs(plan.by_key, context)
-            except JobKilled:
-                raise
-            except CrateError:
-                is_fetched = False  # The scans raise the error too, unless they can do without what has failed.
+            is_fetched = not self._cluster.is_cut_off and await fetch_inputs(plan.by_key, context) is not None
             note_path(AccessPath.KEY_READS, context, TAKEN if is_fetched else _NEEDS_SCAN)
-            plan = replace(plan.by_key.rest, columns=plan.columns) if is_fetched else plan
+            plan = plan.by_key.rest if is_fetched else plan
         if not (scanned := self._list_stale_tables(plan, context)):
             return plan
         is_required = job.statement is not None and self.is_required(bind_statement(job.statement.plan))

@@ -11,20 +11,26 @@ then starts a task, in which ``PhaseExecution.run_short`` repeats the phase. Tha
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from cratepy.errors import CrateError, StaleRouting
+from cratepy.execution.distributed.backoff import Backoff
+from cratepy.execution.distributed.key_inputs import KeyInputs
 from cratepy.execution.distributed.partition_rounds import plan_rounds
 from cratepy.execution.distributed.phases import NodeServices, read_local_inputs
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.local_operators import OperatorResult
 from cratepy.execution.promql.fragments import list_stale_shards
+from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.programs import FragmentProgram, Pace, find_program
 from cratepy.execution.scan.sources import Shards, resolve_shards
 from cratepy.execution.short_fragments import count_reply_rows
-from cratepy.model.plan.plans import Phase, QueryPlan, StatementContext
-from cratepy.model.settings.access_paths import AccessPath, is_forced, note_path
+from cratepy.model.plan.derived import derive
+from cratepy.model.plan.plans import Phase, QueryPlan, StatementContext, key_read
+from cratepy.model.settings.access_paths import AccessPath, is_closed, is_forced, note_path
 from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies, is_replicated
 
@@ -35,16 +41,18 @@ if TYPE_CHECKING:
 class InlinePhases:
     """Answers the queries, and the phases of other nodes' queries, that need neither the engine nor any waiting."""
 
-    def __init__(self, *, cluster: ClusterService, copies: SearchableCopies, services: NodeServices) -> None:
+    def __init__(
+        self, *, cluster: ClusterService, copies: SearchableCopies, services: NodeServices, key_reads: KeyReads
+    ) -> None:
+        self._key_reads = key_reads
         self._cluster = cluster
         self._copies = copies
         self._services = services
 
     def is_short(self, plan: QueryPlan) -> bool:
-        """Return True if a query has one phase, whose latest execution was short."""
-        if len(plan.phases) > 1 or plan.subplans or plan.rollups or plan.snapshots or plan.tables_to_refresh:
-            return False
-        return _find_short_program(plan.phases[0]) is not None
+        """Return True if a query and each of its inputs has one phase, whose latest execution was short."""
+        phases = derive(plan, _list_single_phases)
+        return phases is not None and all(map(_find_short_program, phases))
 
     @property
     def is_busy(self) -> bool:
@@ -62,6 +70,53 @@ class InlinePhases:
         """
         if self.is_busy:
             return None
+        if plan.by_key is None and plan.lookups is None:
+            return self._run_single_phase(plan, context, {}, rows_max)
+        backoff = derive(plan, Backoff)
+        if (
+            _needs_task(context)
+            or is_closed(AccessPath.EVENT_LOOP, context)
+            or self._cluster.is_cut_off
+            or backoff.should_skip()
+        ):
+            return None
+        try:
+            result = self._services.short_fragments.run_in_one_turn(
+                partial(self._run_steps, plan, context, {}, rows_max)
+            )
+        except (CrateError, StaleRouting):
+            result = None
+        if result is None:
+            backoff.record_failure()
+        else:
+            backoff.record_success()
+        return result
+
+    def _run_steps(
+        self, plan: QueryPlan, context: StatementContext, materialized: dict[int, MaterializedRows], rows_max: float
+    ) -> OperatorResult | None:
+        """Run the inputs that a query reads by key or by lookups, and then its rest."""
+        if (form := plan.by_key or plan.lookups) is None:
+            return self._run_single_phase(plan, context, materialized, rows_max)
+        inputs = KeyInputs(form, context, materialized)
+        for part in inputs:
+            if (leaf := key_read(part.plan)) is None:
+                result = self._run_steps(part.plan, inputs.context, materialized, math.inf)
+            else:
+                result = OperatorResult(
+                    rows=self._key_reads.read_few_nowait(part.plan, inputs.context, inputs.list_key_values(leaf))
+                )
+            if result is None or (batches := result.as_batches(part.plan.columns)) is None:
+                return None
+            materialized[part.slot] = MaterializedRows(FragmentInput(part.plan.columns, [batches]), is_by_position=True)
+        if not inputs.is_complete:
+            return None
+        note_path(AccessPath.KEY_READS if form is plan.by_key else AccessPath.LOOKUP_JOINS, context)
+        return self._run_steps(form.rest, inputs.context, materialized, rows_max)
+
+    def _run_single_phase(
+        self, plan: QueryPlan, context: StatementContext, materialized: Mapping[int, MaterializedRows], rows_max: float
+    ) -> OperatorResult | None:
         try:
             phases = prune_phases(plan.phases, self._cluster.state, context)
             rounds = plan_rounds(phases, self._cluster.state, context)
@@ -74,7 +129,7 @@ class InlinePhases:
         shards, missing_shards = resolve_shards(self._copies, phases, self._services.node_id, plan.snapshots)
         if missing_shards:
             return None
-        result = self.run_phase(phases[0], shards, context, rows_max=rows_max)
+        result = self.run_phase(phases[0], shards, context, materialized=materialized, rows_max=rows_max)
         if result is None:
             return None
         if rounds is not None and result.count_rows() != rounds.count:
@@ -88,6 +143,7 @@ class InlinePhases:
         context: StatementContext,
         received: Sequence[FragmentInput] = (),
         *,
+        materialized: Mapping[int, MaterializedRows] = {},
         rows_max: float = math.inf,
     ) -> OperatorResult | None:
         """Return the complete result of a phase, or None if it needs a task.
@@ -103,7 +159,7 @@ class InlinePhases:
             return None
 
         started_ms = self._services.clock.wall_ms()
-        result = self._try_program(phase, program, shards, received, context)
+        result = self._try_program(phase, program, shards, materialized, received, context)
         if result is None:
             return None
         row_count = result.count_rows()
@@ -122,6 +178,7 @@ class InlinePhases:
         phase: Phase,
         program: FragmentProgram,
         shards: Shards,
+        materialized: Mapping[int, MaterializedRows],
         received: Sequence[FragmentInput],
         context: StatementContext,
     ) -> OperatorResult | None:
@@ -130,7 +187,7 @@ class InlinePhases:
         def read_inputs() -> Sequence[FragmentInput]:
             if received:
                 return received
-            sources = self._services.list_sources(shards, {})
+            sources = self._services.list_sources(shards, materialized)
             return read_local_inputs(phase, program.leaves, context, sources, has_series=program.has_series)
 
         try:
@@ -143,6 +200,20 @@ class InlinePhases:
             return None
         _, result = outcome
         return result
+
+
+def _list_single_phases(plan: QueryPlan) -> list[Phase] | None:
+    """Return the phase of a query and those of its inputs, or None if one of them always needs a task."""
+    if plan.subplans or plan.rollups or plan.snapshots or (plan.tables_to_refresh and plan.by_key is None):
+        return None
+    if (form := plan.by_key or plan.lookups) is None:
+        return list(plan.phases) if len(plan.phases) == 1 else None
+    phases: list[Phase] = []
+    for part in (*(part.plan for part in form.inputs if key_read(part.plan) is None), form.rest):
+        if (found := _list_single_phases(part)) is None:
+            return None
+        phases += found
+    return phases
 
 
 def _find_short_program(phase: Phase) -> FragmentProgram | None:

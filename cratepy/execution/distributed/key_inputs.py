@@ -1,54 +1,101 @@
-"""Fetches the rows that a larger query reads by key, before its phases run. ``sql.plan.key_leaves`` plans them."""
+"""Steps through the inputs that a query reads by key or by lookups. ``sql.plan.lookups`` plans them.
+
+This decides what runs next and with which keys, and reads nothing itself. A task and the callback of a socket can
+therefore both drive it (``queries`` and ``inline_phases``).
+"""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Any
+from collections.abc import Iterator
+from typing import Any, Final, assert_never
+
+from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.execution.batches import batch_of_rows
-from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.execution.scan.key_reads import KeyReads
+from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.scan.materialized_rows import MaterializedRows
-from cratepy.model.plan.plans import KeyedQuery, StatementContext, SubPlan, key_read
-from cratepy.model.plan.relations import OutputColumn
-from cratepy.runtime.tasks import run_in_thread
-from cratepy.types.arrow import from_arrow
+from cratepy.model.plan.lookup_steps import KeyList, PageEnd, PageStart
+from cratepy.model.plan.plans import KeyedQuery, StatementContext, SubPlan
+from cratepy.model.plan.relations import KeyRead
+
+#: Each round of a page reads at least this many times the rows of the one before.
+PAGE_ROUND_GROWTH_MIN: Final = 2
+_EMPTY_ROUND_GROWTH: Final = 8
+#: The bytes of one list of keys, which is built on the event loop and sent to every node.
+KEY_LIST_BYTES_MAX: Final = 512 * limits.KIB
 
 
-async def fetch_key_inputs(
-    query: KeyedQuery,
-    context: StatementContext,
-    materialized: dict[int, MaterializedRows],
-    *,
-    key_reads: KeyReads,
-    keep_rows: Callable[[SubPlan, StatementContext], Awaitable[None]],
-) -> bool:
-    """Add the rows of all inputs to ``materialized``. Return False as soon as one has too many keys.
+class KeyInputs:
+    """One execution of the steps of a query.
 
-    ``keep_rows`` does that for an input that is an ordinary query.
+    Iterating yields each input that has to run, with the present ``context``. The caller puts its rows into
+    ``materialized`` before it asks for the next. Unless ``is_complete`` is then set, there were too many rows or keys.
     """
-    for part in query.inputs:
-        if (leaf := key_read(part.plan)) is None:
-            await keep_rows(part, context)
-            continue
-        key_values: Sequence[tuple[Any, ...]] = [()]
-        if leaf.key_rows is not None:
-            slot, indexes = leaf.key_rows
-            key_values = _list_values(materialized[slot].result, indexes)
-        rows = await key_reads.read_few(part.plan, context, key_values)
-        if rows is None:
-            return False
-        columns = tuple(OutputColumn(column.id, str(index), column.type) for index, column in enumerate(leaf.columns))
-        is_small = len(rows) * len(columns) <= limits.GET_INLINE_KEYS
-        batch = batch_of_rows(rows, columns) if is_small else await run_in_thread(batch_of_rows, rows, columns)
-        materialized[part.slot] = MaterializedRows(FragmentInput(columns, [[batch]]))
-    return True
 
+    def __init__(self, query: KeyedQuery, context: StatementContext, materialized: dict[int, MaterializedRows]) -> None:
+        self.context = context
+        self.is_complete = False
+        self._steps = query.steps
+        self._materialized = materialized
 
-def _list_values(rows: FragmentInput, indexes: Sequence[int]) -> list[tuple[Any, ...]]:
-    """Return the SQL values that each row has in the columns with these indexes."""
-    found: list[tuple[Any, ...]] = []
-    for batch in rows.partitions[0]:
-        found += zip(*(from_arrow(batch.column(index), rows.columns[index].type) for index in indexes), strict=True)
-    return found
+    def __iter__(self) -> Iterator[SubPlan]:
+        index, page_starts = 0, dict[int, int]()
+        while index < len(self._steps):
+            step = self._steps[index]
+            index += 1
+            match step:
+                case SubPlan():
+                    yield step
+                    if self._materialized[step.slot].row_count > limits.LOOKUP_VALUES_MAX:
+                        return
+                case KeyList():
+                    if (keys := self._list_keys(step)) is None:
+                        return
+                    self._set_value(step.value_slot, keys)
+                case PageStart():
+                    (count,) = compute_constants([step.count], self.context)
+                    if count is None or not 0 <= count <= limits.LOOKUP_VALUES_MAX:
+                        return
+                    self._set_value(step.value_slot, count)
+                    page_starts[step.value_slot] = index
+                case PageEnd():
+                    if (count := self._choose_next_round(step)) is not None:
+                        if count == self.context.subquery_values[step.value_slot]:
+                            return
+                        self._set_value(step.value_slot, count)
+                        index = page_starts[step.value_slot]
+                case _:
+                    assert_never(step)
+        self.is_complete = True
+
+    def list_key_values(self, read: KeyRead) -> list[tuple[Any, ...]]:
+        """Return the rows of values for which a read evaluates its keys; see ``KeyRead.key_rows``."""
+        if read.key_rows is None:
+            return [()]
+        slot, indexes = read.key_rows
+        return list(zip(*[self._materialized[slot].list_values(str(index)) for index in indexes], strict=True))
+
+    def _list_keys(self, step: KeyList) -> list[Any] | None:
+        rows = self._materialized[step.slot]
+        if rows.row_count > limits.LOOKUP_VALUES_MAX or rows.count_bytes(step.source) > KEY_LIST_BYTES_MAX:
+            return None
+        keys = set(rows.list_values(step.source))
+        if step.matches_null and None in keys:
+            return None
+        keys.discard(None)
+        return sorted(keys) if len(keys) <= step.keys_max else None
+
+    def _choose_next_round(self, step: PageEnd) -> int | None:
+        """Return how many rows would probably fill a page twice, or None if it is complete."""
+        asked: int = self.context.subquery_values[step.value_slot]
+        wanted: int = compute_constants([step.count], self.context)[0]
+        found = self._materialized[step.page_slot].row_count
+        if found >= wanted or self._materialized[step.input_slot].row_count < asked:
+            return None
+        growth = PAGE_ROUND_GROWTH_MIN * wanted / found if found else _EMPTY_ROUND_GROWTH
+        return min(int(asked * growth), limits.LOOKUP_VALUES_MAX)
+
+    def _set_value(self, slot: int, value: Any) -> None:
+        values = self.context.subquery_values
+        values = (*values[:slot], *[None] * (slot - len(values)), value, *values[slot + 1 :])
+        self.context = replace(self.context, subquery_values=values)

@@ -14,7 +14,7 @@ from cratepy.cluster.service import ClusterService
 from cratepy.errors import CrateError, PeerUnavailable, RequestTimeout
 from cratepy.execution.engine.operator_metrics import PROFILED_DATA_FRAMES, profile_lines
 from cratepy.execution.jobs import Operation
-from cratepy.model.plan.plans import QueryPlan, list_usual_parts
+from cratepy.model.plan.plans import QueryPlan, list_all_forms
 from cratepy.runtime.clock import Clock
 from cratepy.storage.cold.reader import PROFILED_FETCHES, FetchCounts
 
@@ -83,7 +83,7 @@ class Profiles:
         """
         lines: list[str] = []
         queries = (plan, *(subplan.plan for subplan in plan.subplans))
-        phases = [phase for query in queries for part in (query, *list_usual_parts(query)) for phase in part.phases]
+        phases = [phase for query in queries for part in list_all_forms(query) for phase in part.phases]
         for node_id in sorted({node_id for phase in phases for node_id in phase.nodes} - {cluster.node_id}):
             try:
                 reply: Profile = await cluster.transport.request(

@@ -9,6 +9,7 @@ A query over few rows skips all this: it runs in the caller's task and returns i
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -26,11 +27,12 @@ from cratepy.errors import (
     ThinnedSamplesOverlap,
     drop_tracebacks,
 )
+from cratepy.execution.distributed.backoff import Backoff
 from cratepy.execution.distributed.fragment_host import FragmentHost
 from cratepy.execution.distributed.freshness import Freshness
 from cratepy.execution.distributed.inline_phases import InlinePhases
 from cratepy.execution.distributed.kept_fragments import KeptFragments
-from cratepy.execution.distributed.key_inputs import fetch_key_inputs
+from cratepy.execution.distributed.key_inputs import KeyInputs
 from cratepy.execution.distributed.messages import RunPlan
 from cratepy.execution.distributed.partition_rounds import PartitionRounds, is_cut_worthwhile, plan_rounds
 from cratepy.execution.distributed.pg_sleep import count_sleep_seconds
@@ -51,19 +53,24 @@ from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.sources import resolve_shards
 from cratepy.execution.scan.table_counts import TableCounts
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import (
     MATERIALIZED_FOR_STEPS,
     UNSHARED,
+    KeyedQuery,
     Phase,
     QueryPlan,
     StatementContext,
     SubPlan,
     direct_leaf,
+    key_read,
 )
 from cratepy.model.plan.relations import KeyRead, RowCount
+from cratepy.model.settings.access_paths import AccessPath, note_path
 from cratepy.plan_analysis.older_forms import inline_bound_operands
 from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
 
 if TYPE_CHECKING:
@@ -98,7 +105,7 @@ class QueryRunner:
         self._remote_execution = RemoteExecution(
             cluster=cluster, copies=self._copies, services=services, registry=registry, kept=kept
         )
-        self.inline = InlinePhases(cluster=cluster, copies=self._copies, services=services)
+        self.inline = InlinePhases(cluster=cluster, copies=self._copies, services=services, key_reads=key_reads)
         self._short_queries = ShortQueries(cluster=cluster, services=services, registry=registry, inline=self.inline)
         self._fragment_host = FragmentHost(
             cluster=cluster, copies=self._copies, services=services, registry=registry, inline=self.inline, kept=kept
@@ -139,12 +146,14 @@ class QueryRunner:
 
         Raise StaleRouting if stale routing prevented the start, or the CrateError of any failure before the first row.
         """
+        columns = plan.columns
         try:
             with job.scope():
                 materialized = {} if materialized is None else materialized
-                if plan.subplans or plan.tables_to_refresh:
+                may_refresh = bool(plan.tables_to_refresh)
+                if plan.subplans or may_refresh or plan.lookups:
                     plan, context = await self._run_subplans(job, plan, context, state_version, materialized)
-                if plan.tables_to_refresh:  # The other nodes must know of a copy that the refresh has left out.
+                if may_refresh:  # The other nodes must know of a copy that the refresh has left out.
                     state_version = self._cluster.state.version
                 sleep_s = count_sleep_seconds(plan, context)
                 if sleep_s > 0:
@@ -175,13 +184,13 @@ class QueryRunner:
         if (row_count := result.count_rows()) is not None:
             on_end(None, row_count)
             if allow_tuple_rows and result.rows is not None:
-                return Result(columns=plan.columns, rows=result.rows)
-            return Result(columns=plan.columns, batches=result.as_batches(plan.columns) or [])
+                return Result(columns=columns, rows=result.rows)
+            return Result(columns=columns, batches=result.as_batches(columns) or [])
         stream = self._start_stream(job, query, state_version, on_end)
         first = await stream.receive()
         if first is None:
-            return Result(columns=plan.columns)
-        return Result(columns=plan.columns, batches=[first], source=stream)
+            return Result(columns=columns)
+        return Result(columns=columns, batches=[first], source=stream)
 
     async def _try_short(self, job: Job, query: QueryContext, state_version: int) -> OperatorResult | None:
         """Return the complete result of an execution, or None if it must run with streams."""
@@ -238,8 +247,7 @@ class QueryRunner:
         async def keep_rows(subplan: SubPlan, context: StatementContext) -> None:
             kept = job.materialized if subplan.kind == MATERIALIZED_FOR_STEPS else materialized
             if subplan.slot not in kept:
-                shares = len(plan.subplans) + (len(plan.by_key.inputs) if plan.by_key else 0)
-                kept[subplan.slot] = await self.keep(await execute(subplan.plan, context), shares=shares)
+                kept[subplan.slot] = await self.keep(await execute(subplan.plan, context), shares=len(plan.subplans))
             materialized[subplan.slot] = kept[subplan.slot]
 
         try:
@@ -249,14 +257,51 @@ class QueryRunner:
                 raise
             materialized.clear()
             return await self._run_subplans(job, plan.subplans[-1].plan, context, state_version, materialized)
-        fetch = partial(fetch_key_inputs, materialized=materialized, key_reads=self._key_reads, keep_rows=keep_rows)
+        fetch = partial(self._fetch_inputs, execute, materialized)
         plan = await self._freshness.prepare_query(job, plan, context, fetch)
+        if plan.lookups is not None:
+            if plan.tables_to_refresh:
+                fetch = partial(
+                    self._fetch_inputs, partial(execute, state_version=self._cluster.state.version), materialized
+                )
+            plan, context = await _try_lookups(plan.lookups, context, fetch) or (plan, context)
         parts = [subplan for subplan in plan.subplans if subplan.is_cut_out]
         if parts and not is_cut_worthwhile([part.plan for part in parts], self._cluster.state, context):
             return msgspec.structs.replace(plan, phases=plan.uncut_phases), context
         for part in parts:
             await keep_rows(part, context)
         return plan, context
+
+    async def _fetch_inputs(
+        self,
+        execute: Callable[..., Awaitable[Result]],
+        materialized: dict[int, MaterializedRows],
+        query: KeyedQuery,
+        context: StatementContext,
+    ) -> StatementContext | None:
+        """Add the rows of a query's inputs to ``materialized``, and return the context for its rest.
+
+        Return None if there are too many, or after an error. The query's general form raises that error too, unless it
+        can do without what has failed.
+        """
+        inputs = KeyInputs(query, context, materialized)
+        try:
+            for part in inputs:
+                if (leaf := key_read(part.plan)) is not None:
+                    rows = await self._key_reads.read_few(part.plan, inputs.context, inputs.list_key_values(leaf))
+                    if rows is None:
+                        return None
+                    keep = partial(MaterializedRows.from_rows, part.plan.columns, rows)
+                    is_small = len(rows) * len(leaf.columns) <= limits.GET_INLINE_KEYS
+                    materialized[part.slot] = keep() if is_small else await run_in_thread(keep)
+                else:
+                    kept = await self.keep(await execute(part.plan, inputs.context), shares=len(query.steps))
+                    materialized[part.slot] = MaterializedRows(kept.result, is_by_position=True)
+        except JobKilled:
+            raise
+        except CrateError:
+            return None
+        return inputs.context if inputs.is_complete else None
 
     async def keep(self, result: Result, *, shares: int) -> MaterializedRows:
         """Read a result to its end and keep its rows. The memory for that is divided among ``shares`` results."""
@@ -378,3 +423,22 @@ class QueryRunner:
             nursery.cancel_scope.cancel()
         if failure is not None:
             raise failure
+
+
+async def _try_lookups(
+    lookups: KeyedQuery,
+    context: StatementContext,
+    fetch_inputs: Callable[[KeyedQuery, StatementContext], Awaitable[StatementContext | None]],
+) -> tuple[QueryPlan, StatementContext] | None:
+    """Run the steps of a query's lookups. Return its rest with the context that has their keys, or None."""
+    backoff = derive(lookups, Backoff)
+    if backoff.should_skip():
+        note_path(AccessPath.LOOKUP_JOINS, context, "recent executions had too many keys")
+        return None
+    if (with_keys := await fetch_inputs(lookups, context)) is None:
+        note_path(AccessPath.LOOKUP_JOINS, context, "an input has too many rows or keys, or has failed")
+        backoff.record_failure()
+        return None
+    note_path(AccessPath.LOOKUP_JOINS, context)
+    backoff.record_success()
+    return lookups.rest, with_keys

@@ -21,6 +21,7 @@ import trio
 from cratepy import limits
 from cratepy.errors import PeerUnavailable, RequestTimeout, StaleRouting
 from cratepy.execution.distributed import messages
+from cratepy.execution.distributed.backoff import Backoff
 from cratepy.execution.distributed.fragment_host import list_batches
 from cratepy.execution.distributed.inline_phases import InlinePhases
 from cratepy.execution.distributed.kept_fragments import encode_fragment
@@ -35,7 +36,7 @@ from cratepy.execution.local_operators import TOO_MANY_ROWS, OperatorResult
 from cratepy.execution.scan.programs import leaves
 from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import Gather, Phase
-from cratepy.model.plan.relations import ExternalScan, Relation, Scan, Values, output_columns
+from cratepy.model.plan.relations import ExternalScan, Scan, Values, output_columns
 from cratepy.model.settings.access_paths import AccessPath, Declined, add_notes, run_path_async
 from cratepy.plan_analysis.shard_pruning import merge_stages_on_sender
 from cratepy.protocols.node.capabilities import Capability
@@ -44,37 +45,12 @@ from cratepy.runtime.future import Future
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService
 
-#: How often the executions that a plan starts with streams may double, while its rows keep being too many for replies.
-SHORT_QUERY_BACKOFF_DOUBLINGS_MAX: Final = 4
-
 #: How long another node may take for a whole PromQL query of a large table. The query then starts again with streams.
 WHOLE_EVALUATION_TIMEOUT_S: Final = 300.0
 
 _NO_REPLY: Final = Declined("a node has too many rows, or cannot be asked")
 _RECENTLY_LARGE: Final = Declined("recent executions had too many rows")
 _NO_OPERATORS: Final = Values(rows=(), columns=())
-
-
-class _Backoff:
-    """Counts how often the rows of a first phase did not come in replies, so that its work is seldom done twice."""
-
-    def __init__(self, _relation: Relation) -> None:
-        self._failures = 0
-        self._skips_left = 0
-
-    def should_skip(self) -> bool:
-        """Count an execution, and return True if it should use streams from the start."""
-        if not self._skips_left:
-            return False
-        self._skips_left -= 1
-        return True
-
-    def record_failure(self) -> None:
-        self._skips_left = 2**self._failures - 1
-        self._failures = min(self._failures + 1, SHORT_QUERY_BACKOFF_DOUBLINGS_MAX)
-
-    def record_success(self) -> None:
-        self._failures = 0
 
 
 class ShortQueries:
@@ -108,7 +84,7 @@ class ShortQueries:
                 if any(isinstance(leaf, ExternalScan) for leaf in leaves(only.relation)):
                     return Declined("the query reads files or a foreign table")
             case (first, last) if (whole is not None or _has_few_rows(first)) and self._may_gather(first, last, query):
-                if derive(first.relation, _Backoff).should_skip():
+                if derive(first.relation, Backoff).should_skip():
                     return _RECENTLY_LARGE
                 # The other nodes remember that an execution has ended, so the streams would need another id.
                 query = replace(query, id=job.next_execution_id(), scope=trio.CancelScope())
@@ -155,7 +131,11 @@ class ShortQueries:
         self, phase: Phase, query: QueryContext, received: Sequence[FragmentInput] = ()
     ) -> OperatorResult:
         """Run one phase on this node. The result is not complete if it has too many rows for one call."""
-        if (result := self._inline.run_phase(phase, query.shards, query.plan.context, received)) is not None:
+        if (
+            result := self._inline.run_phase(
+                phase, query.shards, query.plan.context, received, materialized=query.materialized
+            )
+        ) is not None:
             return result
         with open_phase(phase, query, self._services) as opened:
             return await opened.run_short(received)
@@ -163,7 +143,7 @@ class ShortQueries:
     async def _gather(self, first: Phase, query: QueryContext, state_version: int) -> list[pa.RecordBatch] | None:
         """Return the rows of a phase from all its nodes, or None if some are missing."""
         own_id = self._services.node_id
-        backoff = derive(query.plan.phases[0].relation, _Backoff)
+        backoff = derive(query.plan.phases[0].relation, Backoff)
         timeout_s = limits.REQUEST_TIMEOUT_S if _has_few_rows(first) else WHOLE_EVALUATION_TIMEOUT_S
         replies: dict[str, Future[Collected]] = {}
         try:

@@ -11,6 +11,7 @@ import itertools
 import math
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -28,7 +29,7 @@ from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.cluster.partitions import all_shard_keys, has_cold_partitions, resolve_shard_key, shard_key_of_id
 from cratepy.model.cluster.routing import document_id, key_text, shard_router, shards_of
 from cratepy.model.plan.derived import derive
-from cratepy.model.plan.expressions import Expression, Parameter
+from cratepy.model.plan.expressions import Expression, Parameter, SubqueryValue
 from cratepy.model.plan.parameter_columns import columns_of_rows, values_of_column
 from cratepy.model.plan.plans import QueryPlan, StatementContext, key_read
 from cratepy.model.plan.relations import KeyRead, Relation, output_columns
@@ -59,6 +60,8 @@ class _PreparedLookup:
     shard_of: Callable[[str], int]
     #: The expressions of all keys, flattened.
     key_expressions: tuple[Expression, ...]
+    #: The slot of each of those, if all are plain values of ``KeyRead.key_rows``.
+    value_slots: tuple[int, ...] | None
     #: For each of those or for the list of keys, what finds the stored values that equal it, or None if it is one.
     #: The tuple is empty if no value needs that.
     finders: tuple[FindEqual | None, ...]
@@ -111,28 +114,38 @@ class KeyReads:
             return rows if prepared.relation is None else self._apply_operators(prepared, rows, context)
         if _min_key_count(prepared, context) > limits.GET_INLINE_KEYS:
             return None  # too much work for the event loop
-        keys = self._evaluate_keys(prepared, context)
-        ids, shards = keys.ids, keys.shards
-        if len(ids) == 1:
-            found = self._reader.read_nowait(prepared.definition, shards[0], ids, prepared.sources)
+        found_rows = self._fetch_rows_nowait(prepared, self._evaluate_keys(prepared, context))
+        if found_rows is None or prepared.relation is None:
+            return found_rows
+        return self._apply_operators(prepared, found_rows, context)
+
+    def read_few_nowait(
+        self, plan: QueryPlan, context: StatementContext, key_values: Sequence[tuple[Any, ...]]
+    ) -> list[Row] | None:
+        """Return what :meth:`read_few` does, or None unless the rows are few, durable and all on this node."""
+        prepared = self._prepare(plan)
+        if context.calls_user_functions or prepared.asks_all_shards:
+            return None
+        if len(key_values) * max(1, _min_key_count(prepared, context)) > limits.GET_INLINE_KEYS:
+            return None
+        keys = self._evaluate_for_rows(prepared, context, key_values)
+        if keys is None or len(keys.ids) > limits.GET_INLINE_KEYS:
+            return None
+        return self._fetch_rows_nowait(prepared, self._skip_closed(prepared.definition, keys))
+
+    def _fetch_rows_nowait(self, prepared: _PreparedLookup, keys: _Keys) -> list[Row] | None:
+        ids = keys.ids
+        by_shard: dict[int, list[int]] = {}
+        for position, shard in enumerate(keys.shards):
+            by_shard.setdefault(shard, []).append(position)
+        slots: list[Row | None] = [None] * len(ids)
+        for shard, positions in by_shard.items():
+            found = self._reader.read_nowait(prepared.definition, shard, [ids[i] for i in positions], prepared.sources)
             if found is None:
                 return None
-            rows = [row for row in found if row is not None]
-        else:
-            by_shard: dict[int, list[int]] = {}
-            for position, shard in enumerate(shards):
-                by_shard.setdefault(shard, []).append(position)
-            slots: list[Row | None] = [None] * len(ids)
-            for shard, positions in by_shard.items():
-                found = self._reader.read_nowait(
-                    prepared.definition, shard, [ids[i] for i in positions], prepared.sources
-                )
-                if found is None:
-                    return None
-                for position, row in zip(positions, found, strict=True):
-                    slots[position] = row
-            rows = [row for row in slots if row is not None]
-        return rows if prepared.relation is None else self._apply_operators(prepared, rows, context)
+            for position, row in zip(positions, found, strict=True):
+                slots[position] = row
+        return [row for row in slots if row is not None]
 
     def start_remote_read(self, plan: QueryPlan, context: StatementContext) -> Future[list[Row] | None] | None:
         """Send a single-key lookup to another node without using a task. Return None if no request was sent.
@@ -182,17 +195,7 @@ class KeyReads:
         prepared = self._prepare(plan)
         leaf = prepared.leaf
         count = len(key_values) * (len(leaf.keys) if leaf.key_list is None else _min_key_count(prepared, context))
-
-        def evaluate() -> _Keys | None:
-            values: list[Any] = []
-            for row in key_values:
-                values += _evaluate_key_values(
-                    prepared, replace(context, subquery_values=context.subquery_values + row)
-                )
-                if leaf.key_list is not None and len(values) > limits.NESTED_KEY_READS_MAX:
-                    return None
-            return self._locate_keys(prepared, values)
-
+        evaluate = partial(self._evaluate_for_rows, prepared, context, key_values)
         if max(count, len(key_values)) > limits.NESTED_KEY_READS_MAX:
             return None
         is_quick = 0 < count <= limits.GET_INLINE_KEYS and not context.calls_user_functions
@@ -200,6 +203,19 @@ class KeyReads:
         if keys is None or len(keys.ids) > limits.PRIMARY_KEY_GETS_MAX:  # An id may have to be sought in every shard.
             return None
         return await self._fetch_rows(prepared, self._skip_closed(prepared.definition, keys), for_change=False)
+
+    def _evaluate_for_rows(
+        self, prepared: _PreparedLookup, context: StatementContext, key_values: Sequence[tuple[Any, ...]]
+    ) -> _Keys | None:
+        """Evaluate the keys for each row of values. Return None if they are lists, and too long."""
+        if prepared.value_slots is not None:
+            return self._locate_keys(prepared, [row[slot] for row in key_values for slot in prepared.value_slots])
+        values: list[Any] = []
+        for row in key_values:
+            values += _evaluate_key_values(prepared, replace(context, subquery_values=context.subquery_values + row))
+            if prepared.leaf.key_list is not None and len(values) > limits.NESTED_KEY_READS_MAX:
+                return None
+        return self._locate_keys(prepared, values)
 
     def _skip_closed(self, table: TableDefinition, keys: _Keys) -> _Keys:
         """Leave out the keys of closed partitions, as a scan does."""
@@ -405,6 +421,7 @@ def _prepare_lookup(plan: QueryPlan, leaf: KeyRead, definition: TableDefinition)
     stored = [] if leaf.is_by_id else [get_key_column(definition, name).type for name in definition.primary_key]
     compared = [innermost(part.type) for part in (parts if leaf.key_list is None else (leaf.key_list,))]
     finders = tuple(map(make_equal_finder, itertools.cycle(stored), compared))
+    slots = tuple([part.slot for part in parts if isinstance(part, SubqueryValue) and part.slot < 0])
     relation = plan.phases[0].relation
     return _PreparedLookup(
         leaf=leaf,
@@ -414,6 +431,7 @@ def _prepare_lookup(plan: QueryPlan, leaf: KeyRead, definition: TableDefinition)
         routing_position=routing_position,
         shard_of=shard_router(definition),
         key_expressions=parts,
+        value_slots=slots if parts and len(slots) == len(parts) else None,
         finders=finders if any(finders) else (),
         is_single=len(parts) == 1 and not asks_all and not definition.partitioned_by,
         asks_all_shards=asks_all,

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import numpy as np
 import pyarrow as pa
 
-from cratepy.execution.batches import batch_of
+from cratepy import limits
+from cratepy.execution.batches import batch_of, batch_of_rows, copied_bytes
 from cratepy.execution.engine.inputs import FragmentInput
-from cratepy.model.plan.relations import ROW_POSITION, MaterializedScan, output_columns
+from cratepy.model.plan.relations import ROW_POSITION, MaterializedScan, OutputColumn, output_columns
+from cratepy.resources.work_budget import leave_event_loop
 from cratepy.support.records import dataclass
-from cratepy.types.arrow import arrow_schema
+from cratepy.types.arrow import arrow_schema, from_arrow
 
 
 @dataclass(frozen=True, slots=True)
@@ -17,10 +21,38 @@ class MaterializedRows:
     """The result of a WITH query, whose column names are the sources that scans ask for."""
 
     result: FragmentInput
+    #: True if a source is the index of its column instead, as for the inputs of a lookup join.
+    is_by_position: bool = False
+
+    @classmethod
+    def from_rows(cls, columns: tuple[OutputColumn, ...], rows: list[tuple[Any, ...]]) -> MaterializedRows:
+        return cls(FragmentInput(columns, [[batch_of_rows(rows, columns)]]), is_by_position=True)
+
+    @property
+    def row_count(self) -> int:
+        return self.result.row_count
+
+    def list_values(self, source: str) -> list[Any]:
+        """Return the SQL values of one column."""
+        index = self._find_column(source)
+        kind = self.result.columns[index].type
+        return [value for batch in self.result.partitions[0] for value in from_arrow(batch.column(index), kind)]
+
+    def count_bytes(self, source: str) -> int:
+        """Return roughly how much memory a copy of one column would take."""
+        index = self._find_column(source)
+        return sum([copied_bytes(batch.column(index)) for batch in self.result.partitions[0]])
+
+    def _find_column(self, source: str) -> int:
+        return int(source) if self.is_by_position else [column.name for column in self.result.columns].index(source)
 
     def read(self, scan: MaterializedScan) -> FragmentInput:
         """Return the scan's columns without copying them."""
-        indexes = {column.name: index for index, column in enumerate(self.result.columns)}
+        if self.result.is_streamed or self.row_count > limits.SMALL_FRAGMENT_ROWS_MAX:
+            leave_event_loop()
+        indexes = {
+            column.source: self._find_column(column.source) for column in scan.columns if column.source != ROW_POSITION
+        }
         columns = output_columns(scan)
         schema = arrow_schema(columns)
         batches: list[pa.RecordBatch] = []

@@ -31,6 +31,7 @@ from cratepy.model.plan.relations import (
     Apply,
     ExchangeInput,
     Join,
+    MaterializedScan,
     OutputColumn,
     RecursiveQuery,
     Relation,
@@ -184,7 +185,7 @@ class FragmentProgram:
         uses = Counter(part.function for part in self._parts if type(part) is Call)
         calls = (uses - Counter(test.function for test in tests if type(test) is Call)).keys()
         is_repeatable = calls.isdisjoint(_NEVER_INLINE) and not any(name.startswith(USER_FUNCTION) for name in calls)
-        return is_repeatable and all(type(leaf) in (Scan, ExchangeInput) for leaf in self.leaves)
+        return is_repeatable and all(type(leaf) in (Scan, ExchangeInput, MaterializedScan) for leaf in self.leaves)
 
     def find_remaining(self, inputs: Sequence[FragmentInput]) -> Relation:
         """Return the operators that are left once the inputs are read. Equal cases give the same object."""

@@ -42,6 +42,7 @@ from cratepy.model.cluster.commands import (
 from cratepy.model.cluster.repositories import Repository
 from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.model.plan.expressions import Column, Expression, Literal
+from cratepy.model.plan.lookup_steps import LookupStep
 from cratepy.model.plan.relations import Item, KeyRead, Limit, OutputColumn, Project, Relation, RowCount, Sort
 from cratepy.model.plan.rollup_reads import RollupRead
 from cratepy.model.plan.row_conversions import RowConversion
@@ -147,7 +148,7 @@ GUARD: Final = "only after an error"
 UNSHARED: Final = "without shared sums"
 
 
-class SubPlan(msgspec.Struct, frozen=True, kw_only=True):
+class SubPlan(msgspec.Struct, frozen=True, tag_field="$", tag="subplan", kw_only=True):
     """An uncorrelated subquery that runs first and stores its value in ``slot``.
 
     ``kind`` is as in Apply, or one of the kinds above.
@@ -173,13 +174,18 @@ class SubPlan(msgspec.Struct, frozen=True, kw_only=True):
         return self.is_materialized and self.slot < 0
 
 
-class KeyedQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """The form of a query that reads rows by key. Its parts may use the values of that query's subplans."""
+class KeyedQuery(msgspec.Struct, frozen=True, kw_only=True, dict=True):
+    """A form of a query that finds its rows by keys. Its parts may use the values of that query's subplans."""
 
-    #: The reads by key, and the queries that supply their keys. They run in this order, and their rows are kept.
-    inputs: tuple[SubPlan, ...]
-    #: What computes the result from those rows.
+    #: The reads by key, the queries that supply keys, and the steps between them. They run in this order.
+    steps: tuple[SubPlan | LookupStep, ...]
+    #: What computes the result from their rows.
     rest: QueryPlan
+
+    @property
+    def inputs(self) -> list[SubPlan]:
+        """The steps whose rows are kept."""
+        return [step for step in self.steps if isinstance(step, SubPlan)]
 
 
 class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only=True, dict=True):
@@ -204,6 +210,15 @@ class QueryPlan(msgspec.Struct, frozen=True, tag_field="$", tag="query", kw_only
     uncut_phases: tuple[Phase, ...] = ()
     #: This runs in place of the phases, unless there are too many keys or the primaries cannot be asked.
     by_key: KeyedQuery | None = None
+    #: This runs in place of the phases, unless there are too many keys. It sees the same rows as they do.
+    lookups: KeyedQuery | None = None
+
+
+def list_all_forms(plan: QueryPlan) -> list[QueryPlan]:
+    """Return every plan whose phases may run for a query after its subplans, beginning with itself."""
+    form = plan.by_key or plan.lookups
+    parts = [] if form is None else [*(part.plan for part in form.inputs), form.rest]
+    return [plan, *(found for part in parts for found in list_all_forms(part))]
 
 
 def list_usual_parts(plan: QueryPlan) -> list[QueryPlan]:

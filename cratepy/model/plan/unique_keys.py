@@ -35,22 +35,22 @@ class UniqueKeyProver:
         """
         equated = self._find_equated_ids(join)
         sides = (join.right, join.left) if join.builds_right else (join.left, join.right)
-        return any(self._is_unique(side, equated) for side in sides)
+        return any(self.is_unique(side, equated) for side in sides)
 
-    def _is_unique(self, relation: Relation, ids: set[int]) -> bool:
+    def is_unique(self, relation: Relation, ids: set[int]) -> bool:
         """Return True if no two rows of the relation can have the same values in the columns ``ids``."""
         match relation:
             case Aggregation():
                 return all(key.id in ids for key in relation.keys)
             case Project():
                 below = {i.expression.id for i in relation.items if i.id in ids and isinstance(i.expression, Column)}
-                return self._is_unique(relation.child, below)
+                return self.is_unique(relation.child, below)
             case Filter(child=child) | Sort(child=child) | Limit(child=child) | Join(kind="semi" | "anti", left=child):
-                return self._is_unique(child, ids)
+                return self.is_unique(child, ids)
             case Join(kind="inner", follows_key=True, left=left, right=right):
                 if id(relation) not in self._joins:
                     self._joins[id(relation)] = (relation, output_ids(left), self._find_equated_ids(relation))
                 _, left_ids, equated = self._joins[id(relation)]
                 first, second = (left, right) if ids & left_ids else (right, left)
-                return self._is_unique(first, ids) and self._is_unique(second, equated)
+                return self.is_unique(first, ids) and self.is_unique(second, equated)
         return not children(relation) and self._is_unique_leaf(relation, ids)

@@ -69,7 +69,7 @@ class AccessPath(StrEnum):
         "The statement runs in a task, and its scans on a thread.",
     )
     KEY_READS = (
-        "key_reads", _READS, "sql.plan.direct_reads, sql.plan.key_leaves, execution.scan.key_reads",
+        "key_reads", _READS, "sql.plan.direct_reads, sql.plan.lookups.key_leaves, execution.scan.key_reads",
         "Rows by primary key, alone or within any query",
         "The table is scanned, and **a scan sees only the last refresh**.",
     )
@@ -192,6 +192,16 @@ class AccessPath(StrEnum):
         "code_groups", _READS, "execution.scan.block_groups",
         "Simple aggregates by time buckets and tags, computed from dictionary codes and cached for each block",
         "The engine groups the values.",
+    )
+    LOOKUP_JOINS = (
+        "lookup_joins", _READS, "sql.plan.lookups.joins, execution.distributed.key_inputs",
+        "Joins and subqueries with a small input. It runs first, and its keys become a condition of the other scans.",
+        "Those tables are read without that condition, and `early_limits` is closed too.",
+    )
+    EARLY_LIMITS = (
+        "early_limits", _READS, "sql.plan.lookups.pages",
+        "A LIMIT above left joins and subqueries, and an ordered page of an inner join, which is read in rounds",
+        "All rows are joined first.",
     )
     JOIN_FILTERS = (
         "join_filters", _READS, "execution.scan.runtime_filters, execution.distributed.key_summaries",

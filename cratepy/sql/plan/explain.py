@@ -30,6 +30,7 @@ from cratepy.model.cluster.state import ClusterState
 from cratepy.model.masking import mask_secrets
 from cratepy.model.plan.expressions import Call, Cast, Expression
 from cratepy.model.plan.external import ForeignQuery
+from cratepy.model.plan.lookup_steps import KeyList, LookupStep, PageEnd, PageStart
 from cratepy.model.plan.plans import (
     UNSHARED,
     Broadcast,
@@ -40,6 +41,7 @@ from cratepy.model.plan.plans import (
     Phase,
     QueryPlan,
     SkewedKeys,
+    SubPlan,
     TopGroups,
     direct_leaf,
     key_read,
@@ -308,15 +310,29 @@ def phases_text(plan: QueryPlan, state: ClusterState) -> str:
 
 
 def _query_lines(plan: QueryPlan, state: ClusterState) -> list[str]:
-    """Return the EXPLAIN lines of a query's own phases, in its form by key if it has one."""
-    if plan.by_key is None:
+    """Return the EXPLAIN lines of a query's own phases, in its form by key or with lookups if it has one."""
+    if (form := plan.by_key or plan.lookups) is None:
         return [line for phase in plan.phases for line in _phase_lines(phase, state)]
-    lines = []
-    for part in plan.by_key.inputs:
-        read = key_read(part.plan)
-        lines.append(f"Phase input #{part.slot} ({'keys' if read is None else 'rows by key'})")
-        lines += ["  " + line for line in (_query_lines(part.plan, state) if read is None else [operator_text(read)])]
-    return lines + _query_lines(plan.by_key.rest, state)
+    return [line for step in form.steps for line in _step_lines(step, state)] + _query_lines(form.rest, state)
+
+
+def _step_lines(step: SubPlan | LookupStep, state: ClusterState) -> list[str]:
+    match step:
+        case SubPlan():
+            read = key_read(step.plan)
+            below = _query_lines(step.plan, state) if read is None else [operator_text(read)]
+            return [
+                f"Phase input #{step.slot} ({'keys' if read is None else 'rows by key'})",
+                *("  " + line for line in below),
+            ]
+        case KeyList():
+            return [f"Phase value #{step.value_slot} (the keys in column {int(step.source) + 1} of #{step.slot})"]
+        case PageStart():
+            return [f"Phase value #{step.value_slot} (the size of a page, {expression_text(step.count)})"]
+        case PageEnd():
+            return [f"Phase rounds (value #{step.value_slot} grows until #{step.page_slot} is full)"]
+        case _:
+            assert_never(step)
 
 
 def _phase_lines(phase: Phase, state: ClusterState) -> list[str]:

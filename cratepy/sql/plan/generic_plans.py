@@ -40,14 +40,16 @@ from cratepy.types.data_types import BOOLEAN, DOUBLE, TEXT, DataType, TypeKind, 
 
 #: A plan with more nodes is not shared with queries that have other literals.
 PLAN_TEMPLATE_NODES_MAX: Final = 4_096
-#: The fields that do not change what a plan returns: names that only EXPLAIN shows, and estimates.
+#: The fields that do not change what a plan returns: names that only EXPLAIN shows, estimates, and the lookups
+#: that follow from estimates.
 _DISPLAYED_NAMES: Final = (Column, Item, ScanColumn, TextMatch)
-_ESTIMATES: Final = frozenset({"likely_rows"})
+_ESTIMATES: Final = frozenset({"likely_rows", "lookups"})
 _LOGIC: Final = frozenset({"op_and", "op_or", "op_not"})
 _COMPARISONS: Final = frozenset(
     {*MIRRORED_COMPARISONS, "op_<>", "op_is_distinct_from", "op_like", "op_ilike", "op_~", "op_~*", "_postgres_match"}
 )
 
+_Step = TypeVar("_Step", bound=msgspec.Struct)
 _Plan = TypeVar("_Plan", bound=QueryPlan | InsertPlan)
 
 
@@ -186,16 +188,16 @@ def fill_in(
 
 
 def _prune_shards(plan: QueryPlan, state: ClusterState) -> QueryPlan:
-    def prune(subplans: tuple[SubPlan, ...]) -> tuple[SubPlan, ...]:
-        return tuple([replace(subplan, plan=_prune_shards(subplan.plan, state)) for subplan in subplans])
+    def prune(step: _Step) -> _Step:
+        return replace(step, plan=_prune_shards(step.plan, state)) if isinstance(step, SubPlan) else step
 
     by_key = plan.by_key
     return replace(
         plan,
         phases=prune_phases(plan.phases, state),
         uncut_phases=prune_phases(plan.uncut_phases, state),
-        subplans=prune(plan.subplans),
-        by_key=by_key and KeyedQuery(inputs=prune(by_key.inputs), rest=_prune_shards(by_key.rest, state)),
+        subplans=tuple(map(prune, plan.subplans)),
+        by_key=by_key and KeyedQuery(steps=tuple(map(prune, by_key.steps)), rest=_prune_shards(by_key.rest, state)),
     )
 
 

@@ -74,7 +74,7 @@ from cratepy.sql.analyzed_statements import (
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.direct_reads import as_key_read, as_row_count
-from cratepy.sql.plan.distribute.physical import KeySplit, plan_query
+from cratepy.sql.plan.distribute.physical import plan_query
 from cratepy.sql.plan.explain import (
     JsonPlan,
     Note,
@@ -87,7 +87,8 @@ from cratepy.sql.plan.explain import (
     tree_text,
 )
 from cratepy.sql.plan.formatting import expression_text
-from cratepy.sql.plan.key_leaves import split_key_reads
+from cratepy.sql.plan.lookups.key_leaves import split_key_reads
+from cratepy.sql.plan.lookups.parts import KeySplit
 from cratepy.sql.plan.materialized import Definition, list_in_reading_order, plan_materialized, put_key_conditions_first
 from cratepy.sql.plan.optimizer import Optimized, Step, optimize
 from cratepy.sql.plan.partition_deletes import build_partition_query
@@ -314,6 +315,7 @@ def _plan_phases(
         slots=slots,
         split_keys=partial(_split_keys, context, key_paths, slots, query.written_tables),
         fresh_tables=query.fresh_tables,
+        first_slot=first_slot,
     )
     if query.scales:
         pairs = zip(columns, query.scales, strict=True)

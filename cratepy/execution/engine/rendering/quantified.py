@@ -30,7 +30,8 @@ ITEMS_INLINE_MAX: Final = 256
 #: The most elements that repeating a constant array may produce in one batch.
 _REPEATED_ITEMS_MAX: Final = 20_000_000
 
-_PLAIN_KINDS: Final = CHARACTER_KINDS | frozenset({TypeKind.BOOLEAN, TypeKind.REAL, TypeKind.DOUBLE, TypeKind.DATE})
+_STRING_KINDS: Final = CHARACTER_KINDS | {TypeKind.UUID}
+_PLAIN_KINDS: Final = _STRING_KINDS | frozenset({TypeKind.BOOLEAN, TypeKind.REAL, TypeKind.DOUBLE, TypeKind.DATE})
 #: For each operator, the extreme element whose comparison decides the result.
 _ANY_EXTREMES: Final = {"<": max, "<=": max, ">": min, ">=": min}
 _ALL_EXTREMES: Final = {"<": min, "<=": min, ">": max, ">=": max}
@@ -63,7 +64,7 @@ def membership_kernel(values: Sequence[Any], data_type: DataType, *, is_all: boo
 
 def _comparable(array: Any, data_type: DataType) -> Any:
     """Normalize an array of strings or floats so that equal values have equal bytes; leave others unchanged."""
-    if data_type.kind in CHARACTER_KINDS:
+    if data_type.kind in _STRING_KINDS:
         return array.cast(pa.string())
     return comparison_keys_of_array(array, data_type) if data_type.kind in FLOAT_KINDS else array
 

@@ -94,7 +94,7 @@ def has_small_groups(aggregation: Aggregation, estimates: Estimates, group_rows:
     Combinations of keys are not considered, because they may be correlated.
     """
     columns = (key.expression for key in aggregation.keys if isinstance(key.expression, Column))
-    values = max((_estimate_distinct(column, aggregation.child, estimates) or 0 for column in columns), default=0)
+    values = max((estimate_distinct(column, aggregation.child, estimates) or 0 for column in columns), default=0)
     rows = estimates.rows(aggregation.child)
     return rows is not None and values * group_rows >= rows
 
@@ -154,7 +154,7 @@ def equi_join_selectivity(sides: Sequence[tuple[Expression, Relation]], estimate
     """Estimate the fraction of row pairs of two relations in which an expression of one equals an expression of the
     other.
     """
-    keys = [values for side in sides if (values := _estimate_distinct(*side, estimates)) is not None]
+    keys = [values for side in sides if (values := estimate_distinct(*side, estimates)) is not None]
     if keys:
         return 1 / max(keys)
     # Most joins follow a key anyway. Assuming the smaller side's key gives more matches, which is the safer estimate.
@@ -199,7 +199,7 @@ def _fraction_outside_range(term: Term, relation: Relation, estimates: Estimates
 def _term_selectivity(term: Term, relation: Relation, estimates: Estimates) -> float:
     """Estimate the selectivity of a term from its operator."""
     if term.operator == "op_=":
-        distinct = _estimate_distinct(term.operand, relation, estimates)
+        distinct = estimate_distinct(term.operand, relation, estimates)
         each = EQUALITY_SELECTIVITY if distinct is None else 1 / distinct
         passing = min(DEFAULT_SELECTIVITY, _ARRAY_VALUES * each) if term.is_array else min(1.0, len(term.values) * each)
     else:
@@ -211,7 +211,7 @@ def _estimate_key_values(key: Expression, relation: Relation, estimates: Estimat
     """Estimate the distinct values of a group key, which for a time bucket follow from the range of its column."""
     # The groups of fewer rows are merged on one node anyway, so their buckets are not worth fetching statistics.
     if (estimates.rows(relation) or 0) <= limits.GATHERED_GROUPS_MAX or (found := find_time_bucket(key)) is None:
-        return _estimate_distinct(key, relation, estimates)
+        return estimate_distinct(key, relation, estimates)
     bucketing = found.bucketing
     origin = _find_source_column(bucketing.column, relation)
     known = None if origin is None else _statistics(*origin, estimates)
@@ -221,7 +221,7 @@ def _estimate_key_values(key: Expression, relation: Relation, estimates: Estimat
     return (most - least) / max(1, bucketing.width) + 1
 
 
-def _estimate_distinct(expression: Expression, relation: Relation, estimates: Estimates) -> float | None:
+def estimate_distinct(expression: Expression, relation: Relation, estimates: Estimates) -> float | None:
     """Estimate the distinct values of a column before any filter. Return None if that is unknown."""
     origin = _find_source_column(expression, relation)
     rows = None if origin is None else estimates.rows(origin[0])

@@ -19,15 +19,17 @@ on CrateDB's ``ExecutionPlan`` building (``Merge.ensureOnHandler``, ``GroupHashA
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import field, replace
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import assert_never
 
 import msgspec
 
+from cratepy.errors import StatementTooComplex
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.expressions import Column, SortKey
-from cratepy.model.plan.plans import MATERIALIZED, KeyedQuery, Phase, QueryPlan, SubPlan, TopGroups
+from cratepy.model.plan.plans import MATERIALIZED, Gather, KeyedQuery, Phase, QueryPlan, SubPlan, TopGroups
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
@@ -62,6 +64,7 @@ from cratepy.model.plan.walk import (
     expressions_of,
     has_subquery_or_recursion,
     map_all_expressions,
+    operators,
     unused_ids,
     with_output,
 )
@@ -70,6 +73,7 @@ from cratepy.plan_analysis.older_forms import without_refinements
 from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.resources.work_budget import count_steps_apart
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.cost.size_hints import add_size_hints
 from cratepy.sql.plan.distribute.aggregations import distribute_aggregation
@@ -85,25 +89,12 @@ from cratepy.sql.plan.distribute.mixed_distinct import split_mixed_distinct
 from cratepy.sql.plan.distribute.placement import Placement, system_nodes
 from cratepy.sql.plan.distribute.series import distribute_series
 from cratepy.sql.plan.distribute.windows import distribute_window
+from cratepy.sql.plan.lookups.joins import split_lookups
+from cratepy.sql.plan.lookups.parts import KeySplit, Part
 from cratepy.sql.plan.optimizer import Optimized
 from cratepy.sql.plan.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.sql.plan.subqueries import is_self_contained
-from cratepy.support.records import dataclass
-
-
-@dataclass(slots=True)
-class KeySplit:
-    """A query whose reads by key have been taken out by ``sql.plan.key_leaves``."""
-
-    rest: Relation
-    #: These cover the scans of ``parts`` too.
-    estimates: Estimates
-    #: The reads by key and the sources of their keys by slot, in the order in which they have to run.
-    parts: dict[int, Relation] = field(default_factory=dict)
-    #: The uuids of the tables whose rows the query names by key, and of those among them that it still scans for that.
-    named_tables: set[str] = field(default_factory=set)
-    scanned_tables: set[str] = field(default_factory=set)
 
 
 def plan_query(
@@ -118,11 +109,13 @@ def plan_query(
     slots: Iterator[int] | None = None,
     split_keys: Callable[[Relation], KeySplit | None] = lambda _: None,
     fresh_tables: Collection[str] = (),
+    first_slot: int = 0,
 ) -> QueryPlan:
     """Build the physical plan of an optimized query and of the subqueries that run before it.
 
-    With ``slots``, the first rows of tables with cold partitions get subplans under those numbers. ``split_keys`` takes
-    the reads by key out of a tree. The ``fresh_tables`` are refreshed before they are scanned. Raises ShardUnavailable.
+    With ``slots``, the inputs of lookup joins and the first rows of tables with cold partitions get subplans under
+    those numbers. ``split_keys`` takes the reads by key out of a tree. The ``fresh_tables`` are refreshed before they
+    are scanned. ``first_slot`` is that of the first subquery. Raises ShardUnavailable.
     """
 
     has_older_nodes = not state.all_nodes_have(Capability.MEAN_REFINEMENTS)
@@ -145,29 +138,37 @@ def plan_query(
         phases = prune_exchange_columns(tuple(map(adapt_to_nodes, builder.phases)))
         return QueryPlan(phases=prune_phases(phases, state, paths=paths), columns=wanted)
 
-    def plan_scans(
-        relation: Relation, wanted: tuple[OutputColumn, ...], estimates: Estimates, named: Collection[str]
-    ) -> QueryPlan:
+    def plan_scans(relation: Relation, wanted: tuple[OutputColumn, ...], estimates: Estimates) -> QueryPlan:
         rest, parts = (relation, {}) if slots is None else split_first_rows(relation, state, paths, slots)
         first = tuple(
             SubPlan(slot=slot, kind=MATERIALIZED, plan=phases_of(part, output_columns(part), estimates))
             for slot, part in parts.items()
         )
         uncut = phases_of(relation, wanted, estimates).phases if parts else ()
-        plan, refreshed = phases_of(rest, wanted, estimates), tuple(sorted({*fresh_tables, *named}))
-        return msgspec.structs.replace(plan, subplans=first, uncut_phases=uncut, tables_to_refresh=refreshed)
+        return msgspec.structs.replace(phases_of(rest, wanted, estimates), subplans=first, uncut_phases=uncut)
+
+    def plan_lookups(
+        relation: Relation, wanted: tuple[OutputColumn, ...], estimates: Estimates, named: Collection[str]
+    ) -> QueryPlan:
+        plan, lookups = plan_scans(relation, wanted, estimates), None
+        if slots is not None:
+            free_slot, is_cluster = first_slot + len(optimized.subqueries), len(state.nodes) > 1
+            with count_steps_apart(), suppress(StatementTooComplex):  # The plan is complete without lookups.
+                split = split_lookups(
+                    relation, estimates, paths, slots=slots, first_value_slot=free_slot, is_cluster=is_cluster
+                )
+                lookups = split and _plan_steps(split, wanted, plan_scans)
+        return msgspec.structs.replace(plan, lookups=lookups, tables_to_refresh=tuple(sorted({*fresh_tables, *named})))
 
     def plan_of(relation: Relation, wanted: tuple[OutputColumn, ...]) -> QueryPlan:
         split = split_keys(relation)
-        plan = plan_scans(relation, wanted, estimates, split.named_tables if split else ())
-        if split is None or not split.parts:
-            return plan
-        plan_part = partial(plan_scans, estimates=split.estimates, named=split.scanned_tables)
-        inputs = tuple(
-            SubPlan(slot=slot, kind=MATERIALIZED, plan=plan_part(part, output_columns(part)))
-            for slot, part in split.parts.items()
+        if split is None or not split.steps:
+            return plan_lookups(relation, wanted, estimates, split.named_tables if split else ())
+        return msgspec.structs.replace(
+            plan_scans(relation, wanted, estimates),
+            tables_to_refresh=tuple(sorted({*fresh_tables, *split.named_tables})),
+            by_key=_plan_steps(split, wanted, partial(plan_lookups, named=split.scanned_tables)),
         )
-        return msgspec.structs.replace(plan, by_key=KeyedQuery(inputs=inputs, rest=plan_part(split.rest, wanted)))
 
     subplans = tuple(
         SubPlan(
@@ -182,6 +183,30 @@ def plan_query(
     plan = plan_of(optimized.relation, columns)
     plan = msgspec.structs.replace(plan, subplans=plan.subplans + subplans, tables=tables)
     return mark_common_aggregations(plan, estimates)
+
+
+def _plan_steps(
+    split: KeySplit,
+    wanted: tuple[OutputColumn, ...],
+    plan: Callable[[Relation, tuple[OutputColumn, ...], Estimates], QueryPlan],
+) -> KeyedQuery:
+    """Plan the parts of a split query and its rest."""
+
+    def plan_part(part: Part) -> SubPlan:
+        planned = plan(part.relation, output_columns(part.relation), split.estimates)
+        if not any(isinstance(step, Aggregation | Join | WindowCalculation) for step in operators(part.relation)):
+            planned = msgspec.structs.replace(planned, phases=tuple(map(_expect_few_rows, planned.phases)))
+        return SubPlan(slot=part.slot, kind=MATERIALIZED, plan=planned)
+
+    steps = tuple(plan_part(step) if isinstance(step, Part) else step for step in split.steps)
+    return KeyedQuery(steps=steps, rest=plan(split.rest, wanted, split.estimates))
+
+
+def _expect_few_rows(phase: Phase) -> Phase:
+    """Let the nodes of a phase try to send their rows in a reply, without streams."""
+    if not isinstance(phase.output, Gather):
+        return phase
+    return msgspec.structs.replace(phase, output=msgspec.structs.replace(phase.output, is_small=True))
 
 
 def distribute(relation: Relation, builder: FragmentBuilder) -> Fragment:

@@ -1,8 +1,8 @@
 """Finds the scans whose rows a query names by key, however far from the scan it does so.
 
 ``key_leaves`` turns most of them into reads by key. The tables of the others have to be refreshed, as for
-``SELECT * FROM (SELECT DISTINCT id FROM t) d WHERE id IN (SELECT …)``. A column is *fixed* if only the rows are needed
-in which it has one of the values that the statement supplies.
+``SELECT (SELECT name FROM t WHERE t.id = n) FROM unnest($1) n``. A column is *fixed* if only the rows are needed in
+which it has one of the values that the statement supplies.
 """
 
 from __future__ import annotations

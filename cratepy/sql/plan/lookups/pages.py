@@ -1,0 +1,106 @@
+"""Finds the input of a join or a subquery to which a LIMIT above it can be applied first.
+
+Each row of ``orders`` gives at least one row of ``orders LEFT JOIN customers``, so the first 25 results by
+``orders.created`` come from the first 25 orders. An inner join may drop some of those. Its page is complete only if it
+turns out to be full, and is otherwise computed again from more orders.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Set
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from cratepy.model.plan.expressions import Column, SortKey
+from cratepy.model.plan.relations import (
+    ASOF,
+    Apply,
+    Filter,
+    Join,
+    Limit,
+    Project,
+    Relation,
+    Scan,
+    Sort,
+    children,
+)
+from cratepy.model.plan.unique_keys import UniqueKeyProver
+from cratepy.model.plan.walk import column_ids, map_keys, output_ids, substitute
+from cratepy.sql.plan.cost.estimates import Estimates
+from cratepy.sql.plan.join_keys import find_equi_join_keys
+from cratepy.sql.plan.lookups.tracing import Path
+
+#: For each kind of join, the input of which it returns every row, or the inputs of which it may drop some.
+_KEPT_SIDE: Final = {"left": 0, ASOF: 0, "right": 1}
+_FILTERED_SIDES: Final[dict[str, tuple[int, ...]]] = {"inner": (0, 1), "semi": (0,), "anti": (0,)}
+
+
+class PageInput(NamedTuple):
+    """An operator below a LIMIT, whose first rows by ``order`` give the first rows of that LIMIT."""
+
+    path: Path
+    rows: Relation
+    order: tuple[SortKey, ...]
+    #: Whether one of its rows may give no result, and whether it may give several.
+    may_drop: bool = False
+    may_repeat: bool = False
+    is_joined: bool = False
+
+    def sort_rows(self) -> Relation:
+        """Return the rows in their order."""
+        return Sort(self.rows, self.order) if self.order else self.rows
+
+
+def list_page_inputs(limit: Limit, estimates: Estimates) -> Iterator[PageInput]:
+    """Yield the inputs of joins and subqueries to which a LIMIT can be applied, from the top down."""
+    top = limit.child
+    found: PageInput | None = (
+        PageInput((0, 0), top.child, top.keys) if isinstance(top, Sort) else PageInput((0,), top, ())
+    )
+    while found is not None:
+        if found.is_joined:
+            yield found
+        found = _step_down(found, estimates)
+
+
+def _step_down(above: PageInput, estimates: Estimates) -> PageInput | None:
+    """Return the input of an operator that decides the order of its rows, if there is one."""
+    indexes: tuple[int, ...] = (0,)
+    match step := above.rows:
+        case Project():
+            values = {item.id: item.expression for item in step.items}
+            above = above._replace(order=map_keys(above.order, lambda key: substitute(key, values)))
+        case Filter():
+            above = above._replace(may_drop=True)
+        case Apply():
+            above = above._replace(is_joined=True)
+        case Join(kind=kind) if kind in _KEPT_SIDE:
+            indexes, other = (_KEPT_SIDE[kind],), 1 - _KEPT_SIDE[kind]
+            equated = {key.id for pair in find_equi_join_keys(step) if isinstance(key := pair[other], Column)}
+            may_repeat = above.may_repeat or not _is_unique(children(step)[other], equated, estimates)
+            above = above._replace(is_joined=True, may_repeat=may_repeat)
+        case Join(kind=kind) if kind in _FILTERED_SIDES:
+            indexes, above = _FILTERED_SIDES[kind], above._replace(is_joined=True, may_drop=True, may_repeat=True)
+        case _:
+            return None
+    for index in indexes:
+        child = children(step)[index]
+        if (order := _find_deciding_keys(above.order, child, estimates)) is not None:
+            return above._replace(path=(*above.path, index), rows=child, order=order)
+    return None
+
+
+def _find_deciding_keys(order: tuple[SortKey, ...], rows: Relation, estimates: Estimates) -> tuple[SortKey, ...] | None:
+    """Return the leading keys that are columns of ``rows``, or None if the other keys could reorder those rows.
+
+    ``ORDER BY orders.id, lines.place`` is decided by the orders, because no two of them have the same id.
+    """
+    ids = output_ids(rows)
+    own = tuple(takewhile(lambda key: isinstance(key.expression, Column) and key.expression.id in ids, order))
+    return own if own == order or _is_unique(rows, column_ids(*(key.expression for key in own)), estimates) else None
+
+
+def _is_unique(rows: Relation, ids: Set[int], estimates: Estimates) -> bool:
+    return UniqueKeyProver(
+        lambda leaf, ids: isinstance(leaf, Scan) and estimates.has_key(leaf, ids), lambda _: set()
+    ).is_unique(rows, set(ids))

@@ -1,0 +1,140 @@
+"""Estimates which inputs of a query are small enough to run first, and which scans gain from their keys.
+
+The estimates are hopeful, because the real number of keys decides: an attempt that finds too many costs one short read.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final, NamedTuple
+
+from cratepy import limits
+from cratepy.model.plan.expressions import Expression, Literal
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Apply,
+    Barrier,
+    Join,
+    Limit,
+    MaterializedScan,
+    RecursiveQuery,
+    Relation,
+    Scan,
+    SeriesEvaluation,
+    SetOperation,
+    TableFunction,
+    Values,
+    children,
+)
+from cratepy.model.plan.walk import column_ids
+from cratepy.plan_analysis.restrictions import INEQUALITIES, AllOf, Restriction, Term, restrictions_of
+from cratepy.sql.plan.cost.cardinality import estimate_cardinality, estimate_distinct
+from cratepy.sql.plan.cost.estimates import Estimates
+
+#: A smaller table is joined as a whole in about the time that one more step takes.
+LOOKUP_TABLE_ROWS_MIN: Final = 2_000
+#: Keys are not handed to a scan if they are more than this fraction of its column's distinct values.
+LOOKUP_SELECTIVITY_MAX: Final = 0.1
+#: The assumed rows of a LIMIT whose count is known only when the statement runs, and of a search in a small table.
+_FEW_ROWS: Final = 20
+_PATTERNS: Final = frozenset({"op_like", "op_ilike"})
+
+
+class Size(NamedTuple):
+    """The expected rows of an input. Sizes that rest on statistics sort before mere guesses."""
+
+    is_guess: bool
+    rows: float
+
+    @property
+    def is_small(self) -> bool:
+        """True if the rows would fit in a list of keys even if there were twice as many."""
+        return 2 * self.rows <= limits.LOOKUP_VALUES_MAX
+
+
+#: The sizes of an input that cannot run first, and of one about which nothing is known.
+_LARGE: Final = Size(is_guess=False, rows=math.inf)
+_MAYBE_SMALL: Final = Size(is_guess=True, rows=1)
+
+
+class Sizes:
+    """The sizes of one query's inputs. If paths are forced, every table counts both as small and as worth a lookup."""
+
+    def __init__(self, estimates: Estimates, *, is_forced: bool) -> None:
+        self._estimates = estimates
+        self._is_forced = is_forced
+        #: The scans that have got keys and those of kept rows, by their identities. The objects are kept alive.
+        self._known: dict[int, tuple[Relation, Size]] = {}
+
+    def record(self, leaf: Relation, size: Size) -> None:
+        """Note the size of a leaf that the planner has made."""
+        self._known[id(leaf)] = leaf, size
+
+    def is_worth_narrowing(self, scan: Scan) -> bool:
+        """Return True for the scan of a large table that has not got keys yet."""
+        return id(scan) not in self._known and (
+            self._is_forced or (self._estimates.rows(scan) or 0) >= LOOKUP_TABLE_ROWS_MIN
+        )
+
+    def count_useful_keys(self, scan: Scan, key: Expression) -> int:
+        """Return the most values of a key that are worth handing to a scan."""
+        if self._is_forced:
+            return limits.LOOKUP_VALUES_MAX
+        return min(limits.LOOKUP_VALUES_MAX, int(self._count_values(scan, key) * LOOKUP_SELECTIVITY_MAX))
+
+    def estimate_partners(self, scan: Scan, key: Expression, keys: Size) -> Size:
+        """Estimate the rows of a scan that have one of these keys."""
+        rows = (estimate_cardinality(scan, self._estimates) or 1) * min(1, keys.rows / self._count_values(scan, key))
+        return Size(is_guess=False, rows=max(1, rows))
+
+    def _count_values(self, scan: Scan, key: Expression) -> float:
+        return estimate_distinct(key, scan, self._estimates) or self._estimates.rows(scan) or 1
+
+    def estimate(self, rows: Relation) -> Size:
+        """Estimate the rows of any input."""
+        if id(rows) in self._known:
+            return self._known[id(rows)][1]
+        match rows:
+            case Scan() | MaterializedScan():
+                size = Size(is_guess=False, rows=estimate_cardinality(rows, self._estimates) or math.inf)
+                is_open = isinstance(rows, Scan) and bool(
+                    rows.matches or self._may_be_selective(restrictions_of(rows), rows)
+                )
+                if size.is_small:
+                    return size._replace(rows=min(size.rows, _FEW_ROWS)) if is_open else size
+                return _MAYBE_SMALL if is_open or self._is_forced or isinstance(rows, MaterializedScan) else size
+            case Values():
+                return Size(is_guess=False, rows=len(rows.rows))
+            case TableFunction():
+                return _MAYBE_SMALL
+            case Aggregation(keys=()):
+                return Size(is_guess=False, rows=1)
+            case Limit(count=count) if count is not None and not isinstance(rows, Barrier):
+                size = Size(is_guess=False, rows=(count.value or math.inf) if isinstance(count, Literal) else _FEW_ROWS)
+                return size if size.is_small else self.estimate(rows.child)
+            case Apply() | Join(kind="semi" | "anti"):
+                return self.estimate(rows.left)
+            case RecursiveQuery() | SeriesEvaluation():
+                return _LARGE
+        below = list(map(self.estimate, children(rows))) or [_LARGE]
+        counts = [size.rows for size in below]
+        return Size(
+            any(size.is_guess for size in below), sum(counts) if isinstance(rows, SetOperation) else max(counts)
+        )
+
+    def _may_be_selective(self, restriction: Restriction, scan: Scan) -> bool:
+        """Return True for a condition that applications use to find few rows, and that statistics cannot judge."""
+        if not isinstance(restriction, Term):
+            found = (self._may_be_selective(part, scan) for part in restriction.parts)
+            return any(found) if isinstance(restriction, AllOf) else all(found)
+        if restriction.is_negated:
+            return False
+        if restriction.is_equality:
+            return estimate_distinct(restriction.operand, scan, self._estimates) is None
+        value = restriction.values[0] if restriction.values else None
+        if restriction.operator in INEQUALITIES:
+            return not isinstance(value, Literal) or isinstance(value.value, str)
+        if restriction.operator in _PATTERNS:
+            return not (isinstance(value, Literal) and str(value.value).startswith("%"))
+        # Among the others are the tests of one column, such as "$1 = ANY(tags)" and "paid IS NULL".
+        return len(column_ids(restriction.condition)) == 1
