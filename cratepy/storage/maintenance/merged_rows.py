@@ -38,7 +38,7 @@ from cratepy.storage.maintenance.run_planning import (
 )
 from cratepy.storage.rows.missing_values import has_missing_value
 from cratepy.storage.segment.block_pieces import BlockPiece, count_pieces, split_positions
-from cratepy.storage.segment.blocks import ID, SEQ_NO, Layout
+from cratepy.storage.segment.blocks import COMPACT, DEFAULT_CODEC, ID, SEQ_NO, Layout
 from cratepy.storage.segment.derived_ids import can_derive_ids
 from cratepy.storage.segment.gathered_rows import GatheredRows
 from cratepy.storage.segment.row_order import find_order
@@ -129,6 +129,11 @@ def has_merged_encodings(segment: Segment, layout: Layout) -> bool:
     """
     oldest = min(layout.segment_format, DIRECTORY_SEGMENT_FORMAT)
     return oldest <= segment.entry.format <= layout.segment_format and segment.codec == layout.merge_codec
+
+
+def needs_unpacking(segment: Segment, layout: Layout) -> bool:
+    """Return True if a merge has packed a segment whose table now has an index, and so reads single values."""
+    return bool(layout.definition.sorted_indexes) and segment.codec == COMPACT and layout.merge_codec == DEFAULT_CODEC
 
 
 def merged_batches(plan: MergePlan, schema: pa.Schema, layout: Layout, check: Callable[[], None]) -> _Blocks:

@@ -30,6 +30,7 @@ from cratepy.model.catalog.subcolumns import (
     subcolumns_of,
 )
 from cratepy.model.cluster.routing import clustered_position
+from cratepy.protocols.decoding.batches import PARTITION_COLUMN
 from cratepy.storage.rows.cells import CellReader, cast_stored_column, cell_reader, read_null
 from cratepy.storage.rows.missing_values import fill_missing, repeat_value, stored_field
 from cratepy.storage.rows.widening import as_double, choose_wider_field, pad_to_scale
@@ -198,8 +199,13 @@ class Layout:
 
     @property
     def merge_codec(self) -> str:
-        """Return the codec for the segments that merges write. ``compact`` packs their column chunks."""
+        """Return the codec for the segments that merges write. ``compact`` packs their column chunks.
+
+        A table with an index is not packed, because reading one value of a packed chunk means unpacking them all.
+        """
         codec = self.codec
+        if self.definition.sorted_indexes and not is_agent_table(self.definition):
+            return codec
         if self.segment_format == OLDEST_SEGMENT_FORMAT or self.definition.settings.get("codec") == UNCOMPRESSED:
             return codec
         return COMPACT if codec == DEFAULT_CODEC else codec
@@ -381,6 +387,11 @@ def make_batch(columns: list[pa.Array], sources: Sequence[str], count: int) -> p
         return pa.RecordBatch.from_arrays(columns, names=list(sources))
     # A batch without columns keeps its row count only if it is made by dropping columns.
     return pa.RecordBatch.from_arrays([pa.nulls(count)], names=["rows"]).select([])
+
+
+def is_agent_table(definition: TableDefinition) -> bool:
+    """Return True for a table as agents create it. Unpacked, its samples would take many times the space."""
+    return definition.column_policy == "dynamic" and definition.column(PARTITION_COLUMN) is not None
 
 
 def has_synchronous_log(definition: TableDefinition) -> bool:
