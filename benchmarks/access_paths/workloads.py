@@ -207,6 +207,11 @@ WORKLOADS: Final[Mapping[AccessPath, Workload]] = {
     ),
     AccessPath.ROW_SELECTION: _SERIES_BY_PATTERN,
     AccessPath.SERIES_DIRECTORIES: _SERIES_BY_PATTERN,
+    AccessPath.STORED_INDEXES: Workload(
+        "One of 200,000 rows by a text",
+        [tables.ACCOUNTS],
+        _prepared("SELECT * FROM accounts WHERE name = %s", lambda chance: [make_token(*_draw_user(chance))]),
+    ),
     AccessPath.ADAPTIVE_INDEXES: Workload(
         "A few of a million rows by the prefix of a text",
         [EVENTS],

@@ -167,6 +167,7 @@ def run_without_engine(
 ) -> OperatorResult:
     """Compute the operators on arrays or in Python, or return the inputs if only the engine can compute them."""
     is_tiny = len(inputs) <= 1 and sum([given.row_count for given in inputs]) <= _TINY_ROWS_MAX
+    is_tiny = is_tiny or (len(inputs) == 1 and inputs[0].rows is not None)  # They would have to become arrays first.
     if is_tiny and (rows := try_run_in_python(relation, inputs, context)) is not None:
         return OperatorResult(rows=rows)
     is_suitable = can_run_on_arrays(relation, inputs, context, find)

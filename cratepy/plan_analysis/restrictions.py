@@ -196,6 +196,16 @@ def _build_term(written: Expression, is_constant: IsConstant, *, is_negated: boo
     if comparison is None or not all(map(is_constant, comparison.values)):
         # "starts_with(a, 'x')" has no known operator, and "a < b" has no constant.
         return Term(condition, "", written, is_negated)
+    return _describe_comparison(condition, comparison)
+
+
+def restate_term(term: Term, operand: Expression) -> Term:
+    """Return the term with another operand that has the same values, such as a column that stands for an expression."""
+    comparison = _Comparison(term.operator, operand, term.values, term.is_negated, term.is_array)
+    return _describe_comparison(term.condition, comparison)
+
+
+def _describe_comparison(condition: Expression, comparison: _Comparison) -> Term:
     operand = comparison.operand
     column = _find_column(operand)
     bucket = None

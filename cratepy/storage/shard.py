@@ -53,6 +53,7 @@ from cratepy.storage.maintenance.summarizing import can_summarize, load_summary,
 from cratepy.storage.manifest import Manifest
 from cratepy.storage.opening import open_copy
 from cratepy.storage.operations import Bounds, ColumnRange, SearchRequest, ShardStats, WriteBatch, WriteResult
+from cratepy.storage.read.fetching import ShardView
 from cratepy.storage.read.lookup import ShardState, are_all_new_ids, get_rows, last_buffered_seq_no
 from cratepy.storage.read.scanning import ChooseBlocks, LiveBlock, live_blocks, stores_large_integer
 from cratepy.storage.replica.change_feed import ChangeFeed
@@ -268,6 +269,10 @@ class Shard:
         return self._core.health.is_closing or self._core.health.is_closed
 
     @property
+    def layout(self) -> Layout:
+        return self._core.layout
+
+    @property
     def definition(self) -> TableDefinition:
         return self._core.layout.definition
 
@@ -448,6 +453,13 @@ class Shard:
         if blocks:
             self._core.check_sizes_of({block.live.segment for block in blocks if isinstance(block.live, LiveSegment)})
         return blocks
+
+    def open_view(self) -> ShardView:
+        """Return the segments that a scan would read, for a caller that finds its rows in their indexes."""
+        core = self._core
+        core.raise_if_unusable()
+        self.prepare_for_search()
+        return ShardView(self._scanned_segments(), core.layout, core.cache, core.health.fail_with)
 
     def search(self, request: SearchRequest) -> list[pa.RecordBatch]:
         """Return the rows that match full-text queries, as of the last refresh. See :class:`SearchRequest`.

@@ -123,7 +123,7 @@ class FragmentInput:
     """The rows for one leaf of a fragment: its columns (fields ``c<id>``) and the batches of each partition."""
 
     columns: tuple[OutputColumn, ...]
-    partitions: list[list[pa.RecordBatch]]
+    partitions: Sequence[Sequence[pa.RecordBatch]]
     #: Rows that have not been read yet, as an alternative to batches.
     unread: Sequence[LazyRows] = ()
     files: ParquetFiles | FileChunks | None = None
@@ -134,10 +134,14 @@ class FragmentInput:
     remaining_scan: Scan | None = None
     #: Rows in a form of their own, such as the series of a selector of PromQL.
     found: FoundRows | None = None
+    #: The rows of ``partitions`` as tuples of SQL values, if they were read that way.
+    rows: list[tuple[Any, ...]] | None = None
 
     @property
     def row_count(self) -> int:
         """Return the total number of rows: in memory, not yet read, and in external files."""
+        if self.rows is not None:
+            return len(self.rows)
         here = sum(batch.num_rows for partition in self.partitions for batch in partition)
         if self.found is not None:
             here += self.found.row_count

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from operator import itemgetter
 from typing import Any, Final
 
@@ -23,6 +24,7 @@ from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.kernels import collect_within_limit, encode_values
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import declaration_of
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.expressions import (
     Aggregate,
     Call,
@@ -41,7 +43,6 @@ from cratepy.model.plan.relations import (
     Aggregation,
     ExchangeInput,
     Filter,
-    Item,
     KeyRead,
     Limit,
     OutputColumn,
@@ -66,6 +67,7 @@ from cratepy.types.values import INTEGER_RANGES
 
 Row = tuple[Any, ...]
 Rows = list[Row]
+_Evaluating = Scan | KeyRead | SystemScan | Filter | Project
 
 #: The most values (rows times expressions) to evaluate here. They take a few milliseconds, as long as starting the
 #: engine.
@@ -91,6 +93,28 @@ class RowInput:
     def to_fragment_input(self) -> FragmentInput:
         """Convert the rows to an input for the engine."""
         return FragmentInput(self.columns, [[batch_of_rows(self.rows, self.columns)]])
+
+    def to_lazy_input(self, remaining_scan: Scan | None) -> FragmentInput:
+        """Return an input for any executor. A few rows become a batch only if this executor declines them."""
+        if len(self.rows) > VALUES_MAX:
+            return replace(self.to_fragment_input(), remaining_scan=remaining_scan)
+        return FragmentInput(self.columns, [_LazyBatches(self)], remaining_scan=remaining_scan, rows=self.rows)
+
+
+class _LazyBatches(Sequence[pa.RecordBatch]):
+    """The one batch of some rows, which is built when it is first used."""
+
+    def __init__(self, given: RowInput) -> None:
+        self._given = given
+        self._batches: list[pa.RecordBatch] = []
+
+    def __len__(self) -> int:
+        return 1
+
+    def __getitem__(self, index: int | slice) -> Any:
+        if not self._batches:
+            self._batches = [batch_of_rows(self._given.rows, self._given.columns)]
+        return self._batches[index]
 
 
 Input = FragmentInput | RowInput
@@ -123,7 +147,7 @@ def try_run_in_python(
 def _attempt(relation: Relation, given: Input, context: StatementContext, values_max: int) -> Rows | Declined:
     if given is _ONE_EMPTY_ROW and (row := _as_plain_row(relation, context)) is not None:
         return [row]
-    if isinstance(given, RowInput):
+    if given.rows is not None:
         cost, _ = _estimate_cost(relation, len(given.rows))
     elif given.unread or given.files:
         return Declined("there are too many rows")
@@ -173,21 +197,21 @@ def _estimate_cost(relation: Relation, given_rows: int) -> tuple[float, int]:
     """
     match relation:
         case Scan() | KeyRead() | SystemScan():
-            return (0 if relation.filter is None else _expression_cost([relation.filter], given_rows)), given_rows
+            return (0 if relation.filter is None else _expression_cost(relation, given_rows)), given_rows
         case ExchangeInput() | RowCount() | Values(rows=((),)):
             return 0, given_rows
         case Filter():
             cost, rows = _estimate_cost(relation.child, given_rows)
-            return cost + _expression_cost([relation.predicate], rows), rows
+            return cost + _expression_cost(relation, rows), rows
         case Project():
             cost, rows = _estimate_cost(relation.child, given_rows)
-            items = [item.expression for item in relation.items]
-            is_free = all(isinstance(item, Column | Literal | Parameter) for item in items) and (
-                rows == 1 or all(isinstance(item, Column) for item in items)
+            is_free = len(derive(relation, _list_picked)[0]) == len(relation.items) or (
+                rows == 1 and all(isinstance(item.expression, Column | Literal | Parameter) for item in relation.items)
             )
-            return cost + (0 if is_free else _expression_cost(items, rows)), rows
+            return cost + (0 if is_free else _expression_cost(relation, rows)), rows
         case Sort():
-            return _estimate_cost(relation.child, given_rows) if _is_sortable(relation.keys) else (math.inf, 0)
+            is_sortable = derive(relation, _find_sort_columns) is not None
+            return _estimate_cost(relation.child, given_rows) if is_sortable else (math.inf, 0)
         case Limit():
             return _estimate_cost(relation.child, given_rows)
         case Aggregation(keys=()) if all(_is_count_or_sum(item.expression) for item in relation.aggregates):
@@ -196,18 +220,28 @@ def _estimate_cost(relation: Relation, given_rows: int) -> tuple[float, int]:
             return math.inf, 0
 
 
-def _expression_cost(expressions: Sequence[Expression], rows: int) -> float:
-    """Return the cost in values of evaluating the expressions for ``rows`` rows.
+def _expression_cost(operator: _Evaluating, rows: int) -> float:
+    """Return the cost in values of evaluating an operator's expressions for ``rows`` rows.
 
     It is infinite if one needs the engine, even for no rows.
     """
-    if any(_needs_engine(expression) for expression in expressions):
-        return math.inf
+    values, doubtful = derive(operator, _weigh_expressions)
+    # They are asked again, because the library that a function needs may have been imported since.
+    return math.inf if any(map(needs_engine, doubtful)) else values * rows
+
+
+def _weigh_expressions(operator: _Evaluating) -> tuple[int, list[Expression]]:
+    """Return the values that an operator evaluates for each row, and its expressions that need the engine now."""
+    if isinstance(operator, Project):
+        expressions = [item.expression for item in operator.items]
+    else:
+        condition = operator.predicate if isinstance(operator, Filter) else operator.filter
+        expressions = [] if condition is None else [condition]
     nodes = sum(map(count_nodes, expressions))
-    return max(len(expressions), nodes // _NODES_PER_VALUE) * rows
+    return max(len(expressions), nodes // _NODES_PER_VALUE), list(filter(needs_engine, expressions))
 
 
-def _needs_engine(expression: Expression) -> bool:
+def needs_engine(expression: Expression) -> bool:
     """Return True if the expression has an outer column, an aggregate, a window or a non-deterministic call.
 
     Also return True for a call that has to import a library, because the engine's threads must make that call.
@@ -223,9 +257,22 @@ def _needs_engine(expression: Expression) -> bool:
     return False
 
 
-def _is_sortable(keys: Sequence[SortKey]) -> bool:
-    """Return True if every sort key is a column of a type that this executor can sort."""
-    return all(isinstance(key.expression, Column) and key.expression.type.kind in _SORTED_KINDS for key in keys)
+def _find_sort_columns(sort: Sort) -> list[tuple[int, SortKey]] | None:
+    """Return each key with its index in a row, or None unless all are columns of types that can be sorted here."""
+    indexes = {column.id: i for i, column in enumerate(output_columns(sort))}
+    found = [
+        (indexes[key.expression.id], key)
+        for key in sort.keys
+        if isinstance(key.expression, Column) and key.expression.type.kind in _SORTED_KINDS
+    ]
+    return found if len(found) == len(sort.keys) else None
+
+
+def _list_picked(project: Project) -> tuple[list[int], tuple[OutputColumn, ...]]:
+    """Return the index in an input row of each item that is just a column, and the columns of such a row."""
+    columns = output_columns(project.child)
+    indexes = {column.id: i for i, column in enumerate(columns)}
+    return [indexes[item.expression.id] for item in project.items if isinstance(item.expression, Column)], columns
 
 
 def _is_count_or_sum(expression: Expression) -> bool:
@@ -269,7 +316,7 @@ def _execute(relation: Relation, given: Input, context: StatementContext) -> Row
             return _filter_rows(rows, relation.predicate, output_columns(relation.child), context)
         case Project():
             rows = _execute(relation.child, given, context)
-            return _project_rows(rows, relation.items, output_columns(relation.child), context)
+            return _project_rows(rows, relation, context)
         case Sort():
             return _sort_rows(_execute(relation.child, given, context), relation)
         case Limit():
@@ -282,7 +329,7 @@ def _execute(relation: Relation, given: Input, context: StatementContext) -> Row
 
 def _rows_of(given: Input) -> Rows:
     """Return an input as rows of SQL values, converting its batches if necessary."""
-    if isinstance(given, RowInput):
+    if given.rows is not None:
         return given.rows
     return [row for batches in given.partitions for batch in batches for row in rows_of_batch(batch, given.columns)]
 
@@ -310,14 +357,13 @@ def _filter_rows(rows: Rows, condition: Expression, columns: Sequence[OutputColu
     ]
 
 
-def _project_rows(
-    rows: Rows, items: Sequence[Item], columns: Sequence[OutputColumn], context: StatementContext
-) -> Rows:
-    indexes = {column.id: i for i, column in enumerate(columns)}
-    picked = [indexes[item.expression.id] for item in items if isinstance(item.expression, Column)]
+def _project_rows(rows: Rows, project: Project, context: StatementContext) -> Rows:
+    items, (picked, columns) = project.items, derive(project, _list_picked)
     if len(picked) > len(columns):
         # A value that is selected many times is one object here, but many strings in the reply.
         check_result("the select list", 0, work_bytes=sum(value_bytes(row[index]) for row in rows for index in picked))
+    if len(picked) == len(items) > 1:
+        return list(map(itemgetter(*picked), rows))
     if len(picked) == len(items):
         return [tuple([row[index] for index in picked]) for row in rows]
     named = list(_rows_as_dicts(rows, columns))
@@ -335,10 +381,7 @@ def _project_rows(
 
 def _sort_rows(rows: Rows, sort: Sort) -> Rows:
     """Sort the rows by the operator's keys. The sort is stable."""
-    indexes = {column.id: i for i, column in enumerate(output_columns(sort))}
-    for key in reversed(sort.keys):
-        assert isinstance(key.expression, Column)
-        index = indexes[key.expression.id]
+    for index, key in reversed(derive(sort, _find_sort_columns) or ()):
         known = sorted(
             [row for row in rows if row[index] is not None], key=itemgetter(index), reverse=key.is_descending
         )

@@ -28,6 +28,7 @@ from cratepy.storage.chunks.encoding import ColumnChunk, Encoding
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
 from cratepy.storage.rows.cells import cast_stored_column
+from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.runs import find_run
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.text.matches import Matches
@@ -358,9 +359,15 @@ def _pick_strings(blocks: Sequence[BlockRows], source: str) -> pa.Array | None:
 
 
 def check_columns(scan: Scan, blocks: Sequence[LiveBlock]) -> None:
+    """Do what :func:`check_layout` does, for the shard of some blocks."""
+    if blocks:
+        check_layout(scan, blocks[0].layout)
+
+
+def check_layout(scan: Scan, layout: Layout) -> None:
     """Raise StaleRouting if a scanned column was widened, so that its stored and planned types differ."""
-    for column in scan.columns if blocks else ():
-        if column.source[0] != "_" and (stored := blocks[0].layout.type_of(column.source)) is not column.type:
+    for column in scan.columns:
+        if column.source[0] != "_" and (stored := layout.type_of(column.source)) is not column.type:
             if stored != column.type and (find_widened(column.type, stored) or find_widened(stored, column.type)):
                 raise column_widened_error(column)
 

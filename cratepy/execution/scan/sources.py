@@ -6,6 +6,7 @@ most small scans. Columns are named ``c<id>``, and a column that a shard does no
 
 A table is read in one of these ways::
 
+    WHERE email = 'ann@example.org'         a sorted index finds a few rows (:mod:`lookups.few_rows`)
     WHERE host = 'a'                        the indexes choose rows of blocks (:mod:`block_scan`)
     WHERE MATCH (msg, 'full')               the shards are searched first, and their matches are one of those indexes
     SELECT count(*) … WHERE MATCH (…)       the number of matches is enough
@@ -32,6 +33,7 @@ from cratepy.execution.scan.block_scan import BlockScan, choose_shards_to_search
 from cratepy.execution.scan.index_scans import ScanReader, build_scan_reader
 from cratepy.execution.scan.indexes.interface import ScanRequest
 from cratepy.execution.scan.indexes.text_index import defer_search
+from cratepy.execution.scan.lookups.few_rows import look_up_rows
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.nearest import build_knn_reader
 from cratepy.execution.scan.programs import ScanProgram, bind_fragment
@@ -154,6 +156,8 @@ def _read_scan(
     columns still needed.
     """
     spend_work(_SHARD_NS * len(shards))
+    if (found := look_up_rows(program, shards, context)) is not None:
+        return found
     scan = BlockScan(ScanRequest(program, context), shards, has_peers=has_peers)
     blocks = choose_blocks(scan)
     if program.costly_conditions & ~scan.decided:

@@ -156,7 +156,7 @@ class AccessPath(StrEnum):
     )
     ROW_SELECTION = (
         "row_selection", _READS, "execution.scan.indexes.order",
-        "The group of the next four paths, by which a scan applies conditions itself if few rows pass",
+        "The group of the next five paths, by which a scan applies conditions itself if few rows pass",
         "The engine tests every row of the blocks.",
     )
     SERIES_DIRECTORIES = (
@@ -164,9 +164,14 @@ class AccessPath(StrEnum):
         "Conditions on columns that are constant in a series, and PromQL's matchers, in sorted segments",
         "The later indexes or the engine test the rows of all series.",
     )
+    STORED_INDEXES = (
+        "stored_indexes", _READS, "execution.scan.lookups.few_rows, execution.scan.indexes.sorted_indexes",
+        "Selective conditions, and ORDER BY with LIMIT, by the indexes of CREATE INDEX",
+        "The blocks are scanned.",
+    )
     ADAPTIVE_INDEXES = (
-        "adaptive_indexes", _READS, "execution.scan.indexes.adaptive_indexes, storage.read.column_index",
-        "Selective values, ranges and prefixes, by the column indexes and posting lists that a node builds in memory",
+        "adaptive_indexes", _READS, "execution.scan.indexes.sorted_indexes, storage.read.segment_indexes",
+        "The same, by the indexes that a node builds in memory for the columns that scans keep asking about",
         "All rows of the blocks are compared.",
     )
     COMPARISONS = (
@@ -327,6 +332,7 @@ GROUPS: Final[Mapping[AccessPath, tuple[AccessPath, ...]]] = {
     ),
     AccessPath.ROW_SELECTION: (
         AccessPath.SERIES_DIRECTORIES,
+        AccessPath.STORED_INDEXES,
         AccessPath.ADAPTIVE_INDEXES,
         AccessPath.COMPARISONS,
         AccessPath.TERM_TESTS,

@@ -79,6 +79,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.rollup_reads import as_placeholder
 from cratepy.model.plan.walk import column_ids, expressions_of, operators, subexpressions
+from cratepy.sql.plan.explained_indexes import describe_indexes
 from cratepy.sql.plan.formatting import expression_text, expressions_text, items_text, keys_text
 from cratepy.sql.plan.join_keys import find_equi_join_keys
 from cratepy.sql.plan.optimizer import Optimized
@@ -342,6 +343,7 @@ def _phase_lines(phase: Phase, state: ClusterState) -> list[str]:
     return [
         head,
         *("  " + line for line in _partition_lines(phase, state)),
+        *("  " + line for line in describe_indexes(phase.relation, state)),
         *("  " + line for line in _tree_lines(phase.relation, no_note)),
     ]
 

@@ -301,7 +301,7 @@ def _read_buffered(buffer: WriteBuffer, source: str, rows: np.ndarray, layout: L
     """Read a column's values for many rows of a write buffer."""
     if source in SYSTEM_TYPES:
         return buffer.read_system_column(source, rows)
-    return buffer.read_column(lambda block: block.readers.get(source) or _reader(block, source, layout), rows)
+    return buffer.read_column(lambda block: block.readers.get(source) or open_cells(block, source, layout), rows)
 
 
 def _fill_values(
@@ -340,7 +340,7 @@ def _read_cells(segment: Segment, source: str, rows: list[int], layout: Layout) 
     """Read a column's values for ascending rows of a segment, one cell at a time."""
     values: list[Any] = []
     for block, start, end in segment.group_by_block(rows):
-        read, first = _reader(segment.blocks[block], source, layout), segment.starts[block]
+        read, first = open_cells(segment.blocks[block], source, layout), segment.starts[block]
         values += [read(row - first) for row in rows[start:end]]
     return values
 
@@ -361,11 +361,11 @@ def _row_values(location: RowLocation | None, sources: Sequence[str], layout: La
         elif source[0] == "_":
             values.append(_system_value(holder, block, row, at, source, layout))
         else:
-            values.append(_reader(block, source, layout)(at))
+            values.append(open_cells(block, source, layout)(at))
     return tuple(values)
 
 
-def _reader(block: BufferBlock | StoredBlock, source: str, layout: Layout) -> CellReader:
+def open_cells(block: BufferBlock | StoredBlock, source: str, layout: Layout) -> CellReader:
     """Return a cell reader for a column or sub-column.
 
     A sub-column is read from its object, unless that would have to be put together from all its sub-columns.
@@ -397,7 +397,7 @@ def _system_value(
     source = ID if source == "_uid" else source
     if isinstance(holder, WriteBuffer) and source in SYSTEM_TYPES:
         return holder.system_value(row, source)
-    return _reader(block, source, layout)(at)
+    return open_cells(block, source, layout)(at)
 
 
 def are_all_new(

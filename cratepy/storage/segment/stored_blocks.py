@@ -434,6 +434,11 @@ class StoredBlock:
             self._checked[column_index] = 1
         return chunk
 
+    def unchecked_bytes(self, source: str) -> int:
+        """Return the size of a column's chunk if its checksum has yet to be verified, and otherwise 0."""
+        column_index = self._columns.column_indexes.get(source)
+        return 0 if column_index is None or self._checked[column_index] else self.chunks[column_index].size
+
     def check(self, source: str) -> None:
         """Verify the checksum of a column that the block has. Raises SegmentDamaged."""
         self._verified_chunk(self._columns.column_indexes[source])

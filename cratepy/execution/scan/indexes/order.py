@@ -8,12 +8,12 @@ from typing import Final
 import msgspec
 
 from cratepy.execution.scan.indexes import (
-    adaptive_indexes,
     block_bounds,
     block_filters,
     comparisons,
     dictionary_filters,
     series_directories,
+    sorted_indexes,
     term_tests,
     text_index,
     time_slices,
@@ -34,11 +34,13 @@ INDEXES: Final[Sequence[Index]] = (
     SegmentIndex(AccessPath.WORD_FILTERS, word_filters.skip_by_words),
     SegmentIndex(AccessPath.BLOCK_BOUNDS, block_bounds.skip_by_keys),
     ShardIndex(AccessPath.DICTIONARY_FILTERS, dictionary_filters.decide_pending_conditions),
-    # Slices replace whole blocks, so they come after all that may choose rows within the blocks of a shard.
+    ShardIndex(AccessPath.STORED_INDEXES, sorted_indexes.search_stored),
+    # Slices replace whole blocks, so they come after what chooses rows from stored structures.
     ShardIndex(AccessPath.TIME_SLICES, time_slices.replace_sorted_runs),
+    # An adaptive index is built only for what the others leave.
+    ShardIndex(AccessPath.ADAPTIVE_INDEXES, sorted_indexes.search_adaptive),
     # A MATCH is not tested again, so the text index comes before any index that stops at a LIMIT.
     ScanIndex(AccessPath.TEXT_INDEX, text_index.choose_matches),
-    ScanIndex(AccessPath.ADAPTIVE_INDEXES, adaptive_indexes.look_up_ranges),
     ScanIndex(AccessPath.COMPARISONS, comparisons.compare_values),
     ScanIndex(AccessPath.TERM_TESTS, term_tests.decide_terms),
     EngineIndex(AccessPath.TERM_TESTS, term_tests.decide_many_terms),

@@ -1,0 +1,172 @@
+"""Narrows the blocks of a scan by the sorted indexes of their segments, and asks for adaptive indexes that are missing.
+
+This serves the scans that :mod:`cratepy.execution.scan.lookups.few_rows` has declined, because they find thousands of
+rows or only some segments have the index. An index may report more rows than pass, so no condition is decided here.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from functools import reduce
+from itertools import groupby
+from typing import Final
+
+import numpy as np
+
+from cratepy.execution.scan.block_rows import BlockRows, row_count
+from cratepy.execution.scan.indexes.interface import Blocks, ScanRequest, Selection
+from cratepy.execution.scan.indexes.range_tests import has_small_dictionary, lists_strings
+from cratepy.execution.scan.lookups.plans import VERDICT_EXECUTIONS, LookupPlan, find_lookup_plan
+from cratepy.execution.scan.lookups.probes import Probe, Search, list_searches
+from cratepy.execution.scan.lookups.row_tests import mark_members
+from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed, is_forced
+from cratepy.resources.work_budget import spend_bytes
+from cratepy.storage.head.head_segment import HeadSegment
+from cratepy.storage.read.scanning import LiveBlock
+from cratepy.storage.read.segment_indexes import find_index, request_index
+from cratepy.storage.segment.blocks import column_reader
+from cratepy.storage.segment.stored_blocks import SegmentDamaged
+
+#: An index is used only if at most one in this many rows matches.
+_SELECTIVE: Final = 64
+_SAMPLE_ROWS: Final = 2 * _SELECTIVE
+#: The rough time in nanoseconds for reading a value of a sample.
+_SAMPLED_VALUE_NS: Final = 2_000
+#: Where a stored filter leads lookups to their blocks, as for trace ids, most blocks are compared once or never. This
+#: many such lookups count as one scan.
+_FILTERED_LOOKUPS_PER_SCAN: Final = 12
+
+_UNSELECTIVE: Final = Declined("too many rows match, or the index is still being built")
+_NO_INDEX: Final = Declined("no index is built for the columns, or too many rows match")
+
+_Searches = tuple[LookupPlan, Sequence[Search]]
+
+
+def search_stored(request: ScanRequest, given: Blocks) -> Blocks | Declined | None:
+    """Narrow the blocks of a shard by the indexes of CREATE INDEX."""
+    block = given.parts[0].block
+    if not block.layout.definition.sorted_indexes:
+        return None
+    plan, searches = request.remember(_list_stored_searches, block)
+    return _narrow(request, given, plan, searches) or _UNSELECTIVE if searches else None
+
+
+def search_adaptive(request: ScanRequest, given: Blocks) -> Blocks | Declined | None:
+    """Narrow the blocks of a shard by the indexes that this node has built in memory."""
+    # Where a condition is decided, another index has chosen the rows already.
+    whole = [] if given.decided else [rows.block for rows in given.parts if _is_whole(rows) and not rows.decided]
+    if not whole:
+        return None
+    plan, searches = request.remember(_list_adaptive_searches, whole)
+    if (narrowed := _narrow(request, given, plan, searches) if searches else None) is not None:
+        plan.has_adaptive = not is_forced(request.context)
+    return narrowed or (_NO_INDEX if plan.choices.matches else None)
+
+
+def _is_whole(rows: BlockRows) -> bool:
+    return rows.positions is None and rows.block.time_slice is None and type(rows.block.live.segment) is not HeadSegment
+
+
+def _list_stored_searches(request: ScanRequest, block: LiveBlock) -> _Searches:
+    plan = find_lookup_plan(request.program, block.layout)
+    return plan, list(list_searches(plan, plan.choices, (AccessPath.STORED_INDEXES,), request.context))
+
+
+def _list_adaptive_searches(request: ScanRequest, blocks: Sequence[LiveBlock]) -> _Searches:
+    """Return the searches that need an adaptive index, without those that a sample shows to find many rows."""
+    plan, context = find_lookup_plan(request.program, blocks[0].layout), request.context
+    is_sampled = plan.samples_skipped <= 0
+    plan.samples_skipped -= 1
+    if not (is_sampled or plan.selective or is_forced(context)):
+        return plan, ()
+    paths = [path for path in (AccessPath.STORED_INDEXES, AccessPath.ADAPTIVE_INDEXES) if not is_closed(path, context)]
+    searches = [search for search in list_searches(plan, plan.choices, paths, context) if _list_adaptive(search)]
+    if is_forced(context):
+        return plan, searches
+    if is_sampled:
+        largest = max(blocks, key=lambda block: block.row_count)
+        sampled = searches if searches and (plan.has_entities or not _compares_codes(request, largest)) else ()
+        selective = (s for s in sampled if all(_seems_selective(probe, largest) for probe in _list_adaptive(s)))
+        # One selective index is enough, and each further one would take memory.
+        chosen = next(selective, None)
+        plan.selective = frozenset(() if chosen is None else [probe.number for probe in chosen.probes])
+        plan.samples_skipped = VERDICT_EXECUTIONS
+    return plan, [search for search in searches if all(probe.number in plan.selective for probe in search.probes)]
+
+
+def _list_adaptive(search: Search) -> list[Probe]:
+    return [probe for probe in search.probes if probe.path is AccessPath.ADAPTIVE_INDEXES]
+
+
+def _compares_codes(request: ScanRequest, block: LiveBlock) -> bool:
+    """Return True for a condition such as ``host = 'a'``, whose dictionary codes are as fast as an index."""
+    exact = request.bounds.exact
+    return any(lists_strings(one.range) and has_small_dictionary(block, source) for source, one in exact.items())
+
+
+def _seems_selective(probe: Probe, block: LiveBlock) -> bool:
+    """Return True if few rows of a sample of the block have one of the probe's keys."""
+    stored = block.stored
+    # An odd step does not fall in with values that alternate.
+    rows: Sequence[int] = range(0, stored.row_count, stored.row_count // _SAMPLE_ROWS | 1)
+    matches_max = max(len(rows), _SAMPLE_ROWS) // _SELECTIVE
+    for part, domain in zip(probe.spec.parts, probe.domains, strict=False):
+        spend_bytes(_SAMPLED_VALUE_NS * len(rows))
+        try:
+            values = list(map(column_reader(stored, part.source, block.layout), rows))
+        except SegmentDamaged as error:
+            raise block.fail_as_corrupt(error) from error
+        if part.has_elements:
+            marks = [any(mark_members(array or (), domain)) for array in values]
+        else:
+            marks = mark_members(values, domain)
+        rows = [row for row, is_member in zip(rows, marks, strict=True) if is_member]
+    return len(rows) <= matches_max
+
+
+def _narrow(request: ScanRequest, given: Blocks, plan: LookupPlan, searches: Sequence[Search]) -> Blocks | None:
+    """Narrow the blocks of each segment by the first search that finds few rows. Return None if no row is dropped."""
+    if not plan.fits(given.parts[0].block.layout):
+        return None
+    kept: list[BlockRows] = []
+    for _, group in groupby(given.parts, lambda rows: (rows.block.live.segment.key, _is_whole(rows))):
+        blocks = list(group)
+        answers = (_search_segment(request, plan, search, blocks) for search in searches if _is_whole(blocks[0]))
+        found = next((answer for answer in answers if answer is not None), None)
+        if found is None:
+            kept += blocks
+            continue
+        starts = blocks[0].block.live.segment.starts
+        cuts = found.searchsorted(starts).tolist()
+        for rows in blocks:
+            index = rows.block.index
+            if cuts[index] < cuts[index + 1]:
+                positions = rows.block.live_positions(found[cuts[index] : cuts[index + 1]] - starts[index])
+                if len(positions):
+                    kept.append(rows if len(positions) == rows.row_count else rows.with_positions(positions))
+    return Selection(kept) if row_count(kept) < row_count(given.parts) else None
+
+
+def _search_segment(
+    request: ScanRequest, plan: LookupPlan, search: Search, blocks: Sequence[BlockRows]
+) -> np.ndarray | None:
+    """Return the ascending positions in the blocks' segment, or None if they are many or an index is missing."""
+    block, rows, at_once = blocks[0].block, row_count(blocks), is_forced(request.context)
+    segment, found = block.live.segment, []
+    rows_max = math.inf if at_once else max(rows, _SAMPLE_ROWS) // _SELECTIVE
+    for probe in search.probes:
+        try:
+            index = find_index(segment, probe.spec, block.layout, block.cache, at_once=at_once)
+        except SegmentDamaged as error:
+            raise block.fail_as_corrupt(error) from error
+        if index is not None:
+            if (positions := index.find(probe.lookup, rows_max)) is None:
+                return None
+            found.append(positions)
+        elif probe.path is AccessPath.ADAPTIVE_INDEXES:
+            is_filtered = not plan.has_entities and block.has_value_filter(probe.spec.parts[0].source)
+            scanned_rows = sum(rows.block.stored.row_count for rows in blocks)
+            scanned_rows //= _FILTERED_LOOKUPS_PER_SCAN if is_filtered else 1
+            request_index(segment, probe.spec, block.layout, block.cache, scanned_rows=scanned_rows)
+    return reduce(np.union1d, found) if len(found) == len(search.probes) else None

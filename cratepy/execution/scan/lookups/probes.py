@@ -1,0 +1,202 @@
+"""Evaluates the conditions that match an index into *probes*, which are the keys to search each segment for.
+
+For an index of (shop, created), ``shop IN (1, 2) AND created >= 5`` gives a probe with two ranges of keys. An OR across
+indexes gives a probe for each branch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Iterator, Sequence
+from decimal import Decimal
+from itertools import product
+from typing import Any, Final
+
+import msgspec
+
+from cratepy import limits
+from cratepy.execution.scan.lookups.plans import LookupPlan
+from cratepy.model.plan.expressions import Column
+from cratepy.model.plan.plans import StatementContext
+from cratepy.model.settings.access_paths import AccessPath
+from cratepy.plan_analysis.bounds import ORDERED_KINDS, Domain, compute_bounds, evaluate_values, intersect_bounds
+from cratepy.plan_analysis.index_conditions import PART_ID, Choices, KeyMatch, OrderMatch, PartCondition, UnionMatch
+from cratepy.plan_analysis.restrictions import INEQUALITIES, Term, required_parts
+from cratepy.resources.work_budget import spend_work
+from cratepy.storage.index.keys import KeyRange, Lookup
+from cratepy.storage.index.specs import IndexSpec, KeyPart
+from cratepy.types.data_types import TypeKind, innermost
+
+_PART: Final = (PART_ID,)
+_NOTHING: Final = Domain(values=frozenset())
+#: The rough time in nanoseconds for encoding a key.
+_KEY_NS: Final = 1_500
+
+
+class Probe(msgspec.Struct, frozen=True):
+    """A search of one index."""
+
+    #: The index's place in its :class:`LookupPlan`.
+    number: int
+    spec: IndexSpec
+    path: AccessPath
+    lookup: Lookup
+    #: The values that each of the first parts may have, and the number of keys or ranges that they make.
+    domains: Sequence[Domain]
+    key_count: int
+
+
+class Search(msgspec.Struct, frozen=True):
+    """Probes that together find all rows that pass a filter."""
+
+    probes: Sequence[Probe]
+    #: The conditions that hold for all those rows, provided that the indexes are exact.
+    decided: int
+
+
+def list_searches(
+    plan: LookupPlan, choices: Choices, paths: Container[AccessPath], context: StatementContext
+) -> Iterator[Search]:
+    """Yield the searches that need only the indexes of some access paths, the most promising first."""
+    for match in choices.matches:
+        if isinstance(match, UnionMatch):
+            search = _bind_union(plan, match, paths, context)
+        else:
+            search = _bind_key(plan, match, context) if plan.indexes[match.number].path in paths else None
+        if search is not None:
+            yield search
+
+
+def bind_order(spec: IndexSpec, order: OrderMatch, context: StatementContext) -> KeyRange | None:
+    """Return one range with all wanted keys, or None unless the parts before the ordered ones have one value each."""
+    equal: list[Any] = []
+    for part, conditions in zip(spec.parts[: order.fixed + 1], order.key.parts, strict=False):
+        domain, _ = _compute_domain(part, conditions, context)
+        if len(equal) < order.fixed:
+            if domain is None or domain.values is None or len(values := _list_values(domain)) != 1:
+                return None
+            equal += values
+        elif domain is not None and not domain.allows_null:
+            if domain.values is None or part.type.kind in ORDERED_KINDS:
+                return spec.key_range(equal, low=domain.low, high=domain.high)
+    return spec.key_range(equal)
+
+
+def _bind_union(
+    plan: LookupPlan, union: UnionMatch, paths: Container[AccessPath], context: StatementContext
+) -> Search | None:
+    probes: list[Probe] = []
+    decided = union.bit
+    for branch in union.branches:
+        search = next(list_searches(plan, branch, paths, context), None)
+        if search is None:
+            return None
+        probes += search.probes
+        if search.decided != branch.all_conditions:
+            decided = 0
+    return Search(probes, decided)
+
+
+def _bind_key(plan: LookupPlan, match: KeyMatch, context: StatementContext) -> Search | None:
+    """Use lists of values for as many parts as have them, and then a range of the next part."""
+    spec, path = plan.indexes[match.number]
+    domains: list[Domain] = []
+    lists: list[list[Any]] = []
+    decided, key_count = 0, 1
+    for part, conditions in zip(spec.parts, match.parts, strict=False):
+        domain, exact = _compute_domain(part, conditions, context)
+        if domain is None:
+            break
+        count = domain.allows_null + (len(domain.alternatives) or 1 if domain.values is None else len(domain.values))
+        if key_count * count > limits.LOOKUP_VALUES_MAX:
+            break
+        key_count *= count
+        decided |= exact
+        domains.append(domain)
+        if domain.values is None:
+            break
+        lists.append(_list_values(domain))
+    # A row with an empty array need not be in the index.
+    if not domains or (spec.has_elements and any(part.has_elements for part in spec.parts[len(domains) :])):
+        return None
+    spend_work(_KEY_NS * key_count)
+    if len(lists) < len(domains):
+        lookup = Lookup([found for equal in product(*lists) for found in _list_ranges(spec, equal, domains[-1])])
+    elif len(lists) == 1:
+        lookup = spec.look_up(lists[0])
+    else:
+        lookup = Lookup([spec.key_range(equal) for equal in product(*lists)])
+    return Search((Probe(match.number, spec, path, lookup, domains, key_count),), decided)
+
+
+def _list_values(domain: Domain) -> list[Any]:
+    assert domain.values is not None
+    return [*domain.values, None] if domain.allows_null else [*domain.values]
+
+
+def _list_ranges(spec: IndexSpec, equal: Sequence[Any], domain: Domain) -> Iterator[KeyRange]:
+    if domain.allows_null:
+        yield spec.key_range((*equal, None))
+    if not domain.alternatives:
+        yield spec.key_range(equal, low=domain.low, high=domain.high)
+    for one in domain.alternatives:
+        low = max((end for end in (one.low, domain.low) if end is not None), default=None)
+        high = min((end for end in (one.high, domain.high) if end is not None), default=None)
+        yield spec.key_range(equal, low=low, high=high)
+
+
+def _compute_domain(
+    part: KeyPart, conditions: Sequence[PartCondition], context: StatementContext
+) -> tuple[Domain | None, int]:
+    """Return the values that a part may have, or None for any, and the conditions that all those values satisfy."""
+    each, exact = [], 0
+    for condition in conditions:
+        if condition.needs_all:
+            return _compute_required_element(part, condition, context)
+        each.append(bounds := compute_bounds(condition.restriction, _PART, context))
+        if bounds.is_exact:
+            exact |= condition.bit
+    bounds = each[0] if len(each) == 1 else intersect_bounds(each)
+    domain = _NOTHING if bounds.is_empty else bounds.domains.get(PART_ID)
+    if domain is not None and domain.values is not None:
+        return domain, exact
+    if part.type.kind not in ORDERED_KINDS:
+        return _compute_unordered_domain(conditions, context), 0
+    if domain is None or (domain.low is None and domain.high is None and not _has_bounded_alternatives(domain)):
+        return None, 0
+    return domain, exact
+
+
+def _has_bounded_alternatives(domain: Domain) -> bool:
+    return bool(domain.alternatives) and all(one.low is not None or one.high is not None for one in domain.alternatives)
+
+
+def _compute_required_element(
+    part: KeyPart, condition: PartCondition, context: StatementContext
+) -> tuple[Domain | None, int]:
+    """Return one of the values that an array must all have. Every array has all values of an empty one."""
+    assert isinstance(condition.restriction, Term)
+    required = evaluate_values(condition.restriction, context)
+    domain, exact = _compute_domain(part, [PartCondition(condition.restriction, condition.bit)], context)
+    if not required or domain is None or domain.values is None:
+        return None, 0
+    return Domain(values=frozenset(sorted(domain.values, key=str)[:1])), exact if len(required) == 1 else 0
+
+
+def _compute_unordered_domain(conditions: Sequence[PartCondition], context: StatementContext) -> Domain | None:
+    """Return a list or a range of a type that an index can order although Python cannot, such as a numeric or UUID."""
+    low = high = None
+    for term in (term for condition in conditions for term in required_parts(condition.restriction)):
+        if not isinstance(term, Term) or term.is_negated or term.column is None or term.column.id != PART_ID:
+            continue
+        kind = term.column.type
+        is_alike = kind.kind is TypeKind.NUMERIC or all(innermost(value.type) == kind for value in term.values)
+        values = evaluate_values(term, context) if is_alike and isinstance(term.operand, Column) else None
+        if not values or not all(isinstance(value, str | int | Decimal) for value in values):
+            continue
+        if term.is_equality:
+            return Domain(values=frozenset(values))
+        if term.operator in ("op_>", "op_>="):
+            low = values[0]
+        elif term.operator in INEQUALITIES:
+            high = values[0]
+    return None if low is None and high is None else Domain(low, high)
