@@ -32,8 +32,10 @@ from cratepy.execution.writes.write_service import WriteService
 from cratepy.model.catalog.catalog_objects import UserFunction
 from cratepy.model.catalog.names import AUDIT_LOG, RelationName
 from cratepy.model.catalog.roles import Access
+from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.commands import (
     AddColumns,
+    ChangeTable,
     CreateTable,
     DropRepository,
     EnableSubscription,
@@ -270,6 +272,11 @@ class PlanExecutor:
                         lambda after: after.table(AUDIT_LOG) is not None, timeout_s=AUDIT_TABLE_WAIT_S
                     )
                 return result
+            case CommandPlan(command=ChangeTable(definition=table)) if _changes_indexes(state, table):
+                with _conflict_if_stale(compiled):
+                    result = await self._run_command(plan)
+                result.warnings = (*result.warnings, *await self._writes.update_indexes(table.uuid))
+                return result
             case CommandPlan():
                 if isinstance(plan.command, AddColumns) and (error := find_error_if_rows(plan)) is not None:
                     await self._check_empty(plan.command.table_uuid, error)
@@ -412,6 +419,12 @@ class PlanExecutor:
         if await self._count(RowCount(table_uuid=table_uuid, table=table.definition.name, columns=())) > 0:
             raise error
         check_all_blocks(state, table.definition, "READ")  # The count leaves out closed partitions.
+
+
+def _changes_indexes(state: ClusterState, definition: TableDefinition) -> bool:
+    """Return True if a table's new definition has other sorted indexes than the one in the state."""
+    table = state.current(definition.uuid)
+    return table is not None and table.definition.sorted_indexes != definition.sorted_indexes
 
 
 def _is_finished_by_master(plan: Plan) -> bool:

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 import numpy as np
 import pyarrow as pa
 
+from cratepy.limits import KIB
 from cratepy.resources import bulk
 from cratepy.storage.index.entries import Entries, IndexedBlock, read_entries
 from cratepy.storage.index.keys import INDEX_TEXT_BYTES_MAX, WORD_BYTES, Form
@@ -26,8 +27,10 @@ _PART_BYTES: Final = 16
 _VALUE_COPIES: Final = 4
 #: The assumed length of a text that has not been read yet.
 _USUAL_TEXT_BYTES: Final = 64
-#: A section with at most this many distinct texts keeps all their words.
+#: So few distinct texts are not cut, and neither are those of posting lists.
 _FEW_TEXTS: Final = 4_096
+#: The words of a part may always take this much.
+_NEGLIGIBLE_BYTES: Final = 256 * KIB
 #: Texts are cut once at most one in so many shares its words with another, and no such words have more than a few rows.
 _SHARED_FRACTION: Final = 50
 _SHARED_ROWS: Final = 8
@@ -76,7 +79,8 @@ def _measure(count: int, spec: IndexSpec, value_bytes: int) -> int:
 
 def _sort(batches: Sequence[Entries]) -> Section:
     positions = np.concatenate([batch.positions for batch in batches])
-    parts = [_rank(pa.concat_arrays(arrays)) for arrays in zip(*(batch.parts for batch in batches), strict=True)]
+    by_part = list(zip(*(batch.parts for batch in batches), strict=True))
+    parts = [_rank(pa.concat_arrays(arrays), is_whole_key=len(by_part) == 1) for arrays in by_part]
     columns = [column for part in parts for column in (part.nulls, part.ranks) if column is not None]
     order = _find_order(columns)
     firsts = _mark_changes([column[order] for column in columns]).nonzero()[0]
@@ -92,7 +96,7 @@ def _sort(batches: Sequence[Entries]) -> Section:
     )
 
 
-def _rank(values: pa.Array) -> _RankedPart:
+def _rank(values: pa.Array, *, is_whole_key: bool) -> _RankedPart:
     encoded = values.dictionary_encode() if values.type == pa.binary() else None
     numbers, is_valid = to_numpy(values if encoded is None else encoded.indices)
     nulls = None if is_valid is None else (~is_valid).astype(np.int64)
@@ -103,14 +107,20 @@ def _rank(values: pa.Array) -> _RankedPart:
         numbers = np.where(is_valid, numbers, present[0])  # All NULLs get one value, which widens no array.
     if encoded is None:
         return _RankedPart(nulls, numbers)
-    ranks, words, is_cut = _rank_texts(encoded.dictionary, np.bincount(present))
+    texts = encoded.dictionary
+    key_count = len(texts) if is_whole_key and 2 * len(texts) < len(values) else len(values)
+    may_cut = len(texts) > _FEW_TEXTS and 2 * key_count > len(present)
+    ranks, words, is_cut = _rank_texts(texts, np.bincount(present), key_count=key_count, may_cut=may_cut)
     return _RankedPart(nulls, ranks[numbers], words, is_cut)
 
 
-def _rank_texts(texts: pa.Array, counts: np.ndarray) -> tuple[np.ndarray, list[np.ndarray], bool]:
+def _rank_texts(
+    texts: pa.Array, counts: np.ndarray, *, key_count: int, may_cut: bool
+) -> tuple[np.ndarray, list[np.ndarray], bool]:
     """Return the rank of each distinct text, the words of each rank, and whether more words are left out.
 
-    ``counts`` has the number of entries with each text.
+    ``counts`` has the number of entries with each text, and each word will be stored for ``key_count`` keys. With
+    ``may_cut``, the words end as soon as they tell the texts apart.
     """
     _, offset_buffer, characters = texts.buffers()
     offsets = np.frombuffer(offset_buffer, np.int32, len(texts) + 1)
@@ -119,13 +129,14 @@ def _rank_texts(texts: pa.Array, counts: np.ndarray) -> tuple[np.ndarray, list[n
     np.add(np.frombuffer(characters or b"", np.uint8, size), 1, out=raised[:size])
     word_at: np.ndarray = np.ndarray(size + 1, ">u8", raised, strides=1)
     needed = int((ends - starts).max()) // WORD_BYTES + 1
-    depth = min(needed, INDEX_TEXT_BYTES_MAX // WORD_BYTES)
-    if len(texts) > _FEW_TEXTS:
-        depth = min(depth, 2 * size // len(texts) // WORD_BYTES + 2)  # A few long texts must not widen all keys.
+    # A few long texts must not widen all of many keys.
+    usual_bytes = 2 * (int((ends - starts) @ counts) // int(counts.sum()) + WORD_BYTES)
+    key_bytes = max(min(usual_bytes, bulk.run_bytes() // key_count), _NEGLIGIBLE_BYTES // key_count, WORD_BYTES)
+    depth = min(needed, min(key_bytes, INDEX_TEXT_BYTES_MAX) // WORD_BYTES)
     ranks: np.ndarray = np.zeros(len(texts), np.int64)
     examples: np.ndarray = np.zeros(1, np.int64)
     words: list[np.ndarray] = []
-    while len(words) < depth and (len(texts) <= _FEW_TEXTS or not _are_told_apart(ranks, counts, len(examples))):
+    while len(words) < depth and not (may_cut and _are_told_apart(ranks, counts, len(examples))):
         lengths = np.minimum(ends - starts, WORD_BYTES)
         words.append(word := word_at[starts] & _BYTE_MASKS[lengths])
         starts = starts + lengths

@@ -129,7 +129,7 @@ def join_positions(found: Sequence[memoryview]) -> np.ndarray:
     if count <= _FEW_POSITIONS:
         return np.array(sorted(set[int]().union(*found)), np.int64)
     spend_work(_POSITION_NS * count)
-    positions: np.ndarray = np.concatenate(found, dtype=np.int64)
+    positions: np.ndarray = np.array(found[0], np.int64) if len(found) == 1 else np.concatenate(found, dtype=np.int64)
     if (positions[1:] > positions[:-1]).all():
         return positions  # The rows of one key are in order already.
     positions.sort()

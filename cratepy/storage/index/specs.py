@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 import numpy as np
 
-from cratepy import __version__
+from cratepy import __version__, limits
 from cratepy.model.catalog.sorted_indexes import IndexKey
 from cratepy.model.catalog.subcolumns import get_key_column
 from cratepy.model.plan.expressions import Column, Expression
@@ -69,10 +69,11 @@ class KeyPart:
 class IndexSpec:
     """The parts of an index's key."""
 
-    __slots__ = ("has_elements", "parts", "signature")
+    __slots__ = ("_last_lookup", "has_elements", "parts", "signature")
 
     def __init__(self, parts: Sequence[KeyPart]) -> None:
         self.parts = tuple(parts)
+        self._last_lookup: tuple[object, Lookup] = None, Lookup(())
         #: True if a row has an entry for each element of an array.
         self.has_elements = any(part.has_elements for part in parts)
         described: list[object] = [(part.source, part.expression, part.type, part.has_elements) for part in parts]
@@ -107,6 +108,14 @@ class IndexSpec:
 
     def look_up(self, values: Collection[Any]) -> Lookup:
         """Return the lookup of the keys whose first part has one of some SQL values."""
+        last_values, lookup = self._last_lookup
+        if values is not last_values:
+            lookup = self._encode_values(values)
+            if isinstance(values, frozenset) and len(values) <= limits.POSTINGS_VALUES_MAX:
+                self._last_lookup = values, lookup  # A scan passes the same set for each block.
+        return lookup
+
+    def _encode_values(self, values: Collection[Any]) -> Lookup:
         if len(values) >= _MANY_INTEGERS and self.parts[0].form is Form.INTEGER:
             integers = np.array(list(values))
             if integers.dtype == np.int64:

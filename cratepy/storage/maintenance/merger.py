@@ -28,7 +28,7 @@ from cratepy.resources.memory import LEDGER, Use
 from cratepy.runtime.loop_priority import LOOP_PRIORITY
 from cratepy.storage.core.health import DEFERRABLE_ERRORS
 from cratepy.storage.core.shard_core import ShardCore
-from cratepy.storage.maintenance import segment_files
+from cratepy.storage.maintenance import index_files, segment_files
 from cratepy.storage.maintenance.merge_policy import (
     SegmentSize,
     choose_compaction,
@@ -39,7 +39,7 @@ from cratepy.storage.maintenance.merge_policy import (
     choose_optimize,
     find_shrinking,
 )
-from cratepy.storage.maintenance.merged_rows import MergePlan, map_rows_to_merged, plan_merge
+from cratepy.storage.maintenance.merged_rows import MergePlan, map_rows_to_merged, needs_unpacking, plan_merge
 from cratepy.storage.maintenance.old_runs import RunSize, describe_runs, find_newest_ms, list_joins
 from cratepy.storage.maintenance.segment_sizes import describe_segment, estimate_written_bytes
 from cratepy.storage.read.vectors import add_vector_indexes, indexed_bytes_max, indexed_sources, missing_indexes
@@ -57,6 +57,8 @@ TEXT_MERGE_BYTES_MAX: Final = 512 * limits.MIB
 _SPARE_TIMES: Final = 4
 #: A merge holds a run as it was read, in sorted order, and partly encoded.
 _RUN_COPIES: Final = 3
+#: A segment may lose files, gain others, and be rewritten. Whatever is left after that is done in the background.
+_INDEX_ROUNDS_PER_SEGMENT: Final = 3
 #: A throttling callback, called with the size of each block written or read and with no lock held.
 Pause = Callable[[int], None]
 
@@ -132,6 +134,7 @@ class ShardMerger:
         if (
             core.merges
             or self._find_unindexed(segments, sizes)
+            or self._list_outdated()
             or self._choose(sizes, bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX)
             or self._choose_join(sizes, bytes_min=0, bytes_max=limits.MERGE_BYTES_MAX)
         ):
@@ -182,7 +185,8 @@ class ShardMerger:
         Return False if there is none, if too many merges are running, or if the disk lacks space for it. ``is_quiet``
         says that writing has stopped. Until the next write, all calls then also merge a few small segments, and convert
         the others. With nothing to merge, old runs are joined. After that, a call that allows large merges rewrites a
-        segment that lacks a vector index. Raises ShardFailed, DiskFull and SegmentBuildFailed.
+        segment that lacks a vector index, or updates the sorted indexes of one.
+        Raises ShardFailed, DiskFull and SegmentBuildFailed.
         """
         core = self._core
         with core.maintenance_lock:
@@ -201,15 +205,94 @@ class ShardMerger:
             may_take_long = bytes_max > limits.MERGE_SMALL_BYTES_MAX
             if choice is None and may_take_long:
                 choice = self._find_unindexed(segments, sizes)
-            if choice is None:
-                self.check_settled()
+            work: Callable[[], None] | None = None
+            if choice is not None and not self._missing_bytes([choice], segments):
+                task = replace(self._reserve(segments[slice(*choice)]), joined=joined)
+                work = partial(self._run, task, pause, indexes_vectors=may_take_long)
+            elif may_take_long:
+                work = self._reserve_index_update(pause)
+            if work is None:
+                if choice is None:
+                    self.check_settled()
+                else:
+                    self._note_fully_merged(sizes)
                 return False
-            if self._missing_bytes([choice], segments):
-                self._note_fully_merged(sizes)
-                return False
-            task = replace(self._reserve(segments[slice(*choice)]), joined=joined)
-        self._run(task, pause, indexes_vectors=may_take_long)
+        work()
         return True
+
+    def update_indexes(self) -> None:
+        """Give all segments the files of the table's sorted indexes, and no others. Raises the errors of a merge."""
+        core = self._core
+        with core.maintenance_lock:
+            # Later segments get their indexes as they are written, so writers cannot prolong this.
+            rounds = _INDEX_ROUNDS_PER_SEGMENT * len(core.state.segments)
+        for _ in range(rounds):
+            with core.maintenance_lock:
+                core.merges.wait_for_all(
+                    unless=lambda: core.health.is_closing or core.merges.sources().isdisjoint(self._list_outdated())
+                )
+                core.raise_if_unusable()
+                if not self._list_outdated():
+                    return
+                if (work := self._reserve_index_update(no_pause)) is None:
+                    raise core.health.on_insufficient_space(f"the indexes of {core} need more free disk space")
+            work()
+
+    def _list_outdated(self) -> dict[int, LiveSegment]:
+        """Return the segments whose files or packing do not fit the table's sorted indexes, by their numbers."""
+        core = self._core
+        layout = core.layout
+        if layout.definition.cold is not None:
+            return {}  # The files are being moved.
+        segments = core.state.segments
+        return {
+            live.segment.number: live
+            for live in segments
+            if not index_files.has_wanted_files(live.segment.entry, layout) or needs_unpacking(live.segment, layout)
+        }
+
+    def _reserve_index_update(self, pause: Pause) -> Callable[[], None] | None:
+        """Reserve an outdated segment for which the disk has space, and return the work on it, or else None.
+
+        Call under the maintenance lock.
+        """
+        core = self._core
+        for number, live in self._list_outdated().items():
+            if number in core.merges.sources():
+                continue
+            kept = index_files.list_kept(live.segment, core.layout)
+            if len(kept) < len(live.segment.index_files):
+                # This needs no space, and must not wait for the files that do.
+                live.segment.set_index_files(kept)
+                return lambda: None
+            if needs_unpacking(live.segment, core.layout) and not self._missing_bytes([(0, 1)], [live]):
+                return partial(self._run, self._reserve([live]), pause)
+            size = index_files.estimate_missing_bytes(live.segment, core.layout)
+            if size and not self._count_lacking_bytes(size):
+                return partial(self._add_indexes, self._reserve([live]), live.segment, pause)
+        return None
+
+    def _add_indexes(self, task: _MergeTask, segment: Segment, pause: Pause) -> None:
+        """Write the indexes that a reserved segment lacks, and publish them. The next flush makes that durable."""
+        core = self._core
+
+        def check() -> None:
+            pause(0)  # Raises when the node is stopping.
+            core.health.raise_if_stopping()
+
+        try:
+            with core.merge_builds.record_errors(), LOOP_PRIORITY.being_patient(pause is not no_pause):
+                added = index_files.write_missing(
+                    core.files, core.directory, segment, core.layout, number=task.number, check=check
+                )
+            with core.maintenance_lock:
+                core.raise_if_unusable()
+                segment.set_index_files([*(stored.entry for stored in segment.index_files.values()), *added])
+        except (OSError, SegmentDamaged):
+            with core.health.fail_on_error():
+                raise
+        finally:
+            core.merges.end(task.number)
 
     def _find_unindexed(self, segments: Sequence[LiveSegment], sizes: Sequence[SegmentSize]) -> tuple[int, int] | None:
         """Return the range of the first idle segment that must be rewritten to get a vector index, or None."""
@@ -387,11 +470,16 @@ class ShardMerger:
         written = sum(
             estimate_written_bytes(live, core.layout) for first, end in ranges for live in segments[first:end]
         )
-        if not written:
-            return 0
         if text_fields(core.layout.definition) or indexed_sources(core.layout):
             # An index is built outside the shard's files and then copied in.
             written *= 2
+        return self._count_lacking_bytes(written)
+
+    def _count_lacking_bytes(self, written: int) -> int:
+        """Return how many more bytes of free disk space it takes to write so many and keep the margin."""
+        if not written:
+            return 0
+        core = self._core
         free, total = core.files.space(core.directory)
         # Keep the margin proportional, so that small segments can still be merged on a nearly full disk.
         spare = min(limits.MERGE_SPARE_BYTES, total // limits.MERGE_SPARE_FRACTION, _SPARE_TIMES * written)
@@ -466,6 +554,10 @@ class ShardMerger:
             sources = plan.sources if plan.keeps_rows else ()
             with LOOP_PRIORITY.being_patient(pause is not no_pause):
                 core.text.add_index(segment, core.layout, core.state.segments, sources=sources, check=check)
+                may_wait = len(core.open_segments) <= limits.SEGMENTS_MAX
+                index_files.add_to_new_segment(
+                    core.files, core.directory, segment, core.layout, check=check_node if may_wait else None
+                )
             if indexes_vectors:
                 add_vector_indexes(core.files, core.directory, segment, core.layout, check_node)
             return segment

@@ -93,7 +93,7 @@ def analyze_index_key(context: Context, table: TableDefinition, node: IndexKeyNo
 
 def _bind_to_storage(expression: Expression, table: TableDefinition) -> Expression:
     """Give an expression the form that it has in a scan: it reads sub-columns, and its constants are folded."""
-    oids = {column.oid for column in table.columns}
+    columns = {(column.oid, column.name) for column in table.columns}
     ids: dict[str, int] = {}
 
     def bind(node: Expression) -> Expression | None:
@@ -102,8 +102,8 @@ def _bind_to_storage(expression: Expression, table: TableDefinition) -> Expressi
         base, path = _split_subscripts(node)
         if not isinstance(base, Column):
             return None
-        if base.id not in oids:
-            raise UnsupportedFeature(f"{base.name} is a system column")
+        if (base.id, base.name) not in columns:
+            raise UnsupportedFeature(f"a key may read only the table's own columns, and not {base.name}")
         source = f"c{base.id}"
         if path:
             if (leaf := subcolumn_at(source, base.type, path)) is None or leaf.type != node.type:
