@@ -24,7 +24,15 @@ from cratepy.execution.engine.inputs import FragmentInput, with_remaining_scans
 from cratepy.execution.engine.wide_results import choose_result_rows
 from cratepy.execution.interpreter_turns import INTERPRETER
 from cratepy.execution.rows.array_executor import FindProgram, can_run_on_arrays, compile_arrays, try_run_on_arrays
-from cratepy.execution.rows.executor import VALUES_MAX, Input, RowInput, Rows, rows_of_batch, try_run_in_python
+from cratepy.execution.rows.executor import (
+    VALUES_MAX,
+    Input,
+    RowInput,
+    Rows,
+    has_tuples,
+    rows_of_batch,
+    try_run_in_python,
+)
 from cratepy.execution.rows.unnested_arrays import as_unnested_arrays
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
@@ -166,8 +174,7 @@ def run_without_engine(
     relation: Relation, inputs: Sequence[FragmentInput], context: StatementContext, find: FindProgram = compile_arrays
 ) -> OperatorResult:
     """Compute the operators on arrays or in Python, or return the inputs if only the engine can compute them."""
-    is_tiny = len(inputs) <= 1 and sum([given.row_count for given in inputs]) <= _TINY_ROWS_MAX
-    is_tiny = is_tiny or (len(inputs) == 1 and inputs[0].rows is not None)  # They would have to become arrays first.
+    is_tiny = has_tuples(inputs) or (len(inputs) <= 1 and sum([given.row_count for given in inputs]) <= _TINY_ROWS_MAX)
     if is_tiny and (rows := try_run_in_python(relation, inputs, context)) is not None:
         return OperatorResult(rows=rows)
     is_suitable = can_run_on_arrays(relation, inputs, context, find)

@@ -91,6 +91,13 @@ def node_can_raise(expression: Expression) -> bool:
     return True
 
 
+def strip_widening(value: Expression) -> Expression:
+    """Return an integer without its cast to a wider type, which can neither fail nor change it."""
+    if isinstance(value, Cast) and value.type.is_integer and value.argument.type.is_integer:
+        return value.argument if _is_total_cast(value.argument.type, value.type) else value
+    return value
+
+
 def _is_total_cast(source: DataType, target: DataType) -> bool:
     """Return True if the cast succeeds for every value of ``source``."""
     if source == target or source.kind == TypeKind.UNDEFINED:

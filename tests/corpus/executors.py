@@ -31,7 +31,17 @@ from cratepy.execution.scan import key_reads, nearest
 from cratepy.execution.writes.rows import row_expressions
 from cratepy.limits import MIB
 from cratepy.model.plan.plans import StatementContext
-from cratepy.model.plan.relations import Item, OutputColumn, Relation, output_columns
+from cratepy.model.plan.relations import (
+    Aggregation,
+    Filter,
+    Item,
+    Join,
+    Limit,
+    OutputColumn,
+    Project,
+    Relation,
+    output_columns,
+)
 from cratepy.server.cli import main
 
 #: The limit of values computed in Python. It is higher than usual, so that larger queries are computed twice too.
@@ -66,7 +76,10 @@ class BothExecutors:
         python = _outcome(lambda: self._few_rows(relation, inputs, context, values_max=VALUES_MAX))
         if python is not None:
             given = [one.to_fragment_input() if isinstance(one, RowInput) else one for one in inputs]
-            self._compare(python, self._by_engine(relation, given, context), context)
+            engine = self._by_engine(relation, given, context)
+            if isinstance(python, list) and isinstance(engine, list) and _has_no_order(relation):
+                python, engine = sorted(python, key=repr), sorted(engine, key=repr)
+            self._compare(python, engine, context)
         return self._few_rows(relation, inputs, context, **options)
 
     def evaluate(
@@ -101,6 +114,13 @@ class BothExecutors:
             difference = f"Python computes {_shown(python)}, the engine {_shown(engine)}"
             line = {"schemas": context.search_path, "sql": context.text, "difference": difference}
             self._report.write(json.dumps(line) + "\n")
+
+
+def _has_no_order(relation: Relation) -> bool:
+    """Return True for the rows of a join or of groups that nothing sorts."""
+    while isinstance(relation, Project | Filter | Limit):
+        relation = relation.child
+    return isinstance(relation, Join | Aggregation)
 
 
 def _outcome(compute: Callable[[], Rows | None]) -> Outcome | None:

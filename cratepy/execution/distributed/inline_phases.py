@@ -106,9 +106,14 @@ class InlinePhases:
                 result = OperatorResult(
                     rows=self._key_reads.read_few_nowait(part.plan, inputs.context, inputs.list_key_values(leaf))
                 )
-            if result is None or (batches := result.as_batches(part.plan.columns)) is None:
+            if result is not None and result.rows is not None:
+                materialized[part.slot] = MaterializedRows.from_rows(part.plan.columns, result.rows)
+            elif result is not None and result.batches is not None:
+                materialized[part.slot] = MaterializedRows(
+                    FragmentInput(part.plan.columns, [result.batches]), is_by_position=True
+                )
+            else:
                 return None
-            materialized[part.slot] = MaterializedRows(FragmentInput(part.plan.columns, [batches]), is_by_position=True)
         if not inputs.is_complete:
             return None
         note_path(AccessPath.KEY_READS if form is plan.by_key else AccessPath.LOOKUP_JOINS, context)

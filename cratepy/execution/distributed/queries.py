@@ -49,6 +49,7 @@ from cratepy.execution.distributed.unroutable import Unroutable, missing_shards_
 from cratepy.execution.jobs import Job
 from cratepy.execution.local_operators import OperatorResult
 from cratepy.execution.results import Result
+from cratepy.execution.rows.executor import VALUES_MAX
 from cratepy.execution.scan.key_reads import KeyReads
 from cratepy.execution.scan.materialized_rows import MaterializedRows
 from cratepy.execution.scan.sources import resolve_shards
@@ -291,12 +292,12 @@ class QueryRunner:
                     rows = await self._key_reads.read_few(part.plan, inputs.context, inputs.list_key_values(leaf))
                     if rows is None:
                         return None
-                    keep = partial(MaterializedRows.from_rows, part.plan.columns, rows)
-                    is_small = len(rows) * len(leaf.columns) <= limits.GET_INLINE_KEYS
-                    materialized[part.slot] = keep() if is_small else await run_in_thread(keep)
-                else:
-                    kept = await self.keep(await execute(part.plan, inputs.context), shares=len(query.steps))
+                elif (rows := (result := await execute(part.plan, inputs.context, allow_tuple_rows=True)).rows) is None:
+                    kept = await self.keep(result, shares=len(query.steps))
                     materialized[part.slot] = MaterializedRows(kept.result, is_by_position=True)
+                    continue
+                keep = partial(MaterializedRows.from_rows, part.plan.columns, rows)
+                materialized[part.slot] = keep() if len(rows) <= VALUES_MAX else await run_in_thread(keep)
         except JobKilled:
             raise
         except CrateError:

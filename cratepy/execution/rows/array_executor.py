@@ -23,6 +23,7 @@ from cratepy.errors import CrateError
 from cratepy.execution.batches import batch_of
 from cratepy.execution.engine.batch_sizes import BatchTooLarge
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.engine.rewrite.decorrelate import decorrelate_subqueries
 from cratepy.execution.rows.arrays.operators import Produce, combine_batches, compile_operators
 from cratepy.execution.rows.arrays.vectors import Execution, to_array
 from cratepy.execution.rows.executor import NeedsEngine
@@ -30,11 +31,15 @@ from cratepy.model.plan.expressions import Column
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
     Aggregation,
+    Apply,
+    ExchangeInput,
     Join,
     Limit,
+    MaterializedScan,
     Relation,
     Scan,
     Sort,
+    SystemScan,
     WindowCalculation,
     output_columns,
 )
@@ -108,11 +113,15 @@ def _compile(relation: Relation) -> ArrayProgram | None:
         if weight > ARRAY_EXECUTOR_NODES_MAX:
             return None
     try:
-        produce = compile_operators(relation)
+        is_looked_up = {Apply, MaterializedScan} <= set(map(type, steps))
+        produce = _compile_subqueries(relation) if is_looked_up else compile_operators(relation)
     except (NeedsEngine, CrateError, OverflowError):
         return None
     columns = output_columns(relation)
-    schema, is_single = arrow_schema(columns), not any(isinstance(step, Join | WindowCalculation) for step in steps)
+    schema, is_single = (
+        arrow_schema(columns),
+        not any(isinstance(step, Join | Apply | WindowCalculation) for step in steps),
+    )
     has_groups = any(isinstance(step, Aggregation) and step.keys and step.aggregates for step in steps)
     has_top_k = any(isinstance(step, Limit) and isinstance(step.child, Sort) for step in steps)
     return ArrayProgram(
@@ -123,6 +132,22 @@ def _compile(relation: Relation) -> ArrayProgram | None:
         is_reducing=is_single and (has_groups or has_top_k),
         reads_all=is_single and has_groups and not any(map(_filters_strings, steps)),
     )
+
+
+def _compile_subqueries(relation: Relation) -> Produce:
+    """Compile correlated subqueries as the joins that the engine would run, which may read an input several times.
+
+    Those joins test every pair here, which suits only the few outer rows that a lookup has kept.
+    """
+
+    def list_leaves(tree: Relation) -> list[Relation]:
+        return [step for step in operators(tree) if isinstance(step, Scan | SystemScan | ExchangeInput)]
+
+    joined, given = decorrelate_subqueries(relation), list_leaves(relation)
+    if any(leaf not in given for leaf in list_leaves(joined)):
+        raise NeedsEngine
+    indexes, produce = list(map(given.index, list_leaves(joined))), compile_operators(joined)
+    return lambda batches, execution: produce(map(list(batches).__getitem__, indexes), execution)
 
 
 def _filters_strings(step: Relation) -> bool:

@@ -1,10 +1,9 @@
 """Runs a query's operators over a few rows in Python. The engine takes milliseconds to start, and a row takes
 microseconds here.
 
-It handles relations with a single leaf, and declines if there are too many rows or an operator needs the engine. It
-serves a SELECT without FROM, key lookups, exact index lookups, searches for rare words, and monitoring queries on
-system tables; a node that gets nothing else never loads the engine. Both executors return the same results, and a test
-runs every operator in each.
+It declines if there are too many rows or an operator needs the engine. It serves a SELECT without FROM, lookups by key
+or by an index and their joins, searches for rare words, and monitoring queries on system tables; a node that gets
+nothing else never loads the engine. Both executors return the same results, and a test runs every operator in each.
 """
 
 from __future__ import annotations
@@ -22,6 +21,7 @@ from cratepy.execution.engine.batch_sizes import BatchTooLarge
 from cratepy.execution.engine.constants import compute_constants
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.engine.kernels import collect_within_limit, encode_values
+from cratepy.execution.rows.hashed_rows import ORDERED_KINDS, prepare_groups, prepare_join
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.registry import declaration_of
 from cratepy.model.plan.derived import derive
@@ -43,6 +43,7 @@ from cratepy.model.plan.relations import (
     Aggregation,
     ExchangeInput,
     Filter,
+    Join,
     KeyRead,
     Limit,
     OutputColumn,
@@ -74,13 +75,8 @@ _Evaluating = Scan | KeyRead | SystemScan | Filter | Project
 VALUES_MAX: Final = 256
 #: A large expression counts as one value per this many nodes.
 _NODES_PER_VALUE: Final = 32
-#: Kinds whose SQL values sort the same way in Python as in the engine.
-_SORTED_KINDS: Final = frozenset(
-    {
-        TypeKind.BYTE, TypeKind.SMALLINT, TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.BOOLEAN, TypeKind.TEXT,
-        TypeKind.DATE, TypeKind.TIMESTAMPTZ, TypeKind.TIMESTAMP,
-    }
-)  # fmt: skip
+#: So many rows are joined or grouped in the time that one value takes.
+_HASHED_ROWS_PER_VALUE: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,8 +114,6 @@ class _LazyBatches(Sequence[pa.RecordBatch]):
 
 
 Input = FragmentInput | RowInput
-#: The input of a SELECT without FROM.
-_ONE_EMPTY_ROW: Final = RowInput((), [()])
 
 
 class NeedsEngine(Exception):
@@ -133,30 +127,40 @@ def try_run_in_python(
     *,
     values_max: int = VALUES_MAX,
 ) -> Rows | None:
-    """Run the relation in Python over its only input, if any, and return its rows, or None if it cannot be run here.
+    """Run the relation in Python over the inputs of its leaves, and return its rows, or None if it cannot be run here.
 
     At most ``values_max`` values are evaluated, and no more bytes than the event loop can afford. Raise the error of an
     expression that fails.
     """
-    if len(inputs) > 1:
+    if len(inputs) > 1 and not has_tuples(inputs):
         return None
-    given = inputs[0] if inputs else _ONE_EMPTY_ROW
-    return run_path(AccessPath.FEW_ROWS, context, _attempt, relation, given, context, values_max)
+    return run_path(AccessPath.FEW_ROWS, context, _attempt, relation, inputs, context, values_max)
 
 
-def _attempt(relation: Relation, given: Input, context: StatementContext, values_max: int) -> Rows | Declined:
-    if given is _ONE_EMPTY_ROW and (row := _as_plain_row(relation, context)) is not None:
+def has_tuples(inputs: Sequence[Input]) -> bool:
+    """Return True if an input was read as tuples, which any other executor would have to turn into arrays first."""
+    return any(given.rows is not None for given in inputs)
+
+
+def _attempt(
+    relation: Relation, inputs: Sequence[Input], context: StatementContext, values_max: int
+) -> Rows | Declined:
+    if not inputs and (row := _as_plain_row(relation, context)) is not None:
         return [row]
-    if given.rows is not None:
-        cost, _ = _estimate_cost(relation, len(given.rows))
-    elif given.unread or given.files:
-        return Declined("there are too many rows")
-    else:
-        cost = max(_estimate_cost(relation, given.row_count)[0], given.row_count if _needs_rows(relation) else 0)
+    counts, converted = [], 0
+    for given in inputs:
+        if given.rows is not None:
+            counts.append(len(given.rows))
+        elif given.unread or given.files:
+            return Declined("there are too many rows")
+        else:
+            counts.append(given.row_count)
+            converted += counts[-1] if _needs_rows(relation) else 0
+    cost = max(_estimate_cost(relation, iter(counts), may_hash=has_tuples(inputs))[0], converted)
     if cost > values_max:
         return Declined("an operator or function is not supported" if cost == math.inf else "there are too many rows")
     try:
-        rows = WorkBudget().run(_execute, relation, given, context)
+        rows = WorkBudget().run(_execute, relation, iter(inputs), context)
     except (NeedsEngine, BatchTooLarge, NeedsWorkerThread):
         return Declined("a value is too large or out of range")
     if context.is_profiled:
@@ -191,31 +195,41 @@ def _as_plain_row(relation: Relation, context: StatementContext) -> Row | None:
 # --- cost estimation ---
 
 
-def _estimate_cost(relation: Relation, given_rows: int) -> tuple[float, int]:
+def _estimate_cost(relation: Relation, counts: Iterator[int], *, may_hash: bool) -> tuple[float, int]:
     """Return the number of values that the relation evaluates (infinite if it needs the engine) and an upper bound on
-    its rows.
+    its rows. ``counts`` has the rows of each input. Without ``may_hash``, joins and groups are left to arrays.
     """
     match relation:
         case Scan() | KeyRead() | SystemScan():
-            return (0 if relation.filter is None else _expression_cost(relation, given_rows)), given_rows
-        case ExchangeInput() | RowCount() | Values(rows=((),)):
-            return 0, given_rows
+            rows = next(counts)
+            return (0 if relation.filter is None else _expression_cost(relation, rows)), rows
+        case ExchangeInput() | RowCount():
+            return 0, next(counts)
+        case Values(rows=((),)):
+            return 0, 1
         case Filter():
-            cost, rows = _estimate_cost(relation.child, given_rows)
+            cost, rows = _estimate_cost(relation.child, counts, may_hash=may_hash)
             return cost + _expression_cost(relation, rows), rows
         case Project():
-            cost, rows = _estimate_cost(relation.child, given_rows)
+            cost, rows = _estimate_cost(relation.child, counts, may_hash=may_hash)
             is_free = len(derive(relation, _list_picked)[0]) == len(relation.items) or (
                 rows == 1 and all(isinstance(item.expression, Column | Literal | Parameter) for item in relation.items)
             )
             return cost + (0 if is_free else _expression_cost(relation, rows)), rows
         case Sort():
             is_sortable = derive(relation, _find_sort_columns) is not None
-            return _estimate_cost(relation.child, given_rows) if is_sortable else (math.inf, 0)
+            return _estimate_cost(relation.child, counts, may_hash=may_hash) if is_sortable else (math.inf, 0)
         case Limit():
-            return _estimate_cost(relation.child, given_rows)
+            return _estimate_cost(relation.child, counts, may_hash=may_hash)
         case Aggregation(keys=()) if all(_is_count_or_sum(item.expression) for item in relation.aggregates):
-            return _estimate_cost(relation.child, given_rows)[0], 1
+            return _estimate_cost(relation.child, counts, may_hash=may_hash)[0], 1
+        case Aggregation() if may_hash and derive(relation, prepare_groups) is not None:
+            cost, rows = _estimate_cost(relation.child, counts, may_hash=may_hash)
+            return cost + rows * (1 + len(relation.aggregates)) / _HASHED_ROWS_PER_VALUE, rows if relation.keys else 1
+        case Join() if may_hash and derive(relation, prepare_join) is not None:
+            cost, rows = _estimate_cost(relation.left, counts, may_hash=may_hash)
+            right_cost, right_rows = _estimate_cost(relation.right, counts, may_hash=may_hash)
+            return cost + right_cost + (rows + right_rows) / _HASHED_ROWS_PER_VALUE, rows + right_rows
         case _:
             return math.inf, 0
 
@@ -263,7 +277,7 @@ def _find_sort_columns(sort: Sort) -> list[tuple[int, SortKey]] | None:
     found = [
         (indexes[key.expression.id], key)
         for key in sort.keys
-        if isinstance(key.expression, Column) and key.expression.type.kind in _SORTED_KINDS
+        if isinstance(key.expression, Column) and key.expression.type.kind in ORDERED_KINDS
     ]
     return found if len(found) == len(sort.keys) else None
 
@@ -293,7 +307,7 @@ def _needs_rows(relation: Relation) -> bool:
     match relation:
         case Project() | Limit():
             return _needs_rows(relation.child)
-        case Aggregation(child=Scan() | SystemScan() | ExchangeInput() as leaf):
+        case Aggregation(child=Scan() | SystemScan() | ExchangeInput() as leaf, keys=()):
             has_filter = not isinstance(leaf, ExchangeInput) and leaf.filter is not None
             return has_filter or any(list(subexpressions(i.expression))[1:] for i in relation.aggregates)
         case _:
@@ -303,28 +317,38 @@ def _needs_rows(relation: Relation) -> bool:
 # --- operators ---
 
 
-def _execute(relation: Relation, given: Input, context: StatementContext) -> Rows:
-    """Execute the relation over the input's rows. Raise NeedsEngine if it needs the engine."""
+def _execute(relation: Relation, inputs: Iterator[Input], context: StatementContext) -> Rows:
+    """Execute the relation over the next inputs. Raise NeedsEngine if it needs the engine."""
     match relation:
         case Scan() | KeyRead() | SystemScan():
-            rows = _rows_of(given)
+            rows = _rows_of(given := next(inputs))
             return rows if relation.filter is None else _filter_rows(rows, relation.filter, given.columns, context)
-        case ExchangeInput() | RowCount() | Values():
-            return _rows_of(given)
+        case ExchangeInput() | RowCount():
+            return _rows_of(next(inputs))
+        case Values():
+            return [()]
         case Filter():
-            rows = _execute(relation.child, given, context)
+            rows = _execute(relation.child, inputs, context)
             return _filter_rows(rows, relation.predicate, output_columns(relation.child), context)
         case Project():
-            rows = _execute(relation.child, given, context)
+            rows = _execute(relation.child, inputs, context)
             return _project_rows(rows, relation, context)
         case Sort():
-            return _sort_rows(_execute(relation.child, given, context), relation)
+            return _sort_rows(_execute(relation.child, inputs, context), relation)
         case Limit():
-            return _execute(relation.child, given, context)[limit_slice(relation, context)]
-        case Aggregation():
-            return [_aggregate_rows(relation, given, context)]
+            return _execute(relation.child, inputs, context)[limit_slice(relation, context)]
+        case Aggregation() if not _needs_rows(relation):
+            given = next(inputs)
+            return [(given.row_count if given.rows is None else len(given.rows),) * len(relation.aggregates)]
+        case Aggregation() if (groups := derive(relation, prepare_groups)) is not None:
+            found = groups.run(_execute(relation.child, inputs, context))
+        case Join() if (join := derive(relation, prepare_join)) is not None:
+            found = join.run(_execute(relation.left, inputs, context), _execute(relation.right, inputs, context))
         case _:
-            raise NeedsEngine
+            found = None
+    if found is None:
+        raise NeedsEngine
+    return found
 
 
 def _rows_of(given: Input) -> Rows:
@@ -399,26 +423,6 @@ def limit_slice(limit: Limit, context: StatementContext) -> slice:
     if first < 0 or (count is not None and count < 0):
         raise NeedsEngine
     return slice(first, None if count is None else first + count)
-
-
-def _aggregate_rows(aggregation: Aggregation, given: Input, context: StatementContext) -> Row:
-    """Compute the single row of an ungrouped aggregation of counts and sums. Raise NeedsEngine if a sum overflows."""
-    if isinstance(given, FragmentInput) and not _needs_rows(aggregation):
-        return tuple([given.row_count] * len(aggregation.aggregates))
-    rows = _execute(aggregation.child, given, context)
-    indexes = {column.id: i for i, column in enumerate(output_columns(aggregation.child))}
-    totals: list[int | None] = []
-    for item in aggregation.aggregates:
-        match item.expression:
-            case Aggregate(arguments=(Column() as column,)):
-                present = [row[indexes[column.id]] for row in rows if row[indexes[column.id]] is not None]
-                total = sum(present)
-                if not -(2**63) <= total < 2**63:
-                    raise NeedsEngine
-                totals.append(total if present else None)
-            case _:
-                totals.append(len(rows))
-    return tuple(totals)
 
 
 # --- values ----------------------------------------------------------------------------------------------------------

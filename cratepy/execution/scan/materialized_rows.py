@@ -8,8 +8,10 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy import limits
-from cratepy.execution.batches import batch_of, batch_of_rows, copied_bytes
+from cratepy.execution.batches import batch_of, copied_bytes
 from cratepy.execution.engine.inputs import FragmentInput
+from cratepy.execution.rows.executor import RowInput
+from cratepy.model.plan.derived import derive
 from cratepy.model.plan.relations import ROW_POSITION, MaterializedScan, OutputColumn, output_columns
 from cratepy.resources.work_budget import leave_event_loop
 from cratepy.support.records import dataclass
@@ -26,7 +28,7 @@ class MaterializedRows:
 
     @classmethod
     def from_rows(cls, columns: tuple[OutputColumn, ...], rows: list[tuple[Any, ...]]) -> MaterializedRows:
-        return cls(FragmentInput(columns, [[batch_of_rows(rows, columns)]]), is_by_position=True)
+        return cls(RowInput(columns, rows).to_lazy_input(None), is_by_position=True)
 
     @property
     def row_count(self) -> int:
@@ -35,12 +37,16 @@ class MaterializedRows:
     def list_values(self, source: str) -> list[Any]:
         """Return the SQL values of one column."""
         index = self._find_column(source)
+        if self.result.rows is not None:
+            return [row[index] for row in self.result.rows]
         kind = self.result.columns[index].type
         return [value for batch in self.result.partitions[0] for value in from_arrow(batch.column(index), kind)]
 
     def count_bytes(self, source: str) -> int:
-        """Return roughly how much memory a copy of one column would take."""
+        """Return roughly how much memory a copy of one column of keys would take."""
         index = self._find_column(source)
+        if self.result.rows is not None:
+            return sum([len(row[index]) if type(row[index]) is str else 8 for row in self.result.rows])
         return sum([copied_bytes(batch.column(index)) for batch in self.result.partitions[0]])
 
     def _find_column(self, source: str) -> int:
@@ -48,12 +54,17 @@ class MaterializedRows:
 
     def read(self, scan: MaterializedScan) -> FragmentInput:
         """Return the scan's columns without copying them."""
+        columns = derive(scan, output_columns)
+        if (rows := self.result.rows) is not None and self.is_by_position:
+            picked = [int(column.source) for column in scan.columns]
+            if picked != list(range(len(self.result.columns))):
+                rows = [tuple([row[index] for index in picked]) for row in rows]
+            return RowInput(columns, rows).to_lazy_input(None)
         if self.result.is_streamed or self.row_count > limits.SMALL_FRAGMENT_ROWS_MAX:
             leave_event_loop()
         indexes = {
             column.source: self._find_column(column.source) for column in scan.columns if column.source != ROW_POSITION
         }
-        columns = output_columns(scan)
         schema = arrow_schema(columns)
         batches: list[pa.RecordBatch] = []
         start = 0

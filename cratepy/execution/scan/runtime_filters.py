@@ -23,7 +23,7 @@ from cratepy.execution.scan.block_rows import BlockRows
 from cratepy.execution.scan.dictionaries import build_scan_dictionary
 from cratepy.execution.scan.indexes.dictionary_filters import RowTest, apply_row_tests, mask_by_codes
 from cratepy.execution.scan.pre_execution import PreExecution, list_inputs
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, conjuncts
+from cratepy.model.plan.expressions import Call, Column, Expression, conjuncts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import (
     DROPS_LEFT,
@@ -42,7 +42,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import operators
 from cratepy.model.settings.access_paths import AccessPath, Declined, note_path, pays
-from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.can_raise import strip_widening
 from cratepy.storage.operations import ColumnRange
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import TEXT
@@ -147,14 +147,7 @@ def _key_column(expression: Expression) -> int | None:
     """Return the id of the integer or text column that the expression is, looking through a safe integer
     cast, or None.
     """
-    if (
-        isinstance(expression, Cast)
-        and expression.type.is_integer
-        and expression.argument.type.is_integer
-        and not expression.is_try
-        and not may_fail(expression)
-    ):
-        expression = expression.argument
+    expression = strip_widening(expression)
     return (
         expression.id
         if isinstance(expression, Column) and (expression.type.is_integer or expression.type == TEXT)

@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, SubqueryValue, conjuncts
+from cratepy.model.plan.expressions import Call, Expression, Literal, SubqueryValue, conjuncts
 from cratepy.model.plan.lookup_steps import KeyList, PageEnd, PageStart
 from cratepy.model.plan.relations import (
     ROW_POSITION,
@@ -43,7 +43,8 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import conjunction, operators, reference
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, is_forced, may_try, take_path
-from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.can_raise import may_fail, strip_widening
+from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.lookups.pages import PageInput, list_page_inputs
 from cratepy.sql.plan.lookups.parts import KeySplit
@@ -165,7 +166,13 @@ class _Planner:
             or not self._sizes.estimate(Limit(first.rows, wanted)).is_small
         ):
             return False
-        return is_forced(self._paths) or all(lookup.source.path == first.path for lookup in self._list_lookups(limit))
+        if is_forced(self._paths):
+            return True
+        others = (lookup for lookup in self._list_lookups(limit) if lookup.source.path != first.path)
+        share = min((self._sizes.estimate_share(lookup.scan, lookup.key, lookup.size) for lookup in others), default=1)
+        # If a fortieth of the rows has a partner, rounds read 40 pages, and a direct lookup a fortieth of the table.
+        page_rows = self._sizes.estimate(Limit(first.rows, wanted)).rows
+        return share == 1 or page_rows < share * share * (estimate_cardinality(first.rows, self._split.estimates) or 0)
 
     def _read_in_rounds(self, limit: Limit, first: PageInput, wanted: Expression) -> Relation:
         """Make steps that compute a page from more and more of an input's first rows. Return the scan of that page."""
@@ -205,7 +212,7 @@ class _Planner:
             if size.is_guess and self._split.steps and not is_forced(self._paths):
                 continue  # A wrong guess would end the other lookups too.
             for path, scan, key in targets:
-                if size.rows <= self._sizes.count_useful_keys(scan, key):
+                if self._sizes.is_selective(source.rows, scan, key):
                     yield _Lookup(size, source, path, scan, key, link.matches_null)
 
     def _takes_keys(self, scan: Scan, key: Expression) -> bool:
@@ -226,7 +233,7 @@ class _Planner:
     def _narrow_scan(self, tree: Relation, lookups: Sequence[_Lookup]) -> Relation:
         """Give one scan the keys of one input, with a list for each equality between the two."""
         size, source, path, scan, *_ = lookups[0]
-        kept, sources = self._keep(source.rows, [_strip_widening(lookup.source.expression) for lookup in lookups])
+        kept, sources = self._keep(source.rows, [strip_widening(lookup.source.expression) for lookup in lookups])
         # Later keys are handed over even if they rule out little, because giving up would waste the earlier ones.
         is_first = not any(isinstance(step, KeyList | PageStart) for step in self._split.steps)
         conditions: list[Expression] = []
@@ -296,10 +303,3 @@ def _are_listable(key: DataType, value: DataType) -> bool:
     if key.is_timestamp:
         return key == value
     return key.kind == value.kind and (key.is_integer or key.kind in _KEY_KINDS)
-
-
-def _strip_widening(value: Expression) -> Expression:
-    """Return an integer without its cast to a wider type, which does not change the listed values."""
-    if isinstance(value, Cast) and value.type.is_integer and value.argument.type.is_integer:
-        return value if value.is_try or may_fail(value) else value.argument
-    return value

@@ -82,9 +82,20 @@ class Sizes:
             return limits.LOOKUP_VALUES_MAX
         return min(limits.LOOKUP_VALUES_MAX, int(self._count_values(scan, key) * LOOKUP_SELECTIVITY_MAX))
 
+    def is_selective(self, source: Relation, scan: Scan, key: Expression) -> bool:
+        """Return True if the keys of a small input are likely to rule out most rows of a scan."""
+        is_whole_table = isinstance(source, Scan) and source.filter is None and not source.matches
+        if is_whole_table and not self._is_forced and estimate_distinct(key, scan, self._estimates) is None:
+            return False  # A small table usually has every key that a large one refers to.
+        return self.estimate(source).rows <= self.count_useful_keys(scan, key)
+
+    def estimate_share(self, scan: Scan, key: Expression, keys: Size) -> float:
+        """Estimate the fraction of a scan's rows that has one of these keys."""
+        return min(1, keys.rows / self._count_values(scan, key))
+
     def estimate_partners(self, scan: Scan, key: Expression, keys: Size) -> Size:
         """Estimate the rows of a scan that have one of these keys."""
-        rows = (estimate_cardinality(scan, self._estimates) or 1) * min(1, keys.rows / self._count_values(scan, key))
+        rows = (estimate_cardinality(scan, self._estimates) or 1) * self.estimate_share(scan, key, keys)
         return Size(is_guess=False, rows=max(1, rows))
 
     def _count_values(self, scan: Scan, key: Expression) -> float:
