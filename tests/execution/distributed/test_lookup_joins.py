@@ -132,7 +132,7 @@ def test_the_real_number_of_keys_decides(monkeypatch: pytest.MonkeyPatch) -> Non
         assert "lookup_joins: taken" in await shop.explain(by_token)
         too_many = (
             by_prefix.format("e"),
-            "SELECT count(*) FROM orders o JOIN lines l ON l.order_id = o.id % 2 WHERE o.total >= (SELECT 0)",
+            "SELECT count(*) FROM orders o JOIN lines l ON l.order_id = o.id % 2 WHERE o.total * 0 = 0",
             f"SELECT o.id FROM {_JOINED} WHERE c.id / 2099 <> 0 ORDER BY total LIMIT 1",
             f"SELECT c.id, (SELECT count(*) {_OWN}) FROM customers c ORDER BY c.id LIMIT (SELECT NULL::int)",
         )

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from cratepy import limits
-from cratepy.model.plan.expressions import Column, Expression, conjuncts, strip_casts
+from cratepy.model.plan.expressions import Column, Expression, SubqueryValue, conjuncts, strip_casts
 from cratepy.model.plan.relations import (
     ASOF,
     NEAREST,
@@ -201,7 +201,10 @@ def _term_selectivity(term: Term, relation: Relation, estimates: Estimates) -> f
     if term.operator == "op_=":
         distinct = estimate_distinct(term.operand, relation, estimates)
         each = EQUALITY_SELECTIVITY if distinct is None else 1 / distinct
-        passing = min(DEFAULT_SELECTIVITY, _ARRAY_VALUES * each) if term.is_array else min(1.0, len(term.values) * each)
+        passing = min(1.0, len(term.values) * each)
+        if term.is_array:
+            keys = estimates.key_counts.get(array.slot) if isinstance(array := term.values[0], SubqueryValue) else None
+            passing = min(DEFAULT_SELECTIVITY, (keys or _ARRAY_VALUES) * each)
     else:
         passing = EQUALITY_SELECTIVITY if term.operator in ("op_like", "op_ilike") else DEFAULT_SELECTIVITY
     return max(EQUALITY_SELECTIVITY, 1 - passing) if term.is_negated else passing

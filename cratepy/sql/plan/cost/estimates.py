@@ -63,6 +63,8 @@ class Estimates:
     statistics: Statistics = no_statistics
     #: The upper estimate of rows for each materialized WITH query, by its number.
     materialized_rows: Mapping[int, int | None] = field(default_factory=dict)
+    #: The expected length of each list of keys of a lookup join, by the slot of its value.
+    key_counts: Mapping[int, float] = field(default_factory=dict)
 
     def with_materialized(self, queries: Iterable[tuple[int, Relation]]) -> Estimates:
         """Return estimates that also cover the scans of these numbered queries. Each may read those before it."""

@@ -42,7 +42,7 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import conjunction, operators, reference
-from cratepy.model.settings.access_paths import AccessPath, PlanningScope, is_forced, may_try, take_path
+from cratepy.model.settings.access_paths import AccessPath, PlanningScope, is_forced, may_try, pays, take_path
 from cratepy.plan_analysis.can_raise import may_fail, strip_widening
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
@@ -104,8 +104,11 @@ def split_lookups(
         return None
     split = KeySplit(query, estimates, slots)
     planner = _Planner(split, sizes, paths, first_value_slot, is_cluster=is_cluster)
-    split.rest = planner.hand_over_keys(planner.limit_early(query))
-    return None if split.rest is query else split
+    limited = planner.limit_early(query)
+    split.rest = planner.hand_over_keys(limited)
+    if limited is not query or (split.steps and pays(paths, sizes.spares_most_rows(split.rest))):
+        return split
+    return None
 
 
 class _Planner:
@@ -245,7 +248,7 @@ class _Planner:
                 keys_max=self._sizes.count_useful_keys(scan, lookup.key) if is_first else limits.LOOKUP_VALUES_MAX,
                 matches_null=lookup.matches_null,
             )
-            self._split.steps.append(keys)
+            self._split.add_keys(keys, size.rows)
             conditions.append(
                 Call("op_any_=", (lookup.key, SubqueryValue(keys.value_slot, array_of(lookup.key.type))), BOOLEAN)
             )

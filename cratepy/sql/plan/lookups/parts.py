@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.plan.expressions import Expression, Literal
-from cratepy.model.plan.lookup_steps import LookupStep
+from cratepy.model.plan.lookup_steps import KeyList, LookupStep
 from cratepy.model.plan.relations import Item, Limit, MaterializedScan, Relation, ScanColumn, output_columns
 from cratepy.model.plan.walk import reference, unused_ids, with_items
 from cratepy.sql.plan.cost.estimates import Estimates
@@ -55,6 +55,13 @@ class KeySplit:
         part = with_items(rows if rows_max is None else Limit(rows, Literal(rows_max + 1, BIGINT)), computed)
         stored += [item.expression for item in computed]
         return self.add_part(part, rows, RelationName("", "keys"), likely_rows), list(map(stored.index, values))
+
+    def add_keys(self, keys: KeyList, likely_count: float) -> None:
+        """Add a step that lists the keys of a part."""
+        self.steps.append(keys)
+        self.estimates = replace(
+            self.estimates, key_counts={**self.estimates.key_counts, keys.value_slot: likely_count}
+        )
 
     def add_part(self, part: Relation, replaced: Relation, name: RelationName, likely_rows: int) -> MaterializedScan:
         """Add a part that begins with the columns of ``replaced``, and return the scan that replaces it."""

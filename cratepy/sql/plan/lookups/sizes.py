@@ -9,7 +9,7 @@ import math
 from typing import Final, NamedTuple
 
 from cratepy import limits
-from cratepy.model.plan.expressions import Expression, Literal
+from cratepy.model.plan.expressions import Expression, Literal, SubqueryValue
 from cratepy.model.plan.relations import (
     Aggregation,
     Apply,
@@ -26,7 +26,7 @@ from cratepy.model.plan.relations import (
     Values,
     children,
 )
-from cratepy.model.plan.walk import column_ids
+from cratepy.model.plan.walk import column_ids, operators
 from cratepy.plan_analysis.restrictions import INEQUALITIES, AllOf, Restriction, Term, restrictions_of
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality, estimate_distinct
 from cratepy.sql.plan.cost.estimates import Estimates
@@ -35,6 +35,8 @@ from cratepy.sql.plan.cost.estimates import Estimates
 LOOKUP_TABLE_ROWS_MIN: Final = 2_000
 #: Keys are not handed to a scan if they are more than this fraction of its column's distinct values.
 LOOKUP_SELECTIVITY_MAX: Final = 0.1
+#: The tables that get keys must have this many times the rows of those that are still read in full.
+LOOKUP_GAIN_MIN: Final = 5
 #: The assumed rows of a LIMIT whose count is known only when the statement runs, and of a search in a small table.
 _FEW_ROWS: Final = 20
 _PATTERNS: Final = frozenset({"op_like", "op_ilike"})
@@ -75,6 +77,14 @@ class Sizes:
         return id(scan) not in self._known and (
             self._is_forced or (self._estimates.rows(scan) or 0) >= LOOKUP_TABLE_ROWS_MIN
         )
+
+    def spares_most_rows(self, rest: Relation) -> bool:
+        """Return True if the tables that have got keys are much larger than those that the rest still reads in full."""
+        narrowed = [leaf for leaf, _ in self._known.values() if isinstance(leaf, Scan)]
+        scans = (step for step in operators(rest) if isinstance(step, Scan) and self.is_worth_narrowing(step))
+        full = [scan for scan in scans if not self.estimate(scan).is_small]
+        spared, read = (sum(self._estimates.rows(scan) or 0 for scan in tables) for tables in (narrowed, full))
+        return spared >= LOOKUP_GAIN_MIN * read
 
     def count_useful_keys(self, scan: Scan, key: Expression) -> int:
         """Return the most values of a key that are worth handing to a scan."""
@@ -141,10 +151,11 @@ class Sizes:
         if restriction.is_negated:
             return False
         if restriction.is_equality:
-            return estimate_distinct(restriction.operand, scan, self._estimates) is None
+            is_short = restriction.column is not None or len(restriction.values) == 1
+            return is_short and estimate_distinct(restriction.operand, scan, self._estimates) is None
         value = restriction.values[0] if restriction.values else None
         if restriction.operator in INEQUALITIES:
-            return not isinstance(value, Literal) or isinstance(value.value, str)
+            return isinstance(value.value, str) if isinstance(value, Literal) else not isinstance(value, SubqueryValue)
         if restriction.operator in _PATTERNS:
             return not (isinstance(value, Literal) and str(value.value).startswith("%"))
         # Among the others are the tests of one column, such as "$1 = ANY(tags)" and "paid IS NULL".
