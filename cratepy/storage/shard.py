@@ -1110,8 +1110,7 @@ class Shard:
         except DiskFull:
             self._maintainer.flush()  # This frees the space of the dropped indexes.
             raise
-        if core.open_segments:
-            self._maintainer.flush()
+        self._maintainer.flush()
         if was_idle:
             self.make_idle(is_early=True)
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+import errno
 import math
 from typing import Any
 
 import pytest
 
 from cratepy.storage.index.specs import list_declared
+from cratepy.storage.maintenance import index_files
 from cratepy.storage.read.segment_indexes import find_index
 from tests.named_limits import limits
-from tests.simulation.cold.archive import CREATE_REPOSITORY, WAIT
+from tests.simulation.cold.archive import CREATE_REPOSITORY, WAIT, Archive
 from tests.simulation.nodes.scenarios import (
     find_master,
     find_table,
@@ -117,6 +119,23 @@ def test_new_partitions_get_the_indexes_and_cold_ones_keep_theirs() -> None:
         await wait_until(lambda: count_files(world) == {3})
 
     run_scenario(script, nodes=1)
+
+
+def test_a_build_that_fails_warns_and_is_repeated_in_the_background(monkeypatch: pytest.MonkeyPatch) -> None:
+    def fill_disk(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    async def script(world: World) -> None:
+        cluster = Archive(world)
+        await cluster.sql(f"CREATE TABLE t ({COLUMNS}) CLUSTERED INTO 2 SHARDS WITH (number_of_replicas = 0)")
+        await cluster.sql(FILL.format(1), "OPTIMIZE TABLE t")
+        with monkeypatch.context() as full:
+            full.setattr(index_files, "build_sections", fill_disk)
+            assert "will update their indexes later" in await cluster.warnings("CREATE INDEX ON t (email)")
+            assert await fetch(cluster.node, "SELECT id FROM t WHERE email = 'A7'") == [(7,)]
+        await wait_until(lambda: count_files(world) == {2})
+
+    run_scenario(script, nodes=2)
 
 
 def test_a_key_whose_value_could_change_gets_no_index() -> None:

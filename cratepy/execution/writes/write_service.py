@@ -520,13 +520,21 @@ class WriteService:
         await self._cluster.wait_for(
             lambda state: state.version >= request.state_version, timeout_s=limits.ROUTING_WAIT_S
         )
+        problems: list[CrateError] = []
+
+        def update(copy: Shard) -> None:
+            try:
+                copy.update_indexes()
+            except CrateError as error:
+                if copy.is_closing:
+                    return  # The copy that replaces it follows the definition by itself.
+                problems.append(error)  # The other shards go on, since they may have space to free.
+
         missing = await self._run_on_local_shards(
-            request.shards,
-            self._store.copy,
-            lambda copy: copy.update_indexes(),
-            self._optimizing,
-            may_be_abandoned=True,
+            request.shards, self._store.copy, update, self._optimizing, may_be_abandoned=True
         )
+        if problems:
+            raise problems[0]
         return Counted(missing=missing)
 
     async def _on_optimize(self, _source: str, request: OptimizeShards) -> Counted:

@@ -22,11 +22,12 @@ from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.index.building import build_sections, estimate_build_bytes
 from cratepy.storage.index.entries import IndexedBlock
 from cratepy.storage.index.index_file import open_index
-from cratepy.storage.index.keys import Form
+from cratepy.storage.index.keys import WORD_BYTES, Form
 from cratepy.storage.index.sorted_index import SortedIndex
-from cratepy.storage.index.specs import IndexSpec, list_declared
+from cratepy.storage.index.specs import IndexSpec, KeyPart, list_declared
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import Segment
+from cratepy.storage.segment.time_slice import TimeSlice
 
 #: A segment with fewer rows stores no index, because sorting them takes less time than syncing a file.
 STORED_INDEX_ROWS_MIN: Final = 2_048
@@ -109,17 +110,20 @@ def build_in_memory(blocks: Sequence[IndexedBlock], spec: IndexSpec, layout: Lay
     rows = sum(block.row_count for block in blocks)
     if isinstance(blocks[0], BufferedBlock):
         blocks[0].has_index = True
-    for part in spec.parts:
-        is_computed = part.expression is not None or part.form is Form.ORDER_KEY
-        spend_bytes(_BUILD_NS + rows * (_COMPUTED_VALUE_NS if is_computed else _SORTED_VALUE_NS))
-        if part.has_elements and part.source:
-            spend_bytes(
-                sum(block.value_bytes(part.source) * block.row_count for block in blocks) * _SORTED_VALUE_NS // 8
-            )
+    spend_bytes(sum(_estimate_build_ns(block, part) for block in blocks for part in spec.parts))
     with LEDGER.accounts[Use.MERGES].hold_nowait(estimate_build_bytes(rows, spec)):
         sections = run_to_fill_cache(lambda: list(build_sections(blocks, spec, layout)))
     index = SortedIndex(sections, has_elements=spec.has_elements)
     return index, index.size_bytes
+
+
+def _estimate_build_ns(block: IndexedBlock, part: KeyPart) -> int:
+    is_computed = part.expression is not None or part.form is Form.ORDER_KEY
+    row_ns = _COMPUTED_VALUE_NS if is_computed else _SORTED_VALUE_NS
+    if not isinstance(block, TimeSlice) and (is_computed or part.has_elements or part.form is Form.TEXT):
+        size = block.value_bytes(part.source) if part.source else block.raw_bytes // block.row_count
+        row_ns += size * (row_ns // WORD_BYTES if part.has_elements else 1)
+    return _BUILD_NS + row_ns * block.row_count
 
 
 def _is_built_on_demand(segment: IndexedSegment, spec: IndexSpec, layout: Layout) -> bool:

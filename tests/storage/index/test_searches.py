@@ -12,18 +12,22 @@ from typing import Any
 import pyarrow as pa
 import pytest
 
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.sorted_indexes import IndexKey, SortedIndexDefinition
 from cratepy.resources import bulk
 from cratepy.storage.index import building
 from cratepy.storage.index.index_file import encode_index, open_index
 from cratepy.storage.index.keys import Lookup
 from cratepy.storage.index.ordered import walk_in_order
 from cratepy.storage.index.sorted_index import SortedIndex
-from cratepy.storage.index.specs import IndexSpec, make_spec
+from cratepy.storage.index.specs import IndexSpec, list_declared, make_spec
 from cratepy.storage.operations import WriteBatch
-from cratepy.types.arrow import to_arrow
+from cratepy.storage.read.segment_indexes import find_index
+from cratepy.types.arrow import from_arrow, to_arrow
 from cratepy.types.casts import convert
 from cratepy.types.data_types import BIGINT, DOUBLE, TEXT, DataType, TypeKind, array_of
 from cratepy.types.ordering import order_key
+from tests.archives import unpack
 from tests.storage.shards import open_shard, table
 from tests.storage.simulated_disk import SimulatedDisk
 
@@ -105,6 +109,30 @@ def test_values_and_ranges_find_their_rows(kind: DataType, values: list[Any], mo
             expected = [at for at in expected if rank(low, kind, null=-1) <= keys[at][len(equal)] <= rank(high, kind)]
         found = find(index, Lookup([spec.key_range(equal, low=low, high=high)]))
         assert found == expected if index.is_exact else set(found) >= set(expected), (equal, low, high)
+
+
+def define_fixture() -> TableDefinition:
+    """Return the table of the fixture, which has an index of each column and one of the last two."""
+    kinds = [*(kind for kind, _ in SAMPLES[:18]), TEXT, array_of(BIGINT)]
+    keys = [IndexKey(sql="", source=f"c{oid}") for oid in range(1, len(kinds) + 1)]
+    indexes = [SortedIndexDefinition(name=key.source, keys=(key,)) for key in keys]
+    indexes.append(SortedIndexDefinition(name="pair", keys=tuple(keys[-2:])))
+    return table([(key.source, kind) for key, kind in zip(keys, kinds, strict=True)], sorted_indexes=tuple(indexes))
+
+
+def test_the_files_of_an_earlier_version_find_their_rows(tmp_path: Path) -> None:
+    """The fixture is a merged segment of 4,200 rows that repeat the samples. Row n ends with a text and [n % 7, 9]."""
+    unpack(Path(__file__).parents[1] / "fixtures/sorted-indexes.tar.gz", tmp_path)
+    (block,) = open_shard(tmp_path, definition=define_fixture(), create=False).blocks()
+    for spec in list_declared(block.layout).values():
+        index, part = find_index(block.live.segment, spec, block.layout, block.cache), spec.parts[0]
+        assert index is not None
+        column = from_arrow(block.column(part.source), block.layout.type_of(part.source))
+        rows = column if part.has_elements else [[value] for value in column]
+        keys = [[rank(value, part.type) for value in values] for values in rows]
+        for values, (key, *_) in zip(rows[:13], keys, strict=False):
+            found, expected = find(index, spec.look_up(values[:1])), [at for at, row in enumerate(keys) if key in row]
+            assert found == expected if index.is_exact else set(found) >= set(expected)
 
 
 def test_prefixes_find_their_texts() -> None:
