@@ -106,6 +106,7 @@ _USER_SETTINGS: Final = {
     session_settings.ROLE: Capability.SESSION_ROLES,
     session_settings.ROLLBACK_AFTER_WRITES: Capability.SESSION_ROLES,
 }
+_REVISIONS: Final = (Capability.REVISED_RULES, Capability.SECOND_REVISION, Capability.THIRD_REVISION)
 _QUOTAS: Final = (session_settings.MAX_ROWS_PER_SECOND, session_settings.MAX_ACTIVE_SERIES)
 _LOG_OPTIONS: Final = frozenset({"pattern", "multiline", "keep_unmatched", "time_field", "time_unit", "year"})
 _RECORD_OPTIONS: Final = frozenset({"log_records", "message_field", "service"})
@@ -117,7 +118,7 @@ def make_target(level: int) -> Target:
         return Target()
     return Target(
         check=partial(_check, level),
-        revision=sum(level >= revision for revision in (Capability.REVISED_RULES, Capability.SECOND_REVISION)),
+        revision=sum(level >= revision for revision in _REVISIONS),
         has_microseconds=level >= Capability.MICROSECONDS,
         has_time_overloads=level >= Capability.ADDED_FUNCTIONS,
         has_partial_covariances=level >= Capability.ANALYTICAL_SQL,

@@ -11,7 +11,7 @@ read the text differently.
 
 A second comment, ``/* revised rules */``, marks SQL that relies on a rule which has changed since 0.3.0. Stored SQL
 without it goes on computing what it did (``Context.follows_revised_rule``). ``/* revised rules 2 */`` also selects the
-rules that have changed since 0.4.0.
+rules that have changed since 0.4.0, and ``/* revised rules 3 */`` those since 0.5.0.
 
 A third, ``/* unknown keys are null */``, marks a view that names a key which its object does not have yet.
 
@@ -30,7 +30,7 @@ from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 _FIRST_TOKEN: Final = re.compile(r"(?>\(\s*+)++|\w++|")
 _MARKED: Final = re.compile(rf"({_FIRST_TOKEN.pattern}) ?/\* compatibility=(cratedb|postgres) \*/ ?")
 _UNKNOWN_KEYS: Final = "/* unknown keys are null */"
-_REVISION_COMMENTS: Final = {1: "/* revised rules */", 2: "/* revised rules 2 */"}
+_REVISION_COMMENTS: Final = {1: "/* revised rules */", 2: "/* revised rules 2 */", 3: "/* revised rules 3 */"}
 LATEST_REVISION: Final = max(_REVISION_COMMENTS)
 #: Matches what means the same to both: names, integers, strings without digits, and comparisons.
 _NEUTRAL: Final = re.compile(

@@ -113,6 +113,7 @@ class Capability(IntEnum):
     HEALTH_REPORTS = 23  # Reports its health in checks, and answers them while it waits for its disk.
     COPY_HISTORIES = 23  # Compares the histories of shard copies, and applies ``PrimariesOutdated`` as master.
     SESSION_NAMES = 24  # Restores a saved HTTP session that has a name.
+    THIRD_REVISION = 25  # Obeys the comment ``revised rules 3`` in stored SQL, and has the functions of those rules.
 
 
 #: The protocol level of this node.
