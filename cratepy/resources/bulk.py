@@ -29,15 +29,20 @@ BATCH_COPIES: Final = 5
 _SORTED_ROW_BYTES: Final = 32
 #: A block may be larger by its usual size for each this many columns.
 _COLUMNS_PER_BLOCK: Final = 64
-#: Of rows that nobody has measured yet, a node asks for one for each this many bytes of its memory.
-_MEMORY_PER_UNSEEN_ROW_BYTES: Final = limits.MIB
-#: The first request for such rows is this many times shorter still.
-_FIRST_REQUEST_FRACTION: Final = 8
+#: A first request for rows that may be long has one for each this many bytes of the node's memory.
+_MEMORY_PER_UNSEEN_ROW_BYTES: Final = 8 * limits.MIB
+#: A round of an update is cut short only beyond this many batches, because some of its work is then done again.
+_BATCHES_PER_ROUND_MAX: Final = 2
 
 
 def batch_bytes() -> int:
     """Return the size of a batch that is loaded, updated, fetched or exported."""
     return LEDGER.share(BULK_MEMORY_FRACTION, BULK_BATCH_BYTES_MAX)
+
+
+def round_bytes_max() -> int:
+    """Return the size that the rows of an update's round may reach if they are longer than expected."""
+    return _BATCHES_PER_ROUND_MAX * batch_bytes()
 
 
 def block_bytes(columns: int = 1) -> int:
@@ -70,23 +75,23 @@ def count_batch_rows(*, rows: int, size_bytes: int) -> int:
     return max(1, batch_bytes() * rows // max(size_bytes, 1))
 
 
-def count_unmeasured_rows(rows_max: int) -> int:
-    """Return how many rows to ask for without relying on the size of earlier ones. That is 64 with 512 MiB."""
-    return max(1, LEDGER.share(_MEMORY_PER_UNSEEN_ROW_BYTES * _FIRST_REQUEST_FRACTION, rows_max))
-
-
 class BatchSizer:
     """Chooses how many rows to ask for when their size is known only once they have arrived.
 
-    It starts with a few, and then goes by the previous ones. Long rows may follow short ones, so a node of 512 MiB
-    never asks for more than 512, unless the caller measures the rows as they arrive (``stops_when_full``).
+    It goes by the previous rows. Long rows may follow short ones, so the caller must be able to stop at a number of
+    bytes. If that is expensive, ``starts_short`` makes the first request a sample: 64 rows on a node of 512 MiB.
     """
 
-    def __init__(self, rows_max: int, *, stops_when_full: bool = False) -> None:
-        self._rows_max = max(1, rows_max if stops_when_full else LEDGER.share(_MEMORY_PER_UNSEEN_ROW_BYTES, rows_max))
-        self.rows = count_unmeasured_rows(rows_max)
+    def __init__(self, rows_max: int, *, starts_short: bool = False) -> None:
+        self._rows_max = self._ceiling = max(1, rows_max)
+        self.rows = max(1, LEDGER.share(_MEMORY_PER_UNSEEN_ROW_BYTES, rows_max) if starts_short else rows_max)
 
     def record(self, *, rows: int, size_bytes: int) -> None:
         """Choose the next number, given that ``rows`` rows took ``size_bytes``."""
         if rows:
-            self.rows = min(self._rows_max, count_batch_rows(rows=rows, size_bytes=size_bytes))
+            self.rows = min(self._ceiling, count_batch_rows(rows=rows, size_bytes=size_bytes))
+            self._ceiling = min(2 * self._ceiling, self._rows_max)
+
+    def shrink(self, rows: int) -> None:
+        """Go down to so many rows after a request that did not fit. From there, the number grows only gradually."""
+        self.rows = self._ceiling = max(1, rows)

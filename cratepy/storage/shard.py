@@ -371,22 +371,26 @@ class Shard:
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
-    def get(self, ids: Sequence[str], sources: Sequence[str]) -> list[tuple[Any, ...] | None]:
+    def get(
+        self, ids: Sequence[str], sources: Sequence[str], bytes_max: int | None = None
+    ) -> list[tuple[Any, ...] | None]:
         """Return the SQL values of the columns ``sources`` for each id, or None where there is no row.
 
         ``sources`` are storage names, such as ``c3``. Rows that are not refreshed yet are included. See
-        :mod:`cratepy.storage.read.lookup`.
+        :func:`cratepy.storage.read.lookup.get_rows`, also for ``bytes_max``.
         """
         core = self._core
         core.raise_if_unusable()
         try:
-            return get_rows(core.state, ids, sources, core.layout)
+            return get_rows(core.state, ids, sources, core.layout, bytes_max)
         except SegmentDamaged as error:
             raise core.health.fail_with(error) from error
 
-    def get_nowait(self, ids: Sequence[str], sources: Sequence[str]) -> list[tuple[Any, ...] | None] | None:
+    def get_nowait(
+        self, ids: Sequence[str], sources: Sequence[str], bytes_max: int | None = None
+    ) -> list[tuple[Any, ...] | None] | None:
         """Return what :meth:`get` does, or None if that needs a worker thread: the copy is idle, or the rows cold."""
-        return None if self._core.is_idle else run_if_warm(self.get, ids, sources)
+        return None if self._core.is_idle else run_if_warm(self.get, ids, sources, bytes_max)
 
     def are_all_new(self, ids: Sequence[str], rows: pa.RecordBatch | None = None) -> bool:
         """Return True if the ids are distinct and none has a row.

@@ -16,11 +16,15 @@ def small_node(monkeypatch):
     monkeypatch.setattr(LEDGER, "measure_use", lambda: 0)
 
 
-def test_short_rows_never_lead_to_a_request_for_very_many():
-    sizer = bulk.BatchSizer(10_000)
+def test_requests_follow_the_previous_rows_and_grow_gradually_after_one_did_not_fit():
+    sizer = bulk.BatchSizer(10_000, starts_short=True)
     assert sizer.rows == 64
-    for row_bytes, rows in [(10, 512), (MIB, 4), (100 * MIB, 1)]:
+    for row_bytes, rows in [(10, 10_000), (MIB, 4), (100 * MIB, 1)]:
         sizer.record(rows=3, size_bytes=3 * row_bytes)
+        assert sizer.rows == rows
+    sizer.shrink(3_000)
+    for rows in (3_000, 6_000, 10_000):
+        sizer.record(rows=1, size_bytes=10)
         assert sizer.rows == rows
 
 

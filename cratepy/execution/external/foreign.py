@@ -197,7 +197,7 @@ class _Cursor:
 
     def __init__(self, connection: Any) -> None:
         self._connection = connection
-        self._sizer = bulk.BatchSizer(FOREIGN_BATCH_ROWS)
+        self._sizer = bulk.BatchSizer(FOREIGN_BATCH_ROWS, starts_short=True)
         #: The prepared FETCH for each number of rows.
         self._statements: dict[int, Any] = {}
         self._is_exhausted = False

@@ -47,7 +47,7 @@ _RowsRead = tuple[list[Row | None], list[tuple[Shard, int]]]
 
 @dataclass(frozen=True, slots=True)
 class ShardRead:
-    """The ids and columns to read from one shard. For the two options, see :meth:`RowReader.read`."""
+    """The ids and columns to read from one shard. For the options, see :meth:`RowReader.read`."""
 
     definition: TableDefinition
     shard: int
@@ -55,13 +55,14 @@ class ShardRead:
     sources: Sequence[str]
     for_change: bool
     waits_for_definition: bool = False
+    bytes_max: int | None = None
 
     def read(self, copy: Shard) -> _RowsRead:
         """Read the rows from a local shard copy.
 
         Also return the translog positions that must be durable before a client may see them.
         """
-        rows, unsynced = self._with_positions(copy, copy.get(self.ids, self.sources))
+        rows, unsynced = self._with_positions(copy, copy.get(self.ids, self.sources, self.bytes_max))
         if not self.for_change and is_demoted(copy):
             # The copy was demoted while this thread read it, and no longer knows which of its rows were replicated.
             # Waiting for any position of it fails.
@@ -70,7 +71,9 @@ class ShardRead:
 
     def read_nowait(self, copy: Shard) -> _RowsRead | None:
         """Return what :meth:`read` does, or None if that would hold the event loop for too long."""
-        rows = copy.get_nowait(self.ids, self.sources) if len(self.ids) <= limits.GET_INLINE_KEYS else None
+        if len(self.ids) > limits.GET_INLINE_KEYS:
+            return None
+        rows = copy.get_nowait(self.ids, self.sources, self.bytes_max)
         return None if rows is None else self._with_positions(copy, rows)
 
     def _with_positions(self, copy: Shard, rows: list[Row | None]) -> _RowsRead:
@@ -87,7 +90,28 @@ class ShardRead:
             ids=self.ids,
             sources=list(self.sources),
             for_change=self.for_change,
+            bytes_max=self.bytes_max,
         )
+
+
+class _GatheredRows:
+    """Puts the rows of several shards in the order of their ids. They end at the first id that was left unread."""
+
+    def __init__(self, count: int) -> None:
+        self._rows: list[Row | None] = [None] * count
+        self.end = count
+
+    def add(self, positions: list[int], rows: list[Row | None]) -> None:
+        """Take a shard's rows for the first of the ascending ``positions``."""
+        found = self._rows
+        for position, row in zip(positions, rows, strict=False):
+            if row is not None:
+                found[position] = row
+        if len(rows) < len(positions):
+            self.end = min(self.end, positions[len(rows)])
+
+    def to_list(self) -> list[Row | None]:
+        return self._rows[: self.end]
 
 
 class RowReader:
@@ -175,6 +199,7 @@ class RowReader:
         *,
         for_change: bool = False,
         waits_for_definition: bool = False,
+        bytes_max: int | None = None,
     ) -> list[Row | None]:
         """Return the newest version of each row, in the order of ``ids``, once the rows are durable.
 
@@ -187,30 +212,35 @@ class RowReader:
 
         With ``waits_for_definition``, this node's cluster state has every column that the rows have when this returns,
         so the caller can check whether ``sources`` was complete.
+
+        With ``bytes_max``, the result may cover only the first ids, and at least one. The shards share these bytes by
+        their numbers of ids, and each may exceed its part by one row.
         """
         by_shard: dict[int, list[int]] = {}
         for position, shard_key in enumerate(shard_keys):
             by_shard.setdefault(shard_key, []).append(position)
         state = self._cluster.state
-        found: list[Row | None] = [None] * len(ids)
+        found = _GatheredRows(len(ids))
         remote: list[tuple[ShardRead, list[int]]] = []
         unsynced: list[tuple[Shard, int]] = []
 
         def read_here(read: Callable[[ShardRead, Shard], _RowsRead | None]) -> None:
             for shard_key, positions in by_shard.items():
+                if positions[0] >= found.end:
+                    return
                 try:
                     entry, shard = resolve_shard_key(state, definition, shard_key)
                 except PartitionUnknown:
                     continue
-                wanted = ShardRead(entry, shard, [ids[i] for i in positions], sources, for_change, waits_for_definition)
+                own_ids, own_bytes = [ids[i] for i in positions], bytes_max and bytes_max * len(positions) // len(ids)
+                wanted = ShardRead(entry, shard, own_ids, sources, for_change, waits_for_definition, own_bytes)
                 copy = self._local_primary(entry, shard)
                 if copy is None or copy.is_idle or (result := read(wanted, copy)) is None:
                     remote.append((wanted, positions))
                     continue
                 rows, waiting = result
                 unsynced.extend(waiting)
-                for position, row in zip(positions, rows, strict=True):
-                    found[position] = row
+                found.add(positions, rows)
 
         if len(ids) <= limits.GET_INLINE_KEYS:
             read_here(ShardRead.read_nowait)
@@ -224,13 +254,13 @@ class RowReader:
             if failures:
                 raise failures[0]
         await self._durability.wait(unsynced)
-        return found
+        return found.to_list()
 
     async def _read_shard_into(
         self,
         wanted: ShardRead,
         positions: list[int],
-        found: list[Row | None],
+        found: _GatheredRows,
         failures: list[Exception],
         siblings: trio.CancelScope,
     ) -> None:
@@ -244,8 +274,7 @@ class RowReader:
             failures.append(error)
             siblings.cancel()
             return
-        for position, row in zip(positions, rows, strict=True):
-            found[position] = row
+        found.add(positions, rows)
 
     async def _read_shard(self, wanted: ShardRead) -> list[Row | None]:
         """Read one shard's rows, retrying if the routing was stale, the node is gone, or the shard is being opened.
@@ -298,14 +327,13 @@ class RowReader:
         by_shard: dict[int, list[int]] = {}
         for position, shard in zip(*possible_shards(wanted.ids, resized), strict=True):
             by_shard.setdefault(shard, []).append(position)
-        found: list[Row | None] = [None] * len(wanted.ids)
+        found = _GatheredRows(len(wanted.ids))
         for shard, positions in by_shard.items():
             ids = [wanted.ids[position] for position in positions]
-            rows = await self._read_shard(replace(wanted, definition=resized, shard=shard, ids=ids))
-            for position, row in zip(positions, rows, strict=True):
-                if row is not None:
-                    found[position] = row
-        return found
+            size = wanted.bytes_max and wanted.bytes_max // len(by_shard)
+            rows = await self._read_shard(replace(wanted, definition=resized, shard=shard, ids=ids, bytes_max=size))
+            found.add(positions, rows)
+        return found.to_list()
 
     async def _read_remote(self, primary: ShardCopy, wanted: ShardRead) -> list[Row | None]:
         """Request the rows from the primary's node. Raise StaleRouting if the primary is not open there."""
@@ -376,7 +404,9 @@ class RowReader:
 
 def _shard_read_of(copy: Shard, request: ShardGet) -> ShardRead:
     """Convert a remote request into the rows to read from the local shard copy."""
-    return ShardRead(copy.definition, request.shard, request.ids, request.sources, request.for_change)
+    return ShardRead(
+        copy.definition, request.shard, request.ids, request.sources, request.for_change, bytes_max=request.bytes_max
+    )
 
 
 def _build_reply(copy: Shard, rows: Sequence[Row | None]) -> ShardRows:

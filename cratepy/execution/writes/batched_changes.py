@@ -45,6 +45,7 @@ from cratepy.model.plan.derived import derive
 from cratepy.model.plan.plans import StatementContext, UpdatePlan
 from cratepy.model.settings.access_paths import AccessPath, Declined, run_path_async
 from cratepy.protocols.node.capabilities import Capability
+from cratepy.resources import bulk
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.operations import EARLIER_IN_BATCH
 from cratepy.storage.rows.tuple_rows import TupleRow, tuples_to_batch
@@ -137,11 +138,16 @@ class BatchedChanges:
                 await reservation.reserve(definition.uuid, list(shard_of), duration_s=limits.RESERVATION_S)
                 # These versions are durable, so an item that changes nothing needs no second look.
                 found = await self.reader.read(
-                    definition, list(shard_of), list(shard_of.values()), change.sources, waits_for_definition=True
+                    definition,
+                    list(shard_of),
+                    list(shard_of.values()),
+                    change.sources,
+                    waits_for_definition=True,
+                    bytes_max=bulk.round_bytes_max(),
                 )
                 if self._bind(plan) is not change:
                     return NEEDS_GENERAL_PATH  # A row may have a column that was not read.
-                stored = dict(zip(shard_of, found, strict=True))
+                stored = dict(zip(shard_of, found, strict=False))
                 group = await compute_inline_or_in_thread(
                     context, _compute_group, change, ids, stored, parameter_rows, self.engine, context
                 )
@@ -197,6 +203,8 @@ def _compute_group(
     rows: list[NewRow] = []
     changed: dict[str, NewRow] = {}
     for row_id, parameters in zip(ids, parameter_rows, strict=False):
+        if row_id not in stored:
+            break  # The earlier rows have filled the read.
         is_repeated = row_id in changed
         if size_bytes > CHANGE_GROUP_BYTES_MAX or (is_repeated and not change.needs_only_columns):
             break

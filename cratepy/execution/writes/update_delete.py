@@ -132,9 +132,10 @@ class UpdateDeleteExecutor:
         pieces: list[WrittenRows] = []
         changed = read = 0
         before = self._cluster.state
-        # Stored rows are measured as they are read, but assigned values only when a whole round has been computed.
-        may_grow = any(has_variable_size(item.expression.type) for item in changes.assignments)
-        sizer = bulk.BatchSizer(limits.WRITE_BATCH_ROWS, stops_when_full=not may_grow)
+        # Stored rows and constants are measured in time, but computed values only when a whole round has them.
+        computed = (item.expression for item in changes.assignments if not is_constant(item.expression))
+        may_grow = any(has_variable_size(expression.type) for expression in computed)
+        sizer = bulk.BatchSizer(limits.WRITE_BATCH_ROWS, starts_short=may_grow)
 
         async def change(found: FoundRows) -> UpdateOutcome:
             nonlocal changed, read

@@ -25,6 +25,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import contextmanager
 from dataclasses import field, replace
 from functools import partial
+from typing import Final
 
 import msgspec
 import numpy as np
@@ -33,13 +34,12 @@ import trio
 
 from cratepy import limits
 from cratepy.cluster.service import ClusterService, lowest_protocol_level
-from cratepy.errors import CrateError, OutcomeUnknown, ShardUnavailable, StaleRouting, VersionConflict
+from cratepy.errors import CircuitBreaking, CrateError, OutcomeUnknown, ShardUnavailable, StaleRouting, VersionConflict
 from cratepy.execution.column_values import column_of_values
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.results import RunQuery
 from cratepy.execution.scan.row_reader import Row, RowReader
 from cratepy.execution.writes.conflict_subqueries import run_conflict_query
-from cratepy.execution.writes.leading_rows import read_leading_rows
 from cratepy.execution.writes.object_conflicts import ConflictCounts
 from cratepy.execution.writes.recheck import recheck_rows
 from cratepy.execution.writes.refused_rows import find_refused_updates
@@ -61,7 +61,10 @@ from cratepy.resources import bulk
 from cratepy.resources.memory import LEDGER, Use
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import DataType
-from cratepy.types.value_sizes import has_variable_size
+from cratepy.types.value_sizes import value_bytes
+
+#: A round whose new values do not fit in memory is repeated with its rows divided by this.
+_SHRINK_FACTOR: Final = 8
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -111,10 +114,13 @@ class ReadRows:
     columns: dict[int, pa.Array]
     #: How many positions at the end were not read, because the rows before them fill the round.
     unread_count: int = 0
+    #: What one of the rows has counted in the reader's budget. For arrays and objects, that is more than in Arrow.
+    sample_bytes: int = 0
 
     @property
     def size_bytes(self) -> int:
-        return sum([array.get_total_buffer_size() for array in self.columns.values()])
+        stored_bytes = sum([array.get_total_buffer_size() for array in self.columns.values()])
+        return max(stored_bytes, self.sample_bytes * len(self.positions))
 
     def list_system_columns(self, ids: Sequence[str], items: Iterable[Item]) -> dict[int, pa.Array]:
         """Return the ids and versions of the rows by column id, as far as the items read them."""
@@ -140,6 +146,7 @@ class ReadRows:
             positions=[self.positions[i] for i in keep],
             versions=[self.versions[i] for i in keep],
             counts=[self.counts[i] for i in keep],
+            sample_bytes=self.sample_bytes,
             columns={oid: array.take(indexes) for oid, array in self.columns.items()},
         )
 
@@ -215,6 +222,7 @@ class Updater:
         pending = [position for position in range(len(candidates.ids)) if position not in outcome.errors]
         others = {-oid: array for oid, array in (proposed or {}).items()} | dict(candidates.computed)
         compute = partial(self._compute_new_rows, candidates, changes, context, others, assigned, stops_at_error)
+        compute = partial(compute, bytes_max=bulk.round_bytes_max())
         sizer = sizer or bulk.BatchSizer(len(pending))
 
         async def decide(found: ReadRows) -> Decision:
@@ -225,8 +233,8 @@ class Updater:
             return replace(await compute(matching.rows), undecided=matching.undecided)
 
         stuck_rounds = 0
-        if proposed and sizer.rows < len(pending):
-            # The stored rows are probably like the proposed ones, and each further round costs a durable write.
+        if proposed and len(pending) > 1:
+            # The stored rows are probably like the proposed ones.
             sizer.record(rows=len(candidates.ids), size_bytes=sum(array.nbytes for array in proposed.values()))
         with self._reserver.count_lost_rounds(candidates.definition.uuid) as lost:
             while pending:
@@ -238,7 +246,15 @@ class Updater:
                 found = await self._read_rows(candidates, now, outcome, must_be_durable=False, may_stop=True)
                 if found.unread_count:
                     now, pending = now[: -found.unread_count], now[-found.unread_count :] + pending
-                decision = await self._decide_durably(candidates, now, found, outcome, decide)
+                    sizer.shrink(len(now))
+                try:
+                    decision = await self._decide_durably(candidates, now, found, outcome, decide)
+                except CircuitBreaking:
+                    if len(now) <= 1:
+                        raise
+                    sizer.shrink(len(now) // _SHRINK_FACTOR)
+                    pending = now + pending
+                    continue
                 found, block = decision.rows, decision.block
                 if decision.column_conflict is not None:
                     outcome.errors.update(dict.fromkeys((*found.positions, *pending), decision.column_conflict))
@@ -348,6 +364,8 @@ class Updater:
         assigned: Sequence[TargetValues] | None,
         stops_at_error: bool,
         found: ReadRows,
+        *,
+        bytes_max: int | None = None,
     ) -> Decision:
         """Choose the rows that an update changes, and compute their new values. Nothing is written or recorded.
 
@@ -367,7 +385,7 @@ class Updater:
             return Decision(rows=found, errors=errors)
         block, grown = await compute_inline_or_in_thread(
             context,
-            partial(apply_changes, protocol_level=lowest_protocol_level(self._cluster)),
+            partial(apply_changes, protocol_level=lowest_protocol_level(self._cluster), bytes_max=bytes_max),
             found.layout,
             found.columns,
             len(found.positions),
@@ -468,15 +486,17 @@ class Updater:
             if row is not None:
                 present.append(position)
                 values.append(row)
+        unread_count = len(positions) - len(rows)
         if not present:
-            return ReadRows(layout=layout, positions=[], versions=[], counts=[], columns={})
+            return ReadRows(layout=layout, positions=[], versions=[], counts=[], columns={}, unread_count=unread_count)
         columns = list(zip(*values, strict=True))
         return ReadRows(
             layout=layout,
             positions=present,
             versions=list(zip(columns[0], columns[1], strict=True)),
             counts=list(columns[2]),
-            unread_count=len(positions) - len(rows),
+            unread_count=unread_count,
+            sample_bytes=sum(map(value_bytes, values[-1])),
             columns={
                 column.oid: column_of_values(list(columns[i + 3]), column.type)
                 for i, column in enumerate(layout.columns)
@@ -494,16 +514,16 @@ class Updater:
         earlier_versions: list[Row | None] | None = None
         for _ in range(limits.WRITE_CONFLICT_ROUNDS_MAX):
             sources = ["_seq_no", "_primary_term", "_version", *layout.schema.names]
-            read = partial(
-                self._reader.read,
-                layout.definition,
-                sources=sources,
-                for_change=not must_be_durable,
-                waits_for_definition=True,
-            )
-            measured = [i + 3 for i, column in enumerate(layout.columns) if may_stop and has_variable_size(column.type)]
             try:
-                rows = await read_leading_rows(read, ids, shards, measured=measured)
+                rows = await self._reader.read(
+                    layout.definition,
+                    ids,
+                    shards,
+                    sources,
+                    for_change=not must_be_durable,
+                    waits_for_definition=True,
+                    bytes_max=bulk.round_bytes_max() if may_stop else None,
+                )
             except (StaleRouting, ShardUnavailable):
                 # A shard refuses to read a column that has just been dropped.
                 newest = self._newest_layout(definition)

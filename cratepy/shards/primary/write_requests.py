@@ -118,6 +118,8 @@ class ShardGet(msgspec.Struct, frozen=True, kw_only=True):
     ids: list[str]
     sources: list[str]
     for_change: bool = False
+    #: As in ``Shard.get``. A node of an earlier version ignores it, and returns all rows.
+    bytes_max: int | None = None
 
 
 class ShardRows(msgspec.Struct, frozen=True, kw_only=True):

@@ -9,7 +9,8 @@ object of the non-NULL columns), ``_raw`` (the same as JSON) and ``_score`` (alw
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final
 
 import numpy as np
@@ -19,6 +20,7 @@ from cratepy.storage.buffer.buffered_segment import LiveRange, SearchableSegment
 from cratepy.storage.buffer.write_buffer import UNKNOWN, BufferBlock, WriteBuffer
 from cratepy.storage.chunks.numeric_take import BlockPositions
 from cratepy.storage.io.hashing import DROPPED_BITS, hash_id, hash_ids
+from cratepy.storage.read.read_budget import BudgetSpent, ReadBudget
 from cratepy.storage.rows.cells import CellReader
 from cratepy.storage.rows.ids import IdArray
 from cratepy.storage.segment.blocks import (
@@ -43,16 +45,20 @@ from cratepy.support.records import dataclass
 from cratepy.types.arrow import stored_type
 from cratepy.types.data_types import TypeKind
 from cratepy.types.temporal import TICKS_PER_DAY
+from cratepy.types.value_sizes import ELEMENT_BYTES, value_bytes
 
 #: Up to this many ids are looked up one by one; more are looked up as a batch.
 _SINGLE_LOOKUPS_MAX: Final = 128
 
 #: The sources starting with an underscore that are stored as segment columns.
 _STORED: Final = frozenset(SYSTEM_TYPES)
+#: The SQL values that can be of any size.
+_SIZED_TYPES: Final = frozenset({str, list, dict})
 
 RowHolder = WriteBuffer | LiveSegment
 #: The buffer or segment that holds a row, and the row's number in it.
 RowLocation = tuple[RowHolder, int]
+_OpenReader = Callable[[BufferBlock | StoredBlock, str], CellReader]
 
 
 @dataclass(frozen=True, slots=True)
@@ -255,14 +261,15 @@ def row_version_info(location: RowLocation) -> tuple[int, int, int]:
 
 
 def get_rows(
-    state: ShardState, ids: Sequence[str], sources: Sequence[str], layout: Layout
+    state: ShardState, ids: Sequence[str], sources: Sequence[str], layout: Layout, bytes_max: int | None = None
 ) -> list[tuple[Any, ...] | None]:
     """Return the SQL values of the columns ``sources`` for each id, or None where there is no such row.
 
     A source is the name under which a column is stored, or that of a system column. Rows that have not been refreshed
-    are found too. Raises StaleRouting for an unknown source.
+    are found too. Raises StaleRouting for an unknown source. With ``bytes_max``, the result may end early, once
+    its rows take about that much. It always covers the first id.
     """
-    rows = _stored_rows(state, ids, sources, layout)
+    rows = _stored_rows(state, ids, sources, layout, bytes_max)
     if not layout.widenings or layout.widenings.keys().isdisjoint(sources):
         return rows
     widenings = list(map(layout.widenings.get, sources))
@@ -273,22 +280,47 @@ def get_rows(
 
 
 def _stored_rows(
-    state: ShardState, ids: Sequence[str], sources: Sequence[str], layout: Layout
+    state: ShardState, ids: Sequence[str], sources: Sequence[str], layout: Layout, bytes_max: int | None
 ) -> list[tuple[Any, ...] | None]:
     """Return a tuple of values or None for each id, as stored: integers in widened columns are not converted to
     doubles.
     """
-    if len(ids) <= _SINGLE_LOOKUPS_MAX:
+    if bytes_max is not None:
+        ids = ids[: bytes_max // (ELEMENT_BYTES * max(len(sources), 1)) + 1]
+    if len(ids) > _SINGLE_LOOKUPS_MAX:
+        # Reading by column cannot end after some of the rows, so it starts over by row if they do not all fit.
+        with suppress(BudgetSpent):
+            return _read_by_column(state, ids, sources, layout, None if bytes_max is None else ReadBudget(bytes_max))
+    if bytes_max is None or len(ids) == 1:
         return [_row_values(find_row(state, row_id), sources, layout) for row_id in ids]
+    rows = []
+    for row_id in ids:
+        rows.append(row := _row_values(find_row(state, row_id), sources, layout))
+        bytes_max -= sum([value_bytes(value) for value in row or () if type(value) in _SIZED_TYPES])
+        if bytes_max < 0:
+            break
+    return rows
+
+
+def _read_by_column(
+    state: ShardState, ids: Sequence[str], sources: Sequence[str], layout: Layout, budget: ReadBudget | None
+) -> list[tuple[Any, ...] | None]:
+    """Do the work of :func:`_stored_rows` for many ids. The budget applies if all sources are stored columns."""
+
+    def open_reader(block: BufferBlock | StoredBlock, source: str) -> CellReader:
+        read = block.readers.get(source) if not isinstance(block, StoredBlock) else None
+        read = read or _reader(block, source, layout)
+        return read if budget is None else budget.meter(read, layout.type_of(source))
+
     places = find_rows(state, WantedIds(IdArray.of(ids)))
     result: list[tuple[Any, ...] | None] = [None] * len(ids)
     is_stored = bool(sources) and _STORED.issuperset(source for source in sources if source[0] == "_")
     for number, holder in enumerate(places.holders):
         positions, rows = places.in_holder(number)
         if isinstance(holder, LiveSegment) and is_stored:
-            _fill_values(result, holder.segment, positions.tolist(), rows, sources, layout)
+            _fill_values(result, holder.segment, positions.tolist(), rows, sources, layout, open_reader)
         elif isinstance(holder, WriteBuffer) and is_stored:
-            columns = [_read_buffered(holder, source, rows, layout) for source in sources]
+            columns = [_read_buffered(holder, source, rows, open_reader) for source in sources]
             for position, values in zip(positions.tolist(), zip(*columns, strict=True), strict=True):
                 result[position] = values
         else:
@@ -297,11 +329,11 @@ def _stored_rows(
     return result
 
 
-def _read_buffered(buffer: WriteBuffer, source: str, rows: np.ndarray, layout: Layout) -> list[Any]:
+def _read_buffered(buffer: WriteBuffer, source: str, rows: np.ndarray, open_reader: _OpenReader) -> list[Any]:
     """Read a column's values for many rows of a write buffer."""
     if source in SYSTEM_TYPES:
         return buffer.read_system_column(source, rows)
-    return buffer.read_column(lambda block: block.readers.get(source) or _reader(block, source, layout), rows)
+    return buffer.read_column(lambda block: open_reader(block, source), rows)
 
 
 def _fill_values(
@@ -311,6 +343,7 @@ def _fill_values(
     rows: np.ndarray,
     sources: Sequence[str],
     layout: Layout,
+    open_reader: _OpenReader,
 ) -> None:
     """Read the given segment rows into ``result`` at ``positions``.
 
@@ -320,7 +353,7 @@ def _fill_values(
     columns = []
     for source in sources:
         values = None if located is None else _take_numbers(segment, source, located, layout)
-        columns.append(_read_cells(segment, source, rows.tolist(), layout) if values is None else values)
+        columns.append(_read_cells(segment, source, rows.tolist(), open_reader) if values is None else values)
     for position, row in zip(positions, zip(*columns, strict=True), strict=True):
         result[position] = row
 
@@ -336,11 +369,11 @@ def _take_numbers(segment: Segment, source: str, rows: BlockPositions, layout: L
     return column.values(rows, factor=TICKS_PER_DAY if data_type.kind == TypeKind.DATE else 1)
 
 
-def _read_cells(segment: Segment, source: str, rows: list[int], layout: Layout) -> list[Any]:
+def _read_cells(segment: Segment, source: str, rows: list[int], open_reader: _OpenReader) -> list[Any]:
     """Read a column's values for ascending rows of a segment, one cell at a time."""
     values: list[Any] = []
     for block, start, end in segment.group_by_block(rows):
-        read, first = _reader(segment.blocks[block], source, layout), segment.starts[block]
+        read, first = open_reader(segment.blocks[block], source), segment.starts[block]
         values += [read(row - first) for row in rows[start:end]]
     return values
 

@@ -231,9 +231,9 @@ def test_an_update_that_loses_a_race_reads_the_row_again(
             assert (await writes.update(update(by_key(1), ("n", literal(50, BIGINT))), context())).rowcount == 1
             seen: list[int] = []
 
-            def old_once(shard: Shard, ids: Any, sources: Any) -> Any:
+            def old_once(*arguments: Any) -> Any:
                 seen.append(1)
-                return stale if len(seen) == 1 else read(shard, ids, sources)
+                return stale if len(seen) == 1 else read(*arguments)
 
             monkeypatch.setattr(Shard, "get", old_once)
             assert (await writes.update(update(by_key(1), ("a", literal("x", TEXT))), context())).rowcount == 1
@@ -299,9 +299,9 @@ def test_an_upsert_that_loses_a_race_takes_the_general_path(
             await fill(cluster)
             reads: list[int] = []
 
-            def missed_once(shard: Shard, ids: Any, sources: Any) -> Any:
+            def missed_once(*arguments: Any) -> Any:
                 reads.append(1)
-                return [None] if len(reads) == 1 else read(shard, ids, sources)
+                return [None] if len(reads) == 1 else read(*arguments)
 
             monkeypatch.setattr(Shard, "get", missed_once)
             plan = parameters_plan(cluster.definition, ["id", "a"], conflict=action)

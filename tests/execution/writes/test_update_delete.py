@@ -299,7 +299,7 @@ def test_an_update_stops_reading_where_long_rows_follow_short_ones(
             plan = update(by_search(-1), ("n", call("op_+", BIGINT, N, literal(1, BIGINT))))
             assert (await cluster.first.writes.update(plan, context())).rowcount == 200
             assert sorted(cluster.rows(("c1", "c2", "c3"))) == [(i, text, n + 1) for i, text, n in values]
-            assert max(long_rows_read) <= 16
+            assert max(long_rows_read) <= 4
             assert cluster.first.engine.calls >= 80 // 7, "at most seven long rows in a round"
 
     trio.run(main)

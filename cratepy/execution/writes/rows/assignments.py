@@ -13,7 +13,8 @@ from typing import Any, Final
 
 import pyarrow as pa
 
-from cratepy.errors import BadRequest, CrateError
+from cratepy.errors import BadRequest, CircuitBreaking, CrateError
+from cratepy.execution.batches import copied_bytes
 from cratepy.execution.column_values import column_of_values
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.rows.coercion import coerce_column
@@ -36,6 +37,7 @@ from cratepy.support.records import dataclass
 from cratepy.types.arrow import from_arrow
 from cratepy.types.casts import to_json_value
 from cratepy.types.data_types import DataType, TypeKind, is_undetermined
+from cratepy.types.value_sizes import value_bytes
 
 _PART: Final = re.compile(r"\['((?:[^']|'')*)'\]|\[(-?\d+)\]")
 
@@ -82,12 +84,14 @@ def apply_changes(
     assigned: Sequence[TargetValues] | None = None,
     *,
     protocol_level: int = PROTOCOL_LEVEL,
+    bytes_max: int | None = None,
 ) -> tuple[RowBlock, dict[str, DataType]]:
     """Apply assignments, generated columns and constraints to the current rows in ``image``.
 
     Return the new rows, and the new type of each column that must first be added or widened. If there are any such
     columns, the rows are incomplete. ``others`` has the additional columns that the expressions read: ``excluded`` and
-    subquery results. ``assigned`` has the assignments' values if the caller has already computed them.
+    subquery results. ``assigned`` has the assignments' values if the caller has already computed them. Raise
+    CircuitBreaking if several rows would get more than ``bytes_max`` of new values.
     """
     block = RowBlock(layout, count, dict(image), protocol_level=protocol_level, paths=context)
     columns = {**image, **(others or {})}
@@ -97,7 +101,9 @@ def apply_changes(
     if values is None:
         computed = [item for item in changes.assignments if not isinstance(item.expression, Column)]
         reject_truncated_fractions(computed, columns, layout, block.errors)
-        values = _evaluate_assignments(changes.assignments, are_raw, columns, count, engine, context, block.errors)
+        values = _evaluate_assignments(
+            changes.assignments, are_raw, columns, count, engine, context, block.errors, bytes_max
+        )
     grown: dict[str, DataType] = {}
     # By column, the paths and values of assignments that are applied to Python values. ``SET o['a'] = 1, o['b'] = 2``
     # makes both changes to the old object, which is then coerced once.
@@ -159,6 +165,7 @@ def _evaluate_assignments(
     engine: Engine,
     context: StatementContext,
     errors: dict[int, CrateError],
+    bytes_max: int | None,
 ) -> list[pa.Array | list[Any]]:
     """Evaluate each assignment to an array, or to a list for raw (uncast) or untyped constants.
 
@@ -167,9 +174,14 @@ def _evaluate_assignments(
     """
     pairs = list(zip(items, are_raw, strict=True))
     computed = tuple(item for item, is_raw in pairs if not _bypasses_engine(item.expression, is_raw=is_raw))
-    arrays = iter(evaluate(engine, computed, columns, count, context, errors))
+    evaluated = evaluate(engine, computed, columns, count, context, errors)
     given = [(item.expression, is_raw) for item, is_raw in pairs if is_constant(item.expression)]
-    constants = iter(target_values([constant for constant, _ in given], [is_raw for _, is_raw in given], context))
+    repeated = target_values([constant for constant, _ in given], [is_raw for _, is_raw in given], context)
+    if bytes_max is not None and count > 1:
+        size_bytes = sum(map(copied_bytes, evaluated)) + count * sum(map(value_bytes, repeated))
+        if size_bytes > bytes_max:
+            raise CircuitBreaking(f"The new values of {count} rows take {size_bytes} bytes, more than {bytes_max}")
+    arrays, constants = iter(evaluated), iter(repeated)
     result: list[pa.Array | list[Any]] = []
     for item, is_raw in pairs:
         expression = item.expression
