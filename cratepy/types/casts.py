@@ -319,7 +319,7 @@ def _cast_object_field(part: Any, source: DataType | None, target: DataType, *, 
     """Cast the value of one object key to its target type, in the form in which an object holds it."""
     if source == target == ANY_JSON or (source == target and not _has_other_form(source)):
         return part
-    if source is None or source.kind == TypeKind.UNDEFINED or source == ANY_JSON:
+    if source is None or innermost(source).kind == TypeKind.UNDEFINED or innermost(source) == ANY_JSON:
         return to_json_value(cast_json_value(part, target, is_implicit=is_implicit), target)
     if _is_conflict(part, source):
         return _cast_conflict(part, source, target, is_implicit=is_implicit)

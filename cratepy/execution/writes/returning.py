@@ -82,7 +82,8 @@ def _evaluate_returning(
     errors: dict[int, CrateError] = {}
     arrays = evaluate(engine, items, columns, len(piece.ids), context, errors)
     if errors:
-        raise errors[min(errors)]
+        error = errors[min(errors)]
+        raise error.with_message(f"{error.message} (RETURNING failed after the rows were written)")
     return pa.RecordBatch.from_arrays(arrays, names=[f"c{item.id}" for item in items])
 
 

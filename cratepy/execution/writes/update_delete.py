@@ -53,7 +53,7 @@ from cratepy.execution.writes.rows.assignments import is_constant, is_raw_target
 from cratepy.execution.writes.rows.column_changes import has_widened, restart_if_widened
 from cratepy.execution.writes.rows.layout import LayoutCache, TableLayout
 from cratepy.execution.writes.rows.program import update_changes
-from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread
+from cratepy.execution.writes.rows.row_expressions import compute_inline_or_in_thread, try_returning
 from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.sent_changes import ChangeSender
 from cratepy.execution.writes.single_changes import SingleRowChanges, is_by_one_key
@@ -189,6 +189,12 @@ class UpdateDeleteExecutor:
 
         async def remove(found: FoundRows) -> UpdateOutcome:
             nonlocal deleted, read
+            if plan.returning and (
+                errors := await compute_inline_or_in_thread(
+                    context, try_returning, self._engine, plan.returning, found.columns, len(found.ids), context
+                )
+            ):
+                raise _error_with_row_count(errors, changed=deleted)
             candidates = await self._candidates(plan, found)
             # A delete by key removes whichever row has the key now. A search or RETURNING refers to the version seen.
             is_by_key = read_by_key is not None and read_by_key.filter is None and not plan.returning

@@ -18,7 +18,15 @@ from cratepy.functions.signatures import Declaration, signatures
 from cratepy.functions.stored_keys import find_stored_value, read_stored_value
 from cratepy.model.plan.expressions import Call, Literal
 from cratepy.types.casts import cast_json_value, to_json_value
-from cratepy.types.data_types import JSON_TEXT_KINDS, DataType, TypeKind, innermost
+from cratepy.types.data_types import JSON_TEXT_KINDS, TEXT, DataType, TypeKind, innermost
+from cratepy.types.object_numbers import make_json_writer, make_type_remover
+
+#: Converts a value to the type of the call, in which some of its numerics and reals are plain JSON numbers.
+WITHOUT_TYPES: Final = "_without_types"
+#: Writes an object, or each object of an array, as the JSON that a client would get for it.
+OBJECT_JSON: Final = "_object_json"
+#: The operator ``||`` for two keys without a type.
+CONCAT_KEYS: Final = "_concat_keys"
 
 
 def _map_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
@@ -80,7 +88,29 @@ def _subscript_can_raise(call: Call) -> bool:
 
 
 def _null_or_empty(value: Any) -> bool:
-    return value is None or len(value) == 0
+    return value in (None, [], {})
+
+
+def _without_types_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any]:
+    convert = make_type_remover(arguments[0], result)
+    return lambda value: convert(to_json_value(value, arguments[0]))
+
+
+def _object_json_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[Any], Any]:
+    if arguments[0].element is None:
+        return make_json_writer(arguments[0])
+    write = _object_json_row((arguments[0].element,), result)
+    return lambda values: [None if value is None else write(value) for value in values]
+
+
+def _concat_keys(left: Any, right: Any) -> Any:
+    """Concatenate two arrays or merge two objects, of which one may be NULL. Join any other values as strings."""
+    kinds = {type(value) for value in (left, right) if value is not None}
+    if kinds == {list}:
+        return [*(left or ()), *(right or ())]
+    if kinds == {dict}:
+        return (left or {}) | (right or {})
+    return None if left is None or right is None else cast_json_value(left, TEXT) + cast_json_value(right, TEXT)
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
@@ -104,6 +134,9 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         arrow=_subscript_arrow,
         can_raise=_subscript_can_raise,
     ),
+    Declaration(name=WITHOUT_TYPES, signatures=(), row_of=_without_types_row),
+    Declaration(name=OBJECT_JSON, signatures=(), row_of=_object_json_row),
+    Declaration(name=CONCAT_KEYS, signatures=(), row=_concat_keys, takes_null=True),
     Declaration(name="object_keys", signatures=signatures("object -> text[]"), row=lambda value: list(value)),
     Declaration(
         name="null_or_empty",

@@ -1,7 +1,8 @@
 """Encodes results and errors as HTTP replies, byte for byte as CrateDB's clients expect them.
 
 Keys are in CrateDB's order, characters outside the BMP are escaped as surrogate pairs, doubles use Java's style, and
-NaN and Infinity are strings. Objects in Arrow batches are already JSON and are passed through.
+NaN and Infinity are strings. Objects in Arrow batches are already JSON, and are passed through unless they have
+numeric or real keys.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from cratepy.types.casts import has_time_form, to_json_value
 from cratepy.types.data_types import DATETIME_KINDS, DataType, TypeKind, innermost
 from cratepy.types.display_scales import pad_number
 from cratepy.types.float_format import double_text
+from cratepy.types.object_numbers import has_typed_numbers, make_json_writer
 from cratepy.types.registry import definition_of, http_type_id
 from cratepy.types.time_formatting import iso_8601_text
 from cratepy.types.time_zones import TimeZone
@@ -297,7 +299,11 @@ def _converter(data_type: DataType, *, iso_zone: TimeZone | None = None) -> Conv
     if iso_zone is not None and data_type.kind in DATETIME_KINDS:
         return partial(iso_8601_text, data_type=data_type, zone=iso_zone)
     if iso_zone is not None and data_type.kind == TypeKind.OBJECT and _has_times(data_type):
-        return lambda value: document_to_json(_with_iso_times(value, data_type, iso_zone))
+        write = make_json_writer(data_type)
+        return lambda value: orjson.Fragment(write(_with_iso_times(value, data_type, iso_zone)))
+    if data_type.element is None and has_typed_numbers(data_type):
+        write = make_json_writer(data_type)
+        return lambda value: orjson.Fragment(write(value))
     if data_type.element is not None:
         convert = _converter(data_type.element, iso_zone=iso_zone)
         return None if convert is None else lambda value: [None if v is None else convert(v) for v in value]

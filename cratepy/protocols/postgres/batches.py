@@ -29,6 +29,7 @@ from cratepy.types.arrow import from_arrow, is_text
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
 from cratepy.types.display_scales import pad_numbers
 from cratepy.types.float_format import float_texts
+from cratepy.types.object_numbers import has_typed_numbers
 from cratepy.types.registry import definition_of
 from cratepy.types.string_arrays import string_offsets, take_strings
 from cratepy.types.time_formatting import timestamp_texts
@@ -67,7 +68,9 @@ def inline_rows(encoder: RowEncoder) -> int:
 
 def _has_array_form(data_type: DataType) -> bool:
     codec = definition_of(data_type).codec
-    return codec is not None and (codec.is_verbatim or codec.format_array is not None)
+    return (
+        codec is not None and (codec.is_verbatim or codec.format_array is not None) and not has_typed_numbers(data_type)
+    )
 
 
 def _gather_rows(encoder: RowEncoder, batch: pa.RecordBatch, kind: bytes) -> memoryview:
@@ -162,7 +165,7 @@ def fixed_array(data: bytes, count: int, width: int) -> pa.Array:
 def wire_column(array: pa.Array, data_type: DataType, *, is_binary: bool, styles: Styles | None = None) -> pa.Array:
     """Encode a column as an Arrow binary array of its wire bytes. NULLs stay NULL."""
     definition = definition_of(data_type)
-    if definition.codec is not None and definition.codec.is_verbatim:
+    if definition.codec is not None and definition.codec.is_verbatim and not has_typed_numbers(data_type):
         return array.cast(pa.binary())
     if is_binary:
         if (form := definition.number) is not None:

@@ -9,9 +9,10 @@ import struct
 from collections.abc import Callable
 from typing import Any
 
-from cratepy.protocols.postgres.text import json_array_encoder
+from cratepy.protocols.postgres.text import json_encoder
 from cratepy.types.data_types import JSON, DataType, TypeKind
 from cratepy.types.display_scales import pad_number
+from cratepy.types.object_numbers import has_typed_numbers
 from cratepy.types.registry import codec_of, is_json_array, postgres_type_oid, type_oid
 from cratepy.types.user_type_values import Bounds, parse_composite, parse_range
 from cratepy.types.wire_formats import NULL_LENGTH, encode_array, encode_numeric, json_element_bytes, pack_int4
@@ -24,8 +25,8 @@ RANGE_EMPTY, LOWER_INCLUDED, UPPER_INCLUDED, LOWER_INFINITE, UPPER_INFINITE = 1,
 
 def binary_encoder(data_type: DataType) -> BinaryEncoder:
     """Return the function that encodes a non-NULL value of the type in binary format."""
-    if is_json_array(data_type):
-        return json_array_encoder(data_type)
+    if is_json_array(data_type) or (data_type.element is None and has_typed_numbers(data_type)):
+        return json_encoder(data_type)
     if (element := data_type.element) is not None:
         encode = json_element_bytes if element.is_any_json else binary_encoder(element)
         oid = postgres_type_oid(JSON if element.is_any_json else element)

@@ -20,6 +20,7 @@ from cratepy.protocols.postgres.text import text_encoder
 from cratepy.protocols.postgres.transcoding import value_converter
 from cratepy.types.arrow import JSON_KINDS
 from cratepy.types.data_types import TEXT, DataType, TypeKind
+from cratepy.types.object_numbers import has_typed_numbers
 from cratepy.types.registry import codec_of
 from cratepy.types.wire_formats import NULL_LENGTH, pack_int4
 
@@ -42,6 +43,8 @@ def _make_encoder(column: OutputColumn, styles: Styles | None, *, is_binary: boo
 
 def _is_json_text(data_type: DataType) -> bool:
     """Return True if both formats of the type's values are the JSON text that a batch holds."""
+    if has_typed_numbers(data_type):
+        return False
     return data_type.kind in JSON_KINDS and data_type.kind != TypeKind.RECORD and codec_of(data_type).is_verbatim
 
 

@@ -14,6 +14,7 @@ from cratepy.protocols.postgres.styles import Styles
 from cratepy.types.casts import has_time_form
 from cratepy.types.data_types import INT2VECTOR, DataType, TypeKind
 from cratepy.types.display_scales import pad_number
+from cratepy.types.object_numbers import has_typed_numbers, make_json_writer
 from cratepy.types.registry import codec_of, is_json_array
 from cratepy.types.wire_formats import format_array, format_oidvector, json_bytes, json_element_bytes, quote_if_needed
 
@@ -24,8 +25,8 @@ def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncod
     """Return the function that encodes a non-NULL value of the type in text format."""
     if data_type == INT2VECTOR:
         return format_oidvector
-    if is_json_array(data_type):
-        return json_array_encoder(data_type)
+    if is_json_array(data_type) or (data_type.element is None and has_typed_numbers(data_type)):
+        return json_encoder(data_type)
     if (element := data_type.element) is not None:
         encode_element = json_element_bytes if element.is_any_json else text_encoder(element, styles)
         is_bare = element.is_numeric or element.kind == TypeKind.BOOLEAN
@@ -42,8 +43,11 @@ def text_encoder(data_type: DataType, styles: Styles | None = None) -> TextEncod
     return str.encode if data_type.named is not None else codec_of(data_type).format
 
 
-def json_array_encoder(data_type: DataType) -> TextEncoder:
-    """Return the encoder of an array that is sent as JSON. Intervals and microsecond timestamps become strings."""
+def json_encoder(data_type: DataType) -> TextEncoder:
+    """Return the encoder of a value that is sent as JSON. An array of intervals or microseconds gets strings."""
+    if has_typed_numbers(data_type):
+        write = make_json_writer(data_type)
+        return lambda value: write(value).encode()
     if not has_time_form(data_type):
         return json_bytes
 

@@ -168,6 +168,8 @@ class Context:
         #: identity, and the ids of columns.
         self.key_numbers: dict[int, Expression] = {}
         self.key_number_ids: set[int] = set()
+        #: By their identity, the expressions that copy from undeclared keys, with their operands before any cast.
+        self.copied_keys: dict[int, tuple[Expression, tuple[Expression, ...]]] = {}
         #: By their identity, the SELECTs that take no aggregates from their subqueries, because they cannot be grouped.
         self.ungrouped_selects: dict[int, Select] = {}
         #: The display scales of columns by their ids, and of converted constants by the identity of the expression,

@@ -25,7 +25,7 @@ from cratepy.execution.writes.rows.known_objects import holds_objects
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.program import Changes
 from cratepy.execution.writes.rows.row_block import RowBlock, TargetValues
-from cratepy.execution.writes.rows.row_expressions import evaluate
+from cratepy.execution.writes.rows.row_expressions import evaluate, try_returning
 from cratepy.execution.writes.rows.steps import add_generated, check_columns, run_checks
 from cratepy.functions.exact_values import raw_value
 from cratepy.model.catalog.inferred_types import is_inferred_at, takes_raw_values, types_by_keys
@@ -133,6 +133,8 @@ def apply_changes(
     check_columns(block)
     run_checks(block, changes.checks, engine, context, shown=layout.columns)
     reject_truncated_fractions(changes.returning, block.columns, layout, block.errors)
+    if changes.returning and not block.errors:
+        block.errors.update(try_returning(engine, changes.returning, block.columns, count, context))
     return block, grown
 
 

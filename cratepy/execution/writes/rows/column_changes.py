@@ -24,7 +24,7 @@ from cratepy.model.plan.expressions import Expression, Literal
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns, subexpressions
 from cratepy.types.arrow import from_arrow
-from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.data_types import DataType, TypeKind, innermost, is_undetermined
 
 
 def find_column_conflict(
@@ -69,6 +69,10 @@ def reject_truncated_fractions(
     """
     for column_id, planned in referenced_columns(items).items():
         current, array = layout.by_oid.get(abs(column_id)), columns.get(column_id)
+        if current is not None and array is not None and _has_gained_type(planned.type, current.type):
+            for row, value in enumerate(from_arrow(array, current.type)):
+                if value not in (None, []):
+                    errors.setdefault(row, column_conflict(current.name, "changed its type"))
         if current is None or array is None or not (current.is_inferred or current.inferred_keys):
             continue
         widened = find_widened(planned.type, current.type)
@@ -98,7 +102,13 @@ def restart_if_widened(error: CrateError, planned: tuple[ColumnDefinition, ...],
 
 def has_widened(planned: tuple[ColumnDefinition, ...], layout: TableLayout) -> bool:
     """Return True if one of the planned columns, or one of its keys, has been widened since planning."""
-    return any(find_widened(old.type, layout.by_oid.get(old.oid, old).type) for old in planned)
+    pairs = ((old.type, layout.by_oid.get(old.oid, old).type) for old in planned)
+    return any(find_widened(old, new) or _has_gained_type(old, new) for old, new in pairs)
+
+
+def _has_gained_type(planned: DataType, current: DataType) -> bool:
+    """Return True if a column that had held only empty arrays has got a type for its elements."""
+    return planned.element is not None and is_undetermined(planned) and planned != current
 
 
 def _is_text(expression: Expression) -> TypeGuard[Literal]:

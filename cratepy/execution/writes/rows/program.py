@@ -38,6 +38,7 @@ from cratepy.execution.writes.rows.identity import (
 from cratepy.execution.writes.rows.inferred_types import column_value_converter
 from cratepy.execution.writes.rows.layout import TableLayout
 from cratepy.execution.writes.rows.row_block import RowBlock, encode_json
+from cratepy.execution.writes.rows.row_expressions import try_returning
 from cratepy.execution.writes.rows.steps import (
     RowStep,
     add_defaults,
@@ -233,6 +234,10 @@ class WriteProgram:
         shown = [column for column in map(block.layout.find, self.targets) if column is not None]
         run_checks(block, self.checks, engine, context, shown=shown)
         reject_truncated_fractions(self.returning, block.columns, block.layout, block.errors)
+        # With ON CONFLICT, it is not known yet whether these are the rows to return.
+        if self.returning and self.conflict is None and not block.errors:
+            if errors := try_returning(engine, self.returning, block.columns, block.count, context):
+                raise errors[min(errors)]
         set_ids(block, take_ids)
 
 

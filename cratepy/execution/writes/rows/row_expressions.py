@@ -7,7 +7,7 @@ A batch that fails is bisected until the failing rows are isolated, so that each
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import TypeVar, TypeVarTuple
 
 import pyarrow as pa
@@ -18,13 +18,17 @@ from cratepy.execution.batches import copied_bytes
 from cratepy.execution.engine.engine import PYTHON_ROWS_MAX, Engine
 from cratepy.execution.rows.batch_expressions import evaluate_items
 from cratepy.functions.registry import declaration_of, is_scalar
+from cratepy.model.catalog.schema import SYSTEM_COLUMNS
 from cratepy.model.plan.expressions import Call, Column, Expression, Parameter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns, replace_subexpressions, subexpressions
+from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.types.arrow import arrow_type
+from cratepy.types.data_types import is_undetermined
 from cratepy.types.memory_checks import reserve
 
 _Result = TypeVar("_Result")
@@ -105,6 +109,25 @@ def evaluate(
     return columns_out
 
 
+def try_returning(
+    engine: Engine, items: Sequence[Item], columns: Mapping[int, pa.Array], count: int, context: StatementContext
+) -> dict[int, CrateError]:
+    """Return the errors that RETURNING would raise for rows, so that the statement can fail before it writes them.
+
+    An item is left out if it reads a system column, which only the write decides, or must not be evaluated twice.
+    """
+    tried = tuple(
+        item
+        for item in items
+        if may_fail(item.expression)
+        and not is_volatile(item.expression)
+        and not any(column.name in SYSTEM_COLUMNS for column in referenced_columns((item,)).values())
+    )
+    errors: dict[int, CrateError] = {}
+    evaluate(engine, tried if count else (), columns, count, context, errors)
+    return errors
+
+
 def _evaluate_bisecting(
     engine: Engine,
     items: tuple[Item, ...],
@@ -151,6 +174,8 @@ def _to_execution_type(array: pa.Array | None, column: Column, count: int) -> pa
     if array is None:
         return pa.nulls(count, wanted)
     try:
+        if array.type != wanted and is_undetermined(column.type):
+            return pa.array(array.to_pylist(), wanted)  # Arrow has no such cast, even for empty arrays.
         return array if array.type == wanted else array.cast(wanted)
     except pa.ArrowInvalid as error:
         # Another writer has stored a fraction in a dynamic column that was a bigint when the statement was compiled.

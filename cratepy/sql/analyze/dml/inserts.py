@@ -42,8 +42,9 @@ from cratepy.sql.analyze.dml.targets import (
     target_names,
 )
 from cratepy.sql.analyze.expression import stored_expressions
-from cratepy.sql.analyze.expression.coercion import NUMERIC_DIGITS_MAX
+from cratepy.sql.analyze.expression.coercion import NUMERIC_DIGITS_MAX, cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.key_types import remove_key_types
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.timestamp_precision import keep_micros
 from cratepy.sql.analyze.query.queries import QueryRelation, analyze_query, build_values, cast_output
@@ -482,6 +483,11 @@ def _cast_source_query(
         wanted = _source_cast_type(table.column(name), kind, column.type)
         if wanted == column.type and needs_zone(context, wanted, kind):
             wanted = with_micros(kind)
+        declared = UNDEFINED if kind == UNDEFINED else wanted
+        if (converted := remove_key_types(context, plain, kind, declared, is_stored=True)) is not plain:
+            needs_cast = True
+            items.append(Item(context.next_id(), name, cast_to(context, converted, declared)))
+            continue
         if column.type == wanted:
             items.append(Item(column.id, name, plain))
             continue

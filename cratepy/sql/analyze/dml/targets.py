@@ -10,10 +10,6 @@ In the expressions of a write, the id of a table column is its oid. The ids of s
 
 from __future__ import annotations
 
-from typing import Any, Final
-
-import msgspec
-
 from cratepy.errors import (
     ColumnUnknown,
     ColumnValidation,
@@ -24,7 +20,6 @@ from cratepy.errors import (
     SQLParseError,
     UnsupportedFeature,
 )
-from cratepy.functions.exact_values import ValueChanged, keep_value, raw_value
 from cratepy.model.catalog.inferred_types import declared_type, is_inferred_at
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
 from cratepy.model.catalog.key_rules import is_made_by_keys
@@ -34,9 +29,17 @@ from cratepy.model.plan.expressions import Expression, Literal, Parameter
 from cratepy.model.plan.relations import Item, OutputColumn
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression import stored_expressions
-from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, keep_key_digits, to_exact_numeric
+from cratepy.sql.analyze.expression.coercion import (
+    cast_to,
+    default_to_any_json,
+    keep_key_digits,
+    read_key_as_array,
+    to_exact_numeric,
+)
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.key_numbers import as_json_number
+from cratepy.sql.analyze.expression.key_numbers import restore_key_value
+from cratepy.sql.analyze.expression.key_types import converts_keys, remove_key_types
+from cratepy.sql.analyze.expression.key_values import reals_as_doubles, to_key_value
 from cratepy.sql.analyze.expression.literals import expand_quoted_path
 from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
@@ -48,29 +51,25 @@ from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import tree
 from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import (
+    ANY_JSON,
     BIGINT,
     DATETIME_KINDS,
     DOUBLE,
     LONG_INTEGER,
     NUMERIC,
-    OBJECT,
     TEXT,
     UNDEFINED,
     DataType,
-    Field,
     TypeKind,
     array_of,
-    decimal_digits,
     innermost,
     is_undetermined,
     with_element,
     with_micros,
 )
 from cratepy.types.numeric_keys import has_numeric_keys, quote_long_numbers
+from cratepy.types.object_numbers import TYPED_NUMBER_KINDS
 from cratepy.types.zoned_casts import depends_on_zone
-
-#: A decimal with at most this many digits survives a round trip through double precision.
-_DOUBLE_DIGITS: Final = 15
 
 
 def highest_oid(table: TableDefinition) -> int:
@@ -171,7 +170,8 @@ def keep_raw_value(context: Context, expression: Expression, inferred: DataType)
         return cast_to(context, expression, inferred)
     if isinstance(expression, Literal) and expression.written is not None and inferred.kind == TypeKind.NUMERIC:
         return to_exact_numeric(expression)
-    return _convert_undeclared_numerics(decimals_as_doubles(context, default_to_any_json(expression)), UNDEFINED)
+    expression = decimals_as_doubles(context, default_to_any_json(expression))
+    return remove_key_types(context, expression, UNDEFINED, is_stored=True)
 
 
 def is_time_for_text(source: DataType, inferred: DataType) -> bool:
@@ -196,72 +196,35 @@ def cast_declared(
     if expression.type == kind and not isinstance(expression, Parameter | Literal):
         return expression
     declared, expression = declared_type(column, kind, keys), keep_key_digits(context, expression, kind)
+    expression = remove_key_types(context, expression, kind, declared, is_stored=True)
     if isinstance(expression, Literal):
         if declared != kind or keeps_conflicts(table):  # The cast may then not know the numeric keys.
             if expression.type == TEXT and expression.value is not None and has_numeric_keys(kind):
                 expression = Literal(quote_long_numbers(expression.value, kind), TEXT)
-        constant = _convert_undeclared_numerics(expression, declared)
         try:
-            return cast_to(context, constant, declared)
+            return cast_to(context, expression, declared)
         except ConversionError:
             if not keeps_conflicts(table):
                 raise
-            return cast_to(context, constant, without_keys(declared))
+            return cast_to(context, expression, without_keys(declared))
     if isinstance(expression, Parameter) and keeps_conflicts(table):
         return cast_to(context, expression, without_keys(declared))
-    return cast_to(context, expression, _with_short_numerics(declared, kind, expression.type))
+    return cast_to(context, expression, declared)
 
 
-def _with_short_numerics(declared: DataType, kind: DataType, source: DataType) -> DataType:
-    """Return ``declared`` plus a double field for each inferred number field whose source is a short numeric.
-
-    ``kind`` is the target type including the fields inferred from data, and ``source`` is the value's type. Inside an
-    object a numeric is a string, which an inferred number field rejects. A double holds up to 15 digits exactly, so a
-    numeric of at most that many counts as short.
-    """
-    if declared.element is not None and kind.element is not None and source.element is not None:
-        return array_of(_with_short_numerics(declared.element, kind.element, source.element))
-    types = {field.name: field.type for field in declared.fields}
-    for field in source.fields:
-        known, digits = kind.field(field.name), decimal_digits(field.type)
-        if known is not None and known.kind == field.type.kind == TypeKind.OBJECT:
-            inner = _with_short_numerics(types.get(field.name, OBJECT), known, field.type)
-            types |= {field.name: inner} if inner.fields else {}
-        elif (
-            known in (BIGINT, DOUBLE) and field.type.kind == TypeKind.NUMERIC and digits and digits[0] <= _DOUBLE_DIGITS
-        ):
-            types.setdefault(field.name, DOUBLE)
-    return msgspec.structs.replace(
-        declared, fields=tuple(Field(name, field_type) for name, field_type in types.items())
-    )
-
-
-def _convert_undeclared_numerics(expression: Expression, declared: DataType) -> Expression:
-    """Convert the numerics under the undeclared keys of an object literal from strings to numbers.
-
-    A numeric that would lose digits stays a string. Other expressions are returned unchanged.
-    """
-    if not isinstance(expression, Literal) or not innermost(expression.type).fields:
-        return expression
-    return msgspec.structs.replace(expression, value=_numerics_to_numbers(expression.value, expression.type, declared))
-
-
-def _numerics_to_numbers(value: Any, kind: DataType, declared: DataType) -> Any:
-    """Recursively convert the numerics under undeclared keys from strings to numbers, unless digits would be lost."""
-    if isinstance(value, list) and kind.element is not None:
-        return [_numerics_to_numbers(item, kind.element, declared.element or UNDEFINED) for item in value]
-    if isinstance(value, dict) and declared.policy != "ignored":
-        return {
-            key: _numerics_to_numbers(part, kind.field(key) or UNDEFINED, declared.field(key) or UNDEFINED)
-            for key, part in value.items()
-        }
-    if kind.kind != TypeKind.NUMERIC or declared.kind != TypeKind.UNDEFINED:
-        return value
-    number = raw_value(value, kind)
-    try:
-        return number if type(number) is int else keep_value(number, DOUBLE)
-    except ValueChanged:
-        return value  # The string keeps all digits.
+def _convert_for_new_target(
+    context: Context, value: Expression, column: ColumnDefinition | None, keys: Keys
+) -> Expression:
+    """Prepare a value for a column or key without a type. Unless it is IGNORED, it takes the value's type."""
+    if keys and innermost(value.type).kind in (*TYPED_NUMBER_KINDS, TypeKind.BYTEA) and converts_keys(context):
+        return to_key_value(context, value)
+    owner = UNDEFINED if column is None else column.type
+    for key in keys:
+        if (inner := innermost(owner).field(key)) is None:
+            break
+        owner = inner
+    place = ANY_JSON if innermost(owner).has_untyped_keys else UNDEFINED
+    return cast_to(context, remove_key_types(context, value, place, is_stored=True), dynamic_type(value.type))
 
 
 def _keys_of(target: tree.Node) -> Keys:
@@ -302,16 +265,16 @@ def analyze_assignment(
     expression = a.analyze(node)
     keys = _keys_of(target)
     if keys and is_undetermined(kind):
-        expression = as_json_number(context, expression)
+        expression = restore_key_value(context, expression)
     is_inferred = column is not None and is_inferred_at(column, keys)
     if (is_inferred and not is_undetermined(kind) and innermost(kind).kind != TypeKind.OBJECT) or (
         is_undetermined(kind) and not keys and innermost(expression.type).kind == TypeKind.NUMERIC
     ):
+        if keys and innermost(kind) in (BIGINT, DOUBLE):
+            expression = reals_as_doubles(context, expression)
         return Item(context.next_id(), name, keep_raw_value(context, expression, kind))
     if is_undetermined(kind):
-        # A new column or sub-column takes its type from the expression, or else from the runtime values.
-        wanted, expression = dynamic_type(expression.type), _convert_undeclared_numerics(expression, UNDEFINED)
-        return Item(context.next_id(), name, cast_to(context, expression, wanted))
+        return Item(context.next_id(), name, _convert_for_new_target(context, expression, column, keys))
     try:
         cast = (
             cast_to(context, expression, kind)
@@ -435,7 +398,10 @@ def returning_items(context: Context, items: tuple[tree.SelectItem, ...], source
                 found.append(Item(context.next_id(), name, column))
             continue
         name = item.alias if item.alias is not None else item_name(item.expression, is_postgres=context.is_postgres)
-        found.append(Item(context.next_id(), name, show_scales(context, a.analyze(item.expression))))
+        value = a.analyze(item.expression)
+        if is_undetermined(value.type):  # The write itself may give a key its first value.
+            value = default_to_any_json(value) if value.type.element is None else read_key_as_array(context, value)
+        found.append(Item(context.next_id(), name, show_scales(context, value)))
     return tuple(found)
 
 

@@ -42,6 +42,7 @@ from cratepy.sql.analyze.expression.coercion import (
 )
 from cratepy.sql.analyze.expression.compound import build_row
 from cratepy.sql.analyze.expression.key_numbers import is_key_number
+from cratepy.sql.analyze.expression.key_types import write_objects_as_json
 from cratepy.sql.analyze.expression.outputs import as_output, writes_as_postgres
 from cratepy.sql.analyze.expression.postgres_casts import round_seconds
 from cratepy.sql.analyze.expression.scales import keep_scales
@@ -212,6 +213,7 @@ def _rewrite_cast(
         return build_cast(a.context, share_operands([operand], _point_to_array, uses=3), target, is_try=node.is_try)
     if source.element is not None and target.kind in CHARACTER_KINDS:
         a.context.require("A cast from an array to text")
+        operand = write_objects_as_json(a.context, operand)
         if (written := as_output(a.context, operand)) is not operand:
             return Cast(written, target)
         if innermost(source).is_timestamp:  # Their text depends on the session's time zone.

@@ -16,7 +16,8 @@ from cratepy.model.plan.expressions import Branch, Call, Case, Expression, InLis
 from cratepy.resources.work_budget import spend_steps
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, find_common_type, is_untyped_string
 from cratepy.sql.analyze.expression.kept_objects import align_compared_objects
-from cratepy.sql.analyze.expression.key_numbers import as_json_number, note_key_number
+from cratepy.sql.analyze.expression.key_numbers import note_key_number, restore_key_value
+from cratepy.sql.analyze.expression.key_values import note_copied_keys
 from cratepy.sql.analyze.expression.operand_types import cast_list_operands, cast_to_common_type
 from cratepy.sql.analyze.expression.postgres_casts import decimals_as_doubles
 from cratepy.sql.analyze.expression.scales import keep_scales
@@ -75,7 +76,7 @@ def _build_case(a: ExpressionAnalyzer, node: tree.CaseNode, operand: Expression 
     *results, default = cast_to_common_type(a.context, values)
     branches = tuple(Branch(c, v) for c, v in zip(conditions, results, strict=True))
     case = Case(branches, default, find_common_type([*(v.type for v in results), default.type]))
-    return note_key_number(a.context, "case", values, case)
+    return note_key_number(a.context, "case", values, note_copied_keys(a.context, values, case))
 
 
 def analyze_array(a: ExpressionAnalyzer, node: tree.ArrayNode, *, is_compared: bool = False) -> Expression:
@@ -91,7 +92,7 @@ def analyze_array(a: ExpressionAnalyzer, node: tree.ArrayNode, *, is_compared: b
         values = [item.value for item in items if isinstance(item, Literal)]
         written = _write_long_fractions(node) if innermost(element).fields else None
         return keep_scales(a.context, Literal(values, array_of(element), written), *items)
-    return Call("_array", items, array_of(element))
+    return note_copied_keys(a.context, analyzed, Call("_array", items, array_of(element)))
 
 
 def analyze_row(a: ExpressionAnalyzer, node: tree.RowNode) -> Expression:
@@ -150,7 +151,7 @@ def analyze_object(a: ExpressionAnalyzer, node: tree.ObjectNode) -> Expression:
     for name, written in node.entries:
         if name in entries:
             raise SQLParseError(f"Object literal cannot contain duplicate keys (`{name}`)")
-        entry = as_json_number(a.context, default_to_any_json(a.analyze(written)))
+        entry = restore_key_value(a.context, default_to_any_json(a.analyze(written)))
         entries[name] = decimals_as_doubles(a.context, entry)
     _check_key_count([value.type for value in entries.values() if not isinstance(value, Literal)])
     merged = object_of(tuple(Field(name, value.type) for name, value in entries.items()))

@@ -43,6 +43,7 @@ from cratepy.sql.analyze.expression.compound import (
 )
 from cratepy.sql.analyze.expression.kept_objects import align_compared_objects
 from cratepy.sql.analyze.expression.key_numbers import build_with_key_numbers, keep_key_fractions, orders_or_adds_keys
+from cratepy.sql.analyze.expression.key_types import build_untyped_object, merge_objects, write_objects_as_json
 from cratepy.sql.analyze.expression.literals import (
     analyze_bit_string,
     analyze_boolean,
@@ -95,13 +96,13 @@ from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
 from cratepy.support.records import dataclass
-from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import (
     ANY_JSON,
     BOOLEAN,
     GEO_SHAPE,
     INTEGER,
     INTERVAL,
+    JSON_TEXT_KINDS,
     JSONB,
     NUMERIC,
     TEXT,
@@ -115,6 +116,8 @@ from cratepy.types.data_types import (
 
 #: Functions that treat the padding spaces of a ``character(n)`` as part of the string.
 _KEEPS_PADDING: Final = frozenset({"op_like", "op_ilike", "op_~", "op_~*", "_postgres_match", "octet_length"})
+#: Functions that write values of any type as text, without a cast.
+_WRITE_ANY_TYPE: Final = frozenset({"format", "_postgres_format", "array_to_string"})
 #: The beginnings of the names of functions and operators that read a string constant as a path, a document or an array.
 _JSON_FUNCTIONS: Final = ("op_#>", "op_#-", "op_?", "jsonb_", "json_object", "array_fill")
 #: The kind of a PendingApply that is no subquery. It makes its ``operand`` a column, to which a later subquery refers.
@@ -241,8 +244,12 @@ class ExpressionAnalyzer:
         )
         if chosen.function in registry.CATALOG_READERS:
             self.context.reads_catalog = True
-        if chosen.function in ("op_||", "concat") and all(argument.type.fields for argument in arguments):
-            return Call(chosen.function, tuple(arguments), common_type(*(argument.type for argument in arguments)))
+        if chosen.function in ("op_||", "concat") and chosen.result_type.kind == TypeKind.OBJECT:
+            return merge_objects(self.context, Call(chosen.function, cast, chosen.result_type), arguments)
+        if chosen.function == "_map":
+            return build_untyped_object(self.context, cast)
+        if chosen.result_type.kind in JSON_TEXT_KINDS or chosen.function in _WRITE_ANY_TYPE:
+            cast = tuple(write_objects_as_json(self.context, argument) for argument in cast)
         return Call(chosen.function, cast, chosen.result_type)
 
     def read_all_digits(self, arguments: list[Expression], wanted: Sequence[DataType]) -> list[Expression] | None:

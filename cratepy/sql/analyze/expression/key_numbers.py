@@ -17,6 +17,8 @@ from cratepy.functions.registry import Resolution
 from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Column, Expression, Literal
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
+from cratepy.sql.analyze.expression.key_types import converts_keys
+from cratepy.sql.analyze.expression.key_values import keep_copied_keys, note_copied_keys
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.types.data_types import (
     ANY_JSON,
@@ -81,11 +83,13 @@ def build_with_key_numbers(context: Context, build: Build, name: str, arguments:
     if context.key_numbers and name in ("op_+", "op_-") and len(arguments) == 2:
         left, right = arguments
         arguments = [count_time_units(context, left, right.type), count_time_units(context, right, left.type)]
+    if name == "null_or_empty" and len(arguments) == 1 and _is_key(arguments[0]) and converts_keys(context):
+        return Call(name, (default_to_any_json(arguments[0]),), BOOLEAN)  # It may be an array or an object.
     found = build(name, arguments)
     if name == "op_/" and found.type == NUMERIC and _are_key_numbers(context, arguments):
         numbers = [cast_to(context, argument, NUMERIC) for argument in arguments]
         found = share_operands(numbers, lambda shared: _divide(build, *shared), uses=4)
-    return note_key_number(context, name, arguments, found)
+    return note_key_number(context, name, arguments, note_copied_keys(context, arguments, found))
 
 
 def orders_or_adds_keys(context: Context, name: str, arguments: Sequence[Expression]) -> bool:
@@ -139,12 +143,12 @@ def count_time_units(context: Context, number: Expression, other: DataType) -> E
     return cast_to(context, number, INTEGER if other == DATE else BIGINT)
 
 
-def as_json_number(context: Context, value: Expression) -> Expression:
-    """Turn a key number back into the value of an undeclared key, so that a whole one is stored as an integer.
+def restore_key_value(context: Context, value: Expression) -> Expression:
+    """Turn a number or an array that was computed from undeclared keys back into the value of such a key.
 
-    Other expressions are returned unchanged.
+    A whole key number is then stored as an integer. Other expressions are returned unchanged.
     """
-    return as_key_value(value) if is_key_number(context, value) else value
+    return as_key_value(value) if is_key_number(context, value) else keep_copied_keys(context, value)
 
 
 def as_key_value(value: Expression) -> Expression:

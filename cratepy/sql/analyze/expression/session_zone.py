@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from cratepy.functions.scalar.time.zones import CAST_IN_ZONE
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.key_types import write_objects_as_json
 from cratepy.sql.analyze.expression.postgres_casts import adapt_cast_operand
 from cratepy.sql.analyze.expression.timestamp_precision import follows_postgres, is_whole_seconds, may_have_finer_digits
 from cratepy.types.casts import try_convert
@@ -26,6 +27,7 @@ from cratepy.types.data_types import (
     DOUBLE,
     FLOAT_KINDS,
     INTEGER,
+    JSON_TEXT_KINDS,
     TEXT,
     TIME,
     TIMESTAMP,
@@ -71,6 +73,8 @@ def prepare_cast_operand(context: Context, operand: Expression, target: DataType
     if isinstance(operand, Literal) and operand.type == TEXT and operand.value is not None:
         if (relative := _read_relative_time(context, operand.value, target)) is not None:
             return relative
+    if innermost(target).kind in CHARACTER_KINDS or innermost(target).kind in JSON_TEXT_KINDS:
+        operand = write_objects_as_json(context, operand)
     if not context.is_postgres:
         return operand
     if _needs_rounding(context, operand, target):

@@ -1,0 +1,134 @@
+"""Builds the conversions for the places where the keys of an object lose their types.
+
+That happens when an object becomes text or JSON, when it is merged with another, and when it is written to a column
+that does not declare those keys. :mod:`cratepy.types.object_numbers` explains why its numbers change their form then.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from cratepy.functions.scalar.objects import OBJECT_JSON, WITHOUT_TYPES
+from cratepy.model.catalog.cut_keys import WarningText
+from cratepy.model.plan.expressions import Call, Expression, Literal
+from cratepy.sql.analyze.context import Context, Stored
+from cratepy.types.cast_rules import common_type
+from cratepy.types.data_types import (
+    BIGINT,
+    DOUBLE,
+    JSON,
+    OBJECT,
+    UNDEFINED,
+    DataType,
+    Field,
+    TypeKind,
+    decimal_digits,
+    innermost,
+    is_undetermined,
+    object_of,
+    with_element,
+)
+from cratepy.types.object_numbers import TYPED_NUMBER_KINDS, has_typed_numbers, make_type_remover
+
+#: With this many digits after the point, a double holds every amount below a hundred billion.
+_AMOUNT_SCALE: Final = 4
+
+
+def converts_keys(context: Context) -> bool:
+    """Return True unless an older node, or the stored results of an earlier definition, need the earlier forms."""
+    return context.target.revision >= 3 and context.follows_revised_rule(kept_from=Stored.TABLE_EXPRESSION, revision=3)
+
+
+def write_objects_as_json(context: Context, value: Expression) -> Expression:
+    """Convert an object with typed numbers, or an array of them, to ``json``. Return other expressions unchanged."""
+    if not has_typed_numbers(value.type) or not converts_keys(context):
+        return value
+    return Call(OBJECT_JSON, (value,), with_element(value.type, JSON))
+
+
+def remove_key_types(
+    context: Context, value: Expression, target: DataType, declared: DataType = UNDEFINED, *, is_stored: bool = False
+) -> Expression:
+    """Prepare objects for a place of the type ``target``, by converting the numbers that will have no type there.
+
+    An integer or a double in ``target`` counts as no type unless it is in ``declared`` too, since nothing casts to it.
+    ``is_stored`` tells that the place is a column, whose dynamic objects infer the types of new keys.
+    """
+    if not has_typed_numbers(value.type) or innermost(target).kind not in (TypeKind.OBJECT, TypeKind.UNDEFINED):
+        return value
+    infers = is_stored and not isinstance(value, Literal)
+    kept = _find_kept_types(context, value.type, target, declared, infers=infers)
+    if kept == value.type:
+        return value
+    if isinstance(value, Literal) and is_stored:
+        return replace(value, value=make_type_remover(value.type, kept)(value.value), type=kept)
+    return Call(WITHOUT_TYPES, (value,), kept) if converts_keys(context) else value
+
+
+def _find_kept_types(
+    context: Context, source: DataType, target: DataType, declared: DataType, *, infers: bool
+) -> DataType:
+    """Return ``source`` without the keys whose numbers have to be converted."""
+    given, wanted, fields = innermost(source), innermost(target), []
+    for field in given.fields:
+        kind = innermost(field.type)
+        if kind.kind not in TYPED_NUMBER_KINDS and not has_typed_numbers(kind):
+            fields.append(field)
+            continue
+        known = innermost(wanted.field(field.name) or UNDEFINED)
+        cast = innermost(innermost(declared).field(field.name) or UNDEFINED)
+        is_inferred = infers and (known != UNDEFINED or not wanted.has_untyped_keys)
+        if kind.fields:
+            fields.append(Field(field.name, _find_kept_types(context, field.type, known, cast, infers=is_inferred)))
+        elif cast != UNDEFINED or known not in (UNDEFINED, BIGINT, DOUBLE):
+            fields.append(field)
+        elif is_inferred and known == UNDEFINED and _has_long_fractions(kind):
+            # If the first row made it a key of doubles, the rows with more digits would be refused.
+            fields.append(field)
+            warning = f"The new key '{field.name}' is stored as text to keep its digits. Declare it, or cast its value"
+            context.notices.append(WarningText(warning))
+    return with_element(source, replace(given, fields=tuple(fields)))
+
+
+def _has_long_fractions(kind: DataType) -> bool:
+    """Return True for a numeric type whose ordinary values may have more digits than a double."""
+    if kind.kind != TypeKind.NUMERIC:
+        return False
+    digits = decimal_digits(kind)
+    return digits is None or (digits[0] > sys.float_info.dig and digits[1] > _AMOUNT_SCALE)
+
+
+def build_untyped_object(context: Context, arguments: tuple[Expression, ...]) -> Expression:
+    """Build the call of ``json_build_object``, whose result does not tell the types of its keys."""
+    names = [name.value for name in arguments[::2] if isinstance(name, Literal) and name.value is not None]
+    if 2 * len(names) == len(arguments):
+        fields = {name: Field(name, value.type) for name, value in zip(names, arguments[1::2], strict=True)}
+        typed = object_of(tuple(fields.values()))
+        if has_typed_numbers(typed) and converts_keys(context):
+            return Call(WITHOUT_TYPES, (Call("_map", arguments, typed),), OBJECT)
+    return Call("_map", arguments, OBJECT)
+
+
+def merge_objects(context: Context, call: Call, given: Sequence[Expression]) -> Call:
+    """Complete a call of ``||`` for objects. ``given`` has its arguments as they were before their casts."""
+    left, right = (argument.type for argument in given)
+    if left.fields and right.fields:
+        call = Call(call.function, tuple(given), common_type(_type_empty_arrays(left, right), right))
+    converted = (remove_key_types(context, argument, call.type) for argument in given)
+    choices = zip(converted, given, call.arguments, strict=True)
+    return replace(call, arguments=tuple(cast if new is old else new for new, old, cast in choices))
+
+
+def _type_empty_arrays(left: DataType, right: DataType) -> DataType:
+    """Return ``left`` with the types of ``right`` for the keys that are only known to be arrays, as in ``{a = []}``."""
+    if left.element is not None and right.element is not None and is_undetermined(left):
+        return right
+    if not left.fields:
+        return left
+    types = {field.name: field.type for field in right.fields}
+    fields = (Field(key.name, _type_empty_arrays(key.type, types.get(key.name, UNDEFINED))) for key in left.fields)
+    return replace(left, fields=tuple(fields))

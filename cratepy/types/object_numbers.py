@@ -1,0 +1,107 @@
+"""Converts the numbers inside an object, whose form depends on the types of its keys, to ordinary JSON numbers.
+
+Under a typed key, a NUMERIC is a string and a REAL is the double of the same value. So ``{"tax": "1.50", "price":
+19.989999771118164}`` means ``{"tax": 1.50, "price": 19.99}``, but only together with its type. Every value that leaves
+its type behind is converted here: for a client, for a text, or for a key without a declared type.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any, Final
+
+import msgspec
+import numpy as np
+
+from cratepy.types.canonical_strings import json_text
+from cratepy.types.data_types import LONG_INTEGER, UNDEFINED, DataType, TypeKind, innermost
+from cratepy.types.values import float32
+
+Convert = Callable[[Any], Any]
+
+#: The kinds whose values cannot be read correctly from an object without their type.
+TYPED_NUMBER_KINDS: Final = frozenset({TypeKind.NUMERIC, TypeKind.REAL, TypeKind.FLOAT_VECTOR})
+#: Python refuses to convert integers of more than 4,300 digits, and so do JSON decoders. These stay strings.
+_INTEGER: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,4000})")
+_NUMBER: Final = re.compile(_INTEGER.pattern + r"(?:\.[0-9]+)?")
+
+
+def has_typed_numbers(data_type: DataType) -> bool:
+    """Return True for an object, or an array of them, with a numeric, real or vector key at any depth."""
+    element = innermost(data_type)
+    return element.kind == TypeKind.OBJECT and any(
+        innermost(field.type).kind in TYPED_NUMBER_KINDS or has_typed_numbers(field.type) for field in element.fields
+    )
+
+
+def make_json_writer(data_type: DataType) -> Callable[[Any], str]:
+    """Return the function that writes an object or an array as JSON text, in which numerics have all their digits."""
+    convert = _make_converter(data_type, UNDEFINED, msgspec.Raw)
+    return json_text if convert is None else lambda value: json_text(convert(value))
+
+
+def make_type_remover(source: DataType, target: DataType) -> Convert:
+    """Return the function that converts those numbers of a value that have a type in ``source`` but none in ``target``.
+
+    Without a type, a fraction is a double. A numeric that a double would change therefore stays a string. The exception
+    is a computed numeric that is not inside an object yet, such as a quotient: it is rounded, and remains a number.
+    """
+    element = innermost(source)
+    is_computed = element.kind == TypeKind.NUMERIC and element.precision is None
+    return _make_converter(source, target, _round_numeric if is_computed else _read_numeric) or (lambda value: value)
+
+
+def _make_converter(source: DataType, target: DataType, read_numeric: Callable[[str], Any]) -> Convert | None:
+    """Return the converter for values of a type, or None if they need none. It leaves kept conflicts as they are."""
+    if source.element is not None:
+        convert = _make_converter(source.element, target.element or UNDEFINED, read_numeric)
+        return convert and _for_elements(convert)
+    if source.kind == TypeKind.OBJECT:
+        kept = {field.name: field.type for field in target.fields}
+        by_key = {
+            field.name: convert
+            for field in source.fields
+            if (convert := _make_converter(field.type, kept.get(field.name, UNDEFINED), read_numeric))
+        }
+        return _for_keys(by_key) if by_key else None
+    if source.kind == target.kind or source.kind not in TYPED_NUMBER_KINDS:
+        return None
+    if source.kind == TypeKind.NUMERIC:
+        form = _INTEGER if source == LONG_INTEGER else _NUMBER
+        return lambda value: read_numeric(value) if type(value) is str and form.fullmatch(value) else value
+    return _shorten_real if source.kind == TypeKind.REAL else _for_elements(_shorten_real)
+
+
+def _for_elements(convert: Convert) -> Convert:
+    return lambda value: list(map(convert, value)) if type(value) is list else value
+
+
+def _for_keys(by_key: dict[str, Convert]) -> Convert:
+    def convert_keys(value: Any) -> Any:
+        if type(value) is not dict:
+            return value
+        return value | {key: convert(value[key]) for key, convert in by_key.items() if key in value}
+
+    return convert_keys
+
+
+def _shorten_real(value: Any) -> Any:
+    """Return the double that prints as the real does, provided that it is read back as the same real."""
+    if type(value) is not float or float32(value) != value:
+        return value
+    short = float(str(np.float32(value)))
+    return short if float32(short) == value else value
+
+
+def _round_numeric(text: str) -> int | float | str:
+    if "." not in text:
+        return int(text)
+    return number if math.isfinite(number := float(text)) else text
+
+
+def _read_numeric(text: str) -> int | float | str:
+    number = _round_numeric(text)
+    return number if Decimal(str(number)) == Decimal(text) else text
