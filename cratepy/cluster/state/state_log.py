@@ -12,7 +12,8 @@ stale or misplaced record never passes. The last record is followed by reserved 
 A publication costs one appended diff and one fsync, whatever the size of the state. Because the zeros are written in
 advance, that fsync has no new file size or block to record, so it waits neither for the file system's journal nor for
 other writers on the disk. When the diffs outgrow the first record, the next generation is written (temporary file,
-fsync, rename, fsync of the directory), and only then is the old one deleted.
+fsync, rename, fsync of the directory), and only then is the old one deleted. Dropping or changing a user mapping
+starts a generation too, so that its password does not stay in an earlier record.
 
 Each append is durable before the next begins, so only the last record can be torn. It was never acknowledged and is
 truncated. A bad record followed by good ones, or an unreadable newest generation, is corruption. The node then refuses
@@ -38,6 +39,7 @@ import msgspec
 from cratepy import limits
 from cratepy.cluster.state.diff import BaseMismatch, StateDiff, diff, patch
 from cratepy.cluster.state.features import find_reader_level
+from cratepy.model.catalog.catalog_objects import ForeignServer, UserMapping
 from cratepy.model.cluster.state import ClusterState
 from cratepy.protocols.node.capabilities import PROTOCOL_LEVEL, Capability
 from cratepy.storage.io.filesystem import DISK_FULL_ERRNOS, AppendFile, FileSystem, RealFileSystem, is_disk_full
@@ -116,6 +118,12 @@ def _make_diff_record(term: int, change: StateDiff | None) -> DiffRecord:
     if level > Capability.MATERIALIZED_VIEWS:
         return DiffWithLevel(term, change, level)
     return DiffWithViews(term, change) if level else DiffRecord(term, change)
+
+
+def _removes_credentials(state: ClusterState, change: StateDiff) -> bool:
+    """Return True if the change drops or replaces an object that may hold the password of a foreign server."""
+    keys = (*change.removed_objects, *change.objects)
+    return any(isinstance(state.objects.get(key), UserMapping | ForeignServer) for key in keys)
 
 
 class StateLog:
@@ -239,7 +247,8 @@ class StateLog:
         if change is None and term == self.term:
             return
         self._is_usable = False
-        if self._end <= self._renew_at or not self._try_begin_generation(term, state):
+        is_due = self._end > self._renew_at or (change is not None and _removes_credentials(self.state, change))
+        if not is_due or not self._try_begin_generation(term, state):
             self._append(_frame_record(_encode(_make_diff_record(term, change)), self._end))
         self.term, self.state = term, state
         self._is_usable = True

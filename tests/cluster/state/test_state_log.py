@@ -12,6 +12,8 @@ import pytest
 
 from cratepy.cluster.state.diff import diff
 from cratepy.cluster.state.state_log import StateDamaged, StateLog, StateLogFull
+from cratepy.model.catalog.catalog_objects import UserMapping
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.passwords import parse_verifier, verify_password
 from cratepy.model.catalog.roles import Access, JwtIdentity
 from cratepy.model.cluster.partitions import full_definition, partitions_of
@@ -58,6 +60,16 @@ def test_the_last_saved_term_and_state_are_read_again(tmp_path: Path) -> None:
         log.save(count + 7, log.state)  # a new term without a new state
         log.close()
         assert StateLog(directory, cluster_name="c").term == count + 7
+
+
+def test_the_password_of_a_dropped_user_mapping_leaves_the_disk(tmp_path: Path) -> None:
+    mapping = UserMapping(name=RelationName("", "ann"), server="shop", options={"password": "open sesame"})
+    (first,) = _states(0)
+    second = next_version(replace(first, objects={mapping.key: mapping}))
+    third = next_version(replace(second, objects={}))
+    _saved(tmp_path, [first, second, third])
+    assert not [file for file in tmp_path.iterdir() if b"open sesame" in file.read_bytes()]
+    assert StateLog(tmp_path, cluster_name="c").state == third
 
 
 def test_a_precomputed_diff_produces_the_same_log(tmp_path: Path) -> None:
