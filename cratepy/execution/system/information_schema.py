@@ -6,6 +6,8 @@ objects are columns named ``o['a']``, and the ``data_type`` of an array is spell
 
 from __future__ import annotations
 
+import contextlib
+import json
 from collections.abc import Iterable, Iterator, Mapping
 from functools import cache
 from typing import Any, Final, NamedTuple
@@ -19,7 +21,7 @@ from cratepy.functions.analysis.analyzers import (
     TOKENIZER_NAMES,
 )
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction
-from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.model.catalog.full_text import AnalyzerDefinition, subcolumn_path
 from cratepy.model.catalog.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, RelationName
 from cratepy.model.catalog.schema import CheckConstraint, ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.catalog.sequences import shown_default
@@ -456,7 +458,7 @@ def _collations(view: SystemView) -> Iterable[Row]:
 def _routines(view: SystemView) -> Iterator[Row]:
     """Yield a row for each analyzer (including custom ones), tokenizer, filter and user-defined function."""
     kinds = (
-        ("ANALYZER", {*BUILTIN_ANALYZERS, *view.state.analyzers}),
+        ("ANALYZER", BUILTIN_ANALYZERS.keys() - view.state.analyzers.keys()),
         ("CHAR_FILTER", set(CHAR_FILTER_NAMES)),
         ("TOKENIZER", set(TOKENIZER_NAMES)),
         ("TOKEN_FILTER", set(TOKEN_FILTER_NAMES)),
@@ -464,6 +466,15 @@ def _routines(view: SystemView) -> Iterator[Row]:
     for kind, names in kinds:
         for name in sorted(names):
             yield {"routine_name": name, "routine_type": kind, "is_deterministic": False}
+    for analyzer in view.state.analyzers.values():
+        for kind, name, settings in _describe_analyzer(analyzer):
+            definition = json.dumps(settings, sort_keys=True, separators=(",", ":"), ensure_ascii=False)
+            yield {
+                "routine_name": name,
+                "routine_type": kind,
+                "routine_definition": definition,
+                "is_deterministic": False,
+            }
     for function in view.state.objects_of_kind(UserFunction):
         yield {
             "routine_name": function.name.name,
@@ -475,6 +486,30 @@ def _routines(view: SystemView) -> Iterator[Row]:
             "data_type": function.result.name,
             "is_deterministic": True,
         }
+
+
+def _describe_analyzer(analyzer: AnalyzerDefinition) -> Iterator[tuple[str, str, dict[str, Any]]]:
+    """Yield the routine type, name and settings of a custom analyzer, and of its components that have settings."""
+    described: dict[str, Any] = {"type": "custom"}
+    for kind, key, components in (
+        ("TOKENIZER", "tokenizer", ((analyzer.tokenizer, analyzer.tokenizer_settings),)),
+        ("TOKEN_FILTER", "filter", analyzer.token_filters),
+        ("CHAR_FILTER", "char_filter", analyzer.char_filters),
+    ):
+        for number, (built_in, settings) in enumerate(components, 1):
+            name = f"{analyzer.name}_{key}_{number}" if settings else built_in
+            described[key] = name if kind == "TOKENIZER" else [*described.get(key, ()), name]
+            if settings:
+                yield kind, name, {"type": built_in, **{option: _read_list(value) for option, value in settings}}
+    yield "ANALYZER", analyzer.name, described
+
+
+def _read_list(setting: str) -> object:
+    """Return an analyzer's setting as a list if it is the JSON of one, and otherwise unchanged."""
+    with contextlib.suppress(ValueError, RecursionError):
+        if setting.startswith('["') or setting == "[]":
+            return json.loads(setting)
+    return setting
 
 
 PROVIDERS: Final[Mapping[str, Provider]] = {
