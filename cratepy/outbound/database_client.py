@@ -45,15 +45,25 @@ class _HostnameSslContext(ssl.SSLContext):
         return super().wrap_bio(incoming, outgoing, server_hostname=self.host)
 
 
-async def connect(address: DatabaseAddress, resolve: Callable[[str], list[str]], *, timeout_s: float) -> Any:
+async def connect(
+    address: DatabaseAddress,
+    resolve: Callable[[str], list[str]],
+    *,
+    timeout_s: float,
+    is_in_utc: bool = True,
+    cached_statements: int = 0,
+) -> Any:
     """Open and return an asyncpg connection. ``resolve`` applies the policy for outgoing connections.
 
     If ``sslmode`` makes TLS optional, retry without it when the server lacks TLS or rejects this client over TLS. Raise
     ValueError for an unknown ``sslmode``.
+
+    Cache statements only if the server cannot be a pool, in whose server connections they would stay behind.
     """
     if address.sslmode not in SSL_MODES:
         raise ValueError(f"sslmode must be one of {', '.join(SSL_MODES)}")
     addresses = await asyncio.to_thread(resolve, address.host)
+    settings = {"application_name": "cratepy", "datestyle": "ISO"} | ({"timezone": "UTC"} if is_in_utc else {})
 
     async def attempt(tls: ssl.SSLContext | bool) -> Any:
         return await asyncpg.connect(
@@ -67,7 +77,8 @@ async def connect(address: DatabaseAddress, resolve: Callable[[str], list[str]],
             direct_tls=False,
             target_session_attrs="any",
             timeout=timeout_s,
-            server_settings={"application_name": "cratepy", "timezone": "UTC", "datestyle": "ISO"},
+            server_settings=settings,
+            statement_cache_size=cached_statements,
         )
 
     if address.sslmode == "disable":

@@ -60,6 +60,7 @@ _BINARY_KINDS: Final = (
 _LAST_DAY: Final = YEAR_10000 - TICKS_PER_DAY
 _LAST_TIMESTAMP: Final = YEAR_10000 - 1
 _OID_ARRAY_OID: Final = 1028
+_MONEY_OID: Final = 790
 #: Where a binary array has its number of dimensions and its first index.
 _DIMENSIONS: Final = slice(0, 4)
 _FIRST_INDEX: Final = slice(16, 20)
@@ -123,6 +124,8 @@ def _keep_postgres_value(column: Field, oid: int) -> str | None:
     remote = PARAMETER_TYPES.get(oid)
     if column.type.kind == TypeKind.TEXT and remote == INET:
         return f"abbrev({name})"  # A cast to text appends /32.
+    if column.type.kind == TypeKind.NUMERIC and oid == _MONEY_OID:
+        return _convert_remotely(column, oid, is_compared=True)  # Its text has a currency sign.
     element = column.type.element
     if element is None or remote is None or remote.element is None:
         return None

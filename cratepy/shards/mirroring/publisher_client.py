@@ -112,7 +112,7 @@ class PublisherClient:
                     password=address.password,
                     sslmode=address.sslmode,
                 )
-                return await connect(place, self._resolve, timeout_s=PUBLISHER_CONNECT_S)
+                return await connect(place, self._resolve, timeout_s=PUBLISHER_CONNECT_S, cached_statements=1)
             except (OSError, RemoteFailed, asyncpg.PostgresError):
                 if attempt + 1 == len(address.hosts):
                     raise
