@@ -208,7 +208,8 @@ def _predict_parts(text: str | None, delimiter: str | None, _null: str | None = 
 #: Maps a function that makes a Python object for each character, word or element to the bytes of these objects.
 WORK_PREDICTIONS: Final[Mapping[str, Callable[..., int]]] = {
     **dict.fromkeys(
-        ("initcap", "parse_ident", "parse_uri", "parse_url", "format", "_postgres_format"), _objects_per_item(0)
+        ("initcap", "parse_ident", "parse_uri", "parse_url", "_parse_url_with_nulls", "format", "_postgres_format"),
+        _objects_per_item(0),
     ),
     **dict.fromkeys(("array_unique", "array_difference", "array_overlap", "array_to_string"), _predict_array_objects),
     **dict.fromkeys(("_array_op_@>", "_array_op_<@"), _predict_array_objects),

@@ -76,6 +76,7 @@ CONSTRUCTS: Final = {
     "DISTINCT on a {}": Capability.CRATEDB_QUERIES,
     "A fuzzy MATCH on {}, which has no fulltext index,": Capability.FUZZY_VALUES,
     "Adding a key with a default, a constraint or a generation expression": Capability.KEY_RULES,
+    "The name {} for gen_random_uuid": Capability.THIRD_REVISION,
 }
 #: The internal functions that calls and operators of older versions may resolve to.
 _INTERNAL_FUNCTIONS: Final = {

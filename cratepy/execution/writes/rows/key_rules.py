@@ -14,6 +14,7 @@ from cratepy.errors import CrateError, SQLParseError
 from cratepy.execution.column_values import column_of_values, evaluate_constants
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.writes.rows.coercion import coerce_column
+from cratepy.execution.writes.rows.generated_values import make_rounding_test
 from cratepy.execution.writes.rows.row_block import RowBlock, encode_json_column
 from cratepy.execution.writes.rows.row_expressions import evaluate, is_deterministic
 from cratepy.model.catalog.key_rules import is_within, list_enclosing_arrays
@@ -65,12 +66,13 @@ def add_generated_keys(
             key = split_path(item.name)[1][-1]
             is_given = any(is_within(item.name, path) for path in given)
             is_checked = is_deterministic(item.expression)
+            is_rounded = make_rounding_test(item, block.layout.definition)
             errors: dict[int, CrateError] = {}
             (computed,) = evaluate(engine, (item,), block.columns, block.count, context, errors)
             values = from_arrow(computed, item.expression.type)
             for row, parent in _list_parents(block, objects, item.name):
                 if is_given and key in parent:
-                    if not is_checked:
+                    if not is_checked or is_rounded(parent[key], values[row]):
                         continue
                     stated.append((row, item.name, parent[key]))
                 if row in errors:

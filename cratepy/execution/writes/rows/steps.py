@@ -27,6 +27,7 @@ from cratepy.execution.column_values import (
 )
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.value_lengths import check_key_bytes, enforce_length, has_length_limit
+from cratepy.execution.writes.rows.generated_values import make_rounding_test
 from cratepy.execution.writes.rows.identity import key_column
 from cratepy.execution.writes.rows.key_rules import add_generated_keys, add_key_defaults, find_violating_elements
 from cratepy.execution.writes.rows.layout import TableLayout
@@ -268,7 +269,7 @@ def add_generated(
         column = layout.column(item.name)
         computed = to_storage_array(next(arrays), column.type) if common is None else common
         if item.name in given:
-            _compare_generated(block, column, block.columns[column.oid], computed)
+            computed = _compare_generated(block, item, computed)
         block.columns[column.oid] = computed
 
 
@@ -306,19 +307,32 @@ def _compute_common_partition(block: RowBlock, item: Item, context: StatementCon
     return _repeat_value(least[0], column, block.count)
 
 
-def _compare_generated(block: RowBlock, column: ColumnDefinition, given: pa.Array, computed: pa.Array) -> None:
-    """Fail each row whose explicit value for a generated column differs from the computed value."""
+def _compare_generated(block: RowBlock, item: Item, computed: pa.Array) -> pa.Array:
+    """Fail each row whose explicit value for a generated column differs from the computed value.
+
+    Return the values to store, which are the given ones where they differ only by rounding.
+    """
+    column = block.layout.column(item.name)
+    given = block.columns[column.oid]
     if given.equals(computed):
-        return
+        return computed
+    is_rounded = make_rounding_test(item, block.layout.definition)
+    kept = {}
     absent = block.absent.get(column.oid, frozenset())
     given_values, computed_values = from_arrow(given, column.type), from_arrow(computed, column.type)
     for row, (left, right) in enumerate(zip(given_values, computed_values, strict=True)):
         if left != right and row not in absent and not (left != left and right != right):
+            if is_rounded(left, right):
+                kept[row] = left
+                continue
             message = (
                 f"Given value {format_for_message(left)} for generated column {column.name} does not match calculation "
                 f"{column.generated_shown or column.generated_sql} = {format_for_message(right)}"
             )
             block.errors.setdefault(row, SQLParseError(message))
+    if not kept:
+        return computed
+    return column_of_values([kept.get(row, value) for row, value in enumerate(computed_values)], column.type)
 
 
 # --- constraints -----------------------------------------------------------------------------------------------------

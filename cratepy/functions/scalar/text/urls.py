@@ -71,7 +71,20 @@ def _parse_url(text: str) -> dict[str, Any]:
     return {**parts, "hostname": parts["hostname"] or "", "parameters": parameters}
 
 
+def _parse_url_with_nulls(text: str) -> dict[str, Any]:
+    """Parse a URL as CrateDB does, for which the parameter in ``?e=`` is NULL. Earlier definitions keep ``''``."""
+    parts = _parse_url(text)
+    for values in (parts["parameters"] or {}).values():
+        values[:] = [value or None for value in values]
+    return parts
+
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(name="parse_uri", signatures=signatures("text -> object"), row=_parse_uri),
     Declaration(name="parse_url", signatures=signatures("text -> object"), row=_parse_url),
+    Declaration(
+        name="_parse_url_with_nulls",
+        signatures=signatures("text -> object", protocol_level=25),
+        row=_parse_url_with_nulls,
+    ),
 )

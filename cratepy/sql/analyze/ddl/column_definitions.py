@@ -30,7 +30,7 @@ def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> 
             f"Column [{written.name}]: data type needs to be provided or column should be defined as a generated "
             "expression"
         )
-    result = resolve_type_name(context, written.type)
+    result = resolve_type_name(context, _without_undefined(context, written.name, written.type))
     check_storable(object_of((Field(written.name, result),)) if written.path and _is_open(result) else result)
     if _is_open(result):
         context.require("A NUMERIC column without a precision")
@@ -41,6 +41,28 @@ def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> 
             f"Column {written.name} is a NUMERIC without a precision, which keeps no trailing zeros after the point"
         )
     return result
+
+
+def _without_undefined(context: Context, name: str, written: tree.TypeName) -> tree.TypeName:
+    """Replace UNDEFINED, which CrateDB prints for a column or key that has only held NULL or ``[]``.
+
+    Such a key is left undeclared, so that its first value decides its type. A column, or a key of a strict object,
+    has to be declared, and becomes text.
+    """
+    if written.name == "undefined":
+        context.notices.append(f"{name} gets the type TEXT instead of UNDEFINED")
+        return replace(written, name="text")
+    if not written.columns:
+        return written
+    keys = []
+    for key in written.columns:
+        if key.type is None:
+            keys.append(key)
+            continue
+        has_rules = key.default or key.generated or key.checks or key.is_nullable is False or key.is_primary_key
+        if key.type.name != "undefined" or written.policy == "strict" or has_rules:
+            keys.append(replace(key, type=_without_undefined(context, key.name, key.type)))
+    return replace(written, columns=tuple(keys))
 
 
 def is_declared_varchar(context: Context, written: tree.TypeName | None, kind: DataType) -> bool | None:

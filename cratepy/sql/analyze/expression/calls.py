@@ -112,6 +112,12 @@ _ADVISORY_LOCKS: Final = frozenset(
 )
 #: The types whose names PostgreSQL also has as functions that cast to them.
 _CAST_FUNCTIONS: Final = frozenset({"bool", "int2", "int4", "int8", "float4", "float8", "numeric", "text"})
+#: The names under which PostgreSQL's extensions uuid-ossp and pgcrypto offer ``gen_random_uuid``, in the schemas where
+#: they are usually installed.
+_RANDOM_UUID_ALIASES: Final = frozenset(
+    {"uuid_generate_v4", "uuidv4", "pg_catalog.uuidv4"}
+    | {f"{schema}.{name}" for schema in ("public", "extensions") for name in ("uuid_generate_v4", "gen_random_uuid")}
+)
 _SHAPE_TEXT: Final = re.compile(r"\s*(?:\{|LINE|POLY|MULTI|GEOM)", re.IGNORECASE)
 _ACCEPT_IGNORE_NULLS: Final = frozenset({"lag", "lead", "first_value", "last_value", "nth_value"})
 
@@ -132,6 +138,9 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     is_built_in = bool(node.within_group) or registry.hides_user_function(name)
     if not is_built_in and (overloads := a.context.catalog.functions(node.name)):
         return analyze_user_call(a, node, overloads)
+    if name in _RANDOM_UUID_ALIASES:
+        a.context.require_in_definition("The name {} for gen_random_uuid", name)
+        return a.analyze(msgspec.structs.replace(node, name=("gen_random_uuid",)))
     if reason := left_out.REASONS.get(name.removeprefix("pg_catalog.")):
         shown = a.format_node(node)
         raise FunctionLeftOut(f"Unknown function: {shown}. PostgreSQL's {node.name[-1]} is not supported. {reason}")
@@ -223,6 +232,9 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
             if number.type.kind == TypeKind.NUMERIC:
                 parts = [numeric_as_text(a.context, number), Literal(".", TEXT), Literal(2, INTEGER)]
                 return a.call("length", [a.call("split_part", parts, node)], node)
+        case "parse_url", [_] if name.removeprefix("pg_catalog.") == bare_name and a.context.target.revision >= 3:
+            if a.context.follows_revised_rule(kept_from=Stored.VIEW, revision=3):
+                name = "_parse_url_with_nulls"
         case "format", _ if a.context.is_postgres:
             name = "_postgres_format"
     if bare_name == "format" and arguments:
