@@ -986,7 +986,7 @@ class StatementContext(msgspec.Struct, frozen=True, kw_only=True):
     #: The values that ``set_config`` set on the handler node, each with its is-local flag. The session applies them
     #: later.
     written_settings: dict[str, tuple[str | None, bool]] = {}
-    #: The warnings that arose on the handler node from PromQL or from converting written values, as an ordered set.
+    #: The warnings that arose while the statement ran, such as those of PromQL, as an ordered set.
     warnings: dict[str, None] = {}
     #: The user's ceilings on the statement's time and on its memory on each node. No setting can raise them.
     duration_ms_max: int | None = None
