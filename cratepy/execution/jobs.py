@@ -337,10 +337,11 @@ class JobRegistry:
         """Return the running job with this id, or None if there is none."""
         return self._jobs.get(job_id)
 
-    def add_path_notes(self, job_id: str, notes: PathNotes) -> None:
-        """Add another node's notes of access paths to a job, unless it has finished."""
+    def add_path_notes(self, job_id: str, notes: PathNotes, warnings: tuple[str, ...] = ()) -> None:
+        """Add another node's notes of access paths and its warnings to a job, unless it has finished."""
         if (job := self._jobs.get(job_id)) is not None:
             add_notes(job.context.path_notes, notes)
+            job.context.warnings.update(dict.fromkeys(warnings))
 
     def cancel(self, job_id: str, reason: CrateError | None) -> bool:
         """Stop the job with this id. Return False if no such job is running.

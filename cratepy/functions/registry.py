@@ -39,7 +39,7 @@ from cratepy.functions.scalar import (
     output,
     ranges,
 )
-from cratepy.functions.scalar.arrays import building, comparisons, dimensions, reductions, searching
+from cratepy.functions.scalar.arrays import building, comparisons, dimensions, element_casts, reductions, searching
 from cratepy.functions.scalar.binary import bit_strings, bytea, encodings, hashes
 from cratepy.functions.scalar.geo import functions
 from cratepy.functions.scalar.json import json_functions, json_records, json_texts, path_functions
@@ -126,6 +126,7 @@ SCALARS: Final[tuple[Declaration, ...]] = (
     *division.DECLARATIONS,
     *extended_numerics.DECLARATIONS,
     *narrowing.DECLARATIONS,
+    *element_casts.DECLARATIONS,
     *number_parsing.DECLARATIONS,
     *number_templates.DECLARATIONS,
     *random_numbers.DECLARATIONS,

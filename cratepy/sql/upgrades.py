@@ -73,6 +73,7 @@ CONSTRUCTS: Final = {
     "date_part with a field that is not a constant": Capability.LEVEL_13_FUNCTIONS,
     "The analyzer {}": Capability.LOG_WORDS,
     "unnest of a key without a type": Capability.CRATEDB_QUERIES,
+    "A regular expression on a named index": Capability.THIRD_REVISION,
     "DISTINCT on a {}": Capability.CRATEDB_QUERIES,
     "A fuzzy MATCH on {}, which has no fulltext index,": Capability.FUZZY_VALUES,
     "Adding a key with a default, a constraint or a generation expression": Capability.KEY_RULES,

@@ -50,8 +50,7 @@ _DIFFERENCES = (
     r"extract\(.* => \[.* => .*not supported for type date",
     r"convert\(.* => \[.* => .*default conversion function",
     r"decode\(.*'escape'.* => \[.* => .*invalid input syntax",
-    r"array_position\(.*, ('-?\d+'|NULL)::int4, ('(0|-\d+)'|NULL)::int4\) =>",
-    r"array_position\(.*::text, ('(0|-\d+)'|NULL)::int4\) =>",
+    r"array_position\(.*, .*, NULL::int4\) =>",
     # A JSON path is a string, which is not parsed for a NULL. A sign needs numbers even where only existence counts.
     r"(jsonb_path.*NULL::|NULL::jsonb\) @[?@]).* => \[.* => .*42601",
     r"(jsonb_path_exists|@\?).*'-\$\[\*\]'",

@@ -40,7 +40,7 @@ def transcript(dsn, script, *, binary=False):
     lines = []
     with psycopg.connect(dsn, autocommit=True, options="-c search_path=scripted -c timezone=UTC") as connection:
         connection.execute("CREATE SCHEMA scripted")
-        is_compatible = script.stem == "compatibility"
+        is_compatible = script.stem.startswith("compatibility")
         if is_compatible and connection.info.parameter_status("crate_version"):
             connection.execute("SET compatibility = postgres")
         for line in script.read_text().splitlines():

@@ -7,6 +7,7 @@ such a node refuses to open it. A new feature needs only an entry in :data:`FEAT
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from cratepy.cluster.metadata.segment_formats import has_format
@@ -75,11 +76,11 @@ def _limits_sizes(state: ClusterState) -> bool:
     )
 
 
-def _has_second_revision(state: ClusterState) -> bool:
-    """Return True if a view or an expression of a table is marked with rules that 0.4.0 does not have."""
+def _has_revision(revision: int, state: ClusterState) -> bool:
+    """Return True if a view or an expression of a table is marked with this revision of the rules or a later one."""
     texts = [view.sql for view in state.views.values()]
     texts += [sql for table in state.tables.values() for _, sql in list_expressions(table.definition)]
-    return any(read_revision(sql) >= 2 for sql in texts)
+    return any(read_revision(sql) >= revision for sql in texts)
 
 
 FEATURES: Final = (
@@ -223,8 +224,12 @@ FEATURES: Final = (
         lambda state: state.setting(AUDIT_ENABLED) is True or state.table(AUDIT_LOG) is not None,
     ),
     StateFeature(
-        Capability.SECOND_REVISION, "the revised rules for reals and LIKE ANY", _has_second_revision, marks_log=False
+        Capability.SECOND_REVISION,
+        "the revised rules for reals and LIKE ANY",
+        partial(_has_revision, 2),
+        marks_log=False,
     ),
+    StateFeature(Capability.THIRD_REVISION, "the revised rules of 0.6.0", partial(_has_revision, 3), marks_log=False),
     StateFeature(
         Capability.KEY_RULES,
         "generated keys of objects, or defaults and constraints within arrays of objects",

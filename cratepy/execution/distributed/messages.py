@@ -100,6 +100,8 @@ class PathsTried(msgspec.Struct, frozen=True):
 
     job_id: str
     path_notes: PathNotes
+    #: The warnings that have arisen on that node. A handler of an earlier version ignores them.
+    warnings: tuple[str, ...] = ()
 
 
 class RunFailed(msgspec.Struct, frozen=True, kw_only=True):

@@ -105,7 +105,7 @@ class RemoteExecution:
             return Started(tuple(missing))
         query = QueryContext(id=request.run_id, handler_id=source, plan=plan, shards=shards)
         if request.wants_paths:
-            query.report_paths = partial(self._report_paths, source, plan.context)
+            query.report_paths = partial(self._report_paths, source, plan.context, set(plan.context.warnings))
         self._registry.add(query)
         self._nursery.start_soon(self._run_local_phases, query)
         return Started()
@@ -129,13 +129,15 @@ class RemoteExecution:
                     query.handler_id, messages.FAILED, RunFailed(run_id=query.id, name=name, message=message)
                 )
 
-    def _report_paths(self, handler_id: str, context: StatementContext) -> None:
-        """Send the handler node the notes of access paths that it does not have yet."""
-        if notes := take_notes(context.path_notes):
-            self._transport.notify(handler_id, messages.PATHS, PathsTried(context.job_id, notes))
+    def _report_paths(self, handler_id: str, context: StatementContext, known_warnings: set[str]) -> None:
+        """Send the handler node the notes of access paths and the warnings that it does not have yet."""
+        warnings = tuple(warning for warning in context.warnings.copy() if warning not in known_warnings)
+        known_warnings.update(warnings)
+        if (notes := take_notes(context.path_notes)) or warnings:
+            self._transport.notify(handler_id, messages.PATHS, PathsTried(context.job_id, notes, warnings))
 
     def _on_paths(self, _: str, request: PathsTried) -> None:
-        self._services.jobs.add_path_notes(request.job_id, request.path_notes)
+        self._services.jobs.add_path_notes(request.job_id, request.path_notes, request.warnings)
 
     def _on_cancel(self, source: str, request: CancelRun) -> None:
         """Stop this node's phases of the query execution that the request names."""

@@ -8,11 +8,11 @@ from operator import attrgetter
 from typing import Any
 
 from cratepy.execution.local_view import LocalView
-from cratepy.functions.catalog.pg_functions import shows_postgres_sql
+from cratepy.functions.catalog.pg_functions import is_dumping, shows_postgres_sql
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.oids import system_relation_oids
 from cratepy.model.catalog.schema import TableDefinition, ViewDefinition
-from cratepy.model.catalog.stored_compatibility import show_query, show_table
+from cratepy.model.catalog.stored_compatibility import show_query, show_table, without_default_marks
 from cratepy.model.catalog.stored_sql import print_stored_sql
 from cratepy.model.catalog.system_tables import system_tables
 from cratepy.model.cluster.state import ClusterState
@@ -93,7 +93,9 @@ class SystemView:
 
     def show_table(self, table: TableDefinition) -> TableDefinition:
         """Return a table with its SQL as the session would have to write it."""
-        return show_table(table, is_postgres=shows_postgres_sql(self.context))
+        is_postgres = shows_postgres_sql(self.context)
+        shown = show_table(table, is_postgres=is_postgres)
+        return without_default_marks(shown) if is_postgres and not is_dumping(self.context) else shown
 
     def show_query(self, sql: str) -> str:
         """Return the query of a view as the session would have to write it, without secrets."""

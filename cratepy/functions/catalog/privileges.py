@@ -21,7 +21,7 @@ from cratepy.functions.catalog.pg_functions import (
 from cratepy.functions.signatures import Declaration
 from cratepy.model.catalog.names import CATALOG_NAME, SUPERUSER
 from cratepy.model.catalog.oids import DATABASE_OID, role_oid
-from cratepy.model.catalog.roles import Access, Permission, Role
+from cratepy.model.catalog.roles import Access, Permission, Role, would_escape_denial
 from cratepy.model.plan.plans import StatementContext
 from cratepy.types.pg_types import is_procedure, procedure_oid
 
@@ -136,13 +136,24 @@ def _check_function_exists(function: str | int) -> None:
 
 
 def _has_role(context: StatementContext, *arguments: Any) -> bool:
-    """Implement ``pg_has_role([user,] role, privilege)``: return True for the superuser or a member of the role.
-
-    The privilege is ignored.
-    """
-    *who, role, _ = arguments
+    """Implement ``pg_has_role([user,] role, privileges)``: return True if the user has any of the privileges."""
+    *who, role, privileges = arguments
     user = _resolve_role(context, who[0]) if who else context.user
-    return user == SUPERUSER or _resolve_role(context, role) in Access(_roles(context), user).roles()
+    access = Access(_roles(context), user)
+    is_member = access.is_superuser or (role := _resolve_role(context, role)) in access.roles()
+
+    def has(privilege: str) -> bool:
+        match privilege.lower().split():
+            case ["member" | "usage" | "set", "with", "admin" | "grant", "option"]:
+                return access.is_superuser or (role != SUPERUSER and access.may("AL"))
+            case ["usage" | "set"]:
+                return access.is_superuser or (is_member and not would_escape_denial(_roles(context), user, role))
+            case ["member"]:
+                return is_member
+        context.warnings["pg_has_role knows MEMBER, USAGE and SET, and takes any other privilege for MEMBER"] = None
+        return is_member
+
+    return any(map(has, privileges.split(",")))
 
 
 def _regrole(context: StatementContext, role: int | str) -> int | str:

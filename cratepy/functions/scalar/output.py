@@ -33,7 +33,7 @@ OUTPUT: Final = "_output"
 FORMAT_OUTPUT: Final = "_format_output"
 
 
-def _text_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any], str]:
+def make_text_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[[Any], str]:
     """Return the row function that casts a boolean, a float or an interval to text."""
     match arguments[0].kind:
         case TypeKind.BOOLEAN:
@@ -93,7 +93,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_postgres_text",
         signatures=signatures(*(f"{kind} -> text" for kind in ("boolean", "real", "double", "interval"))),
-        row_of=_text_row,
+        row_of=make_text_row,
         sql=_text_sql,
         arrow=lambda arguments, _result: partial(float_texts, is_postgres=True) if arguments[0].is_numeric else None,
         can_raise=False,

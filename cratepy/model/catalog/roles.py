@@ -13,7 +13,7 @@ Inserting is governed by both INSERT and DML. On one object, a denial of either 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Final, Literal
+from typing import Final, Literal, get_args
 
 import msgspec
 
@@ -329,3 +329,17 @@ class Access:
                 return False
             found = found or answer
         return found
+
+
+def would_escape_denial(roles: Mapping[str, Role], user: str, role: str) -> bool:
+    """Return True if one of the user's roles has a privilege that is denied to the user, who so may not take it."""
+    member = Access(roles, user)
+    denied = {privilege.on for name in member.roles() for privilege in roles[name].privileges if privilege.is_denied}
+    if not denied:
+        return False
+    taken = Access(roles, role)
+    return any(
+        taken.may(permission, on.schema, on.relation) and not member.may(permission, on.schema, on.relation)
+        for on in denied | {privilege.on for name in taken.roles() for privilege in roles[name].privileges}
+        for permission in get_args(Permission)
+    )

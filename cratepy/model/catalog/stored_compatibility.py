@@ -21,6 +21,7 @@ See docs/architecture/types.md#compatibility.
 from __future__ import annotations
 
 import re
+from itertools import accumulate
 from typing import Final
 
 from msgspec.structs import replace
@@ -32,6 +33,8 @@ _MARKED: Final = re.compile(rf"({_FIRST_TOKEN.pattern}) ?/\* compatibility=(crat
 _UNKNOWN_KEYS: Final = "/* unknown keys are null */"
 _REVISION_COMMENTS: Final = {1: "/* revised rules */", 2: "/* revised rules 2 */", 3: "/* revised rules 3 */"}
 LATEST_REVISION: Final = max(_REVISION_COMMENTS)
+#: From this revision on, a default with PostgreSQL's meaning is computed in the time zone of the writing session.
+ZONED_DEFAULTS_REVISION: Final = 3
 #: Matches what means the same to both: names, integers, strings without digits, and comparisons.
 _NEUTRAL: Final = re.compile(
     r"""(?>"[^"]*+"|'[^'\d]*+'(?:::text|::character varying)?|nextval\('[^']*+'(?:::regclass)?\)|[\s\d(),<>=!]"""
@@ -53,6 +56,10 @@ def read_revision(sql: str) -> int:
 
 def mark_revised_expression(sql: str, revision: int) -> str:
     """Return an expression in parentheses with the comment that selects a revision of the rules, if it needs that."""
+    if sql.startswith(tuple(_REVISION_COMMENTS.values())):
+        sql = (
+            f"({sql})"  # A restored expression needs its parentheses back, or the next restore would lose the comment.
+        )
     return sql if read_revision(sql) >= revision else f"({_REVISION_COMMENTS[revision]} {sql})"
 
 
@@ -148,6 +155,23 @@ def show_table(table: TableDefinition, *, is_postgres: bool) -> TableDefinition:
         ),
         materialized=view and replace(view, query=(show_query(view.sql, is_postgres=True),)),
     )
+
+
+def without_default_marks(table: TableDefinition) -> TableDefinition:
+    """Remove the revision's comment from the defaults that :func:`show_table` shows with PostgreSQL's meaning.
+
+    Migration tools compare a default with the ``now()`` of their model. Running that again restores the comment.
+    """
+    opening = f"({_REVISION_COMMENTS[ZONED_DEFAULTS_REVISION]} "
+
+    def show(column: ColumnDefinition) -> ColumnDefinition:
+        sql = column.default_sql or ""
+        inner = sql[len(opening) : -1]
+        depths = accumulate((character == "(") - (character == ")") for character in inner)
+        is_enclosed = sql.startswith(opening) and min(depths, default=0) >= 0
+        return replace(column, default_sql=inner) if is_enclosed else column
+
+    return replace(table, columns=tuple(map(show, table.columns)))
 
 
 def show_query(sql: str, *, is_postgres: bool) -> str:

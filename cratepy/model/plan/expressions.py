@@ -146,6 +146,8 @@ class WindowFrame(msgspec.Struct, frozen=True, omit_defaults=True):
     end: FrameBound
     #: The rows that EXCLUDE takes out of the frame: ``current row``, ``group`` or ``ties``.
     exclusion: str | None = None
+    #: The time zone in whose calendar the days and months of the offsets count, or None for UTC.
+    zone: str | None = None
 
 
 class Window(msgspec.Struct, frozen=True, tag_field="$", tag="win"):
@@ -163,6 +165,15 @@ class Window(msgspec.Struct, frozen=True, tag_field="$", tag="win"):
     @property
     def exclusion(self) -> str | None:
         return None if self.frame is None else self.frame.exclusion
+
+    @property
+    def zone(self) -> str | None:
+        return None if self.frame is None else self.frame.zone
+
+    @property
+    def has_irregular_frame(self) -> bool:
+        """True if the frame is not all rows within fixed distances, because it has an exclusion or a time zone."""
+        return bool(self.exclusion or self.zone)
 
 
 Expression = (

@@ -23,3 +23,9 @@ def has_finer_parameters(column: Sequence[bytes | None] | RepeatedColumn, *, are
     if are_numbers:
         return any(int.from_bytes(item, signed=True) % MICROS.per_millisecond for item in column if item)
     return has_finer_digits([b" ".join(filter(None, column)).decode("latin-1")])
+
+
+def list_binary_bounds(ranges: Sequence[bytes | None] | RepeatedColumn) -> list[bytes]:
+    """Return the timestamps of binary ranges. A range has a byte of flags, and then each bound after its length."""
+    items = ranges.items() if isinstance(ranges, RepeatedColumn) else ranges
+    return [bound for item in items if item for bound in (item[5:13], item[17:25])]

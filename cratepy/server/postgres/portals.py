@@ -50,7 +50,7 @@ from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
 from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.styles import Styles, described_oid
 from cratepy.protocols.postgres.transcoding import Converter, value_converter
-from cratepy.server.postgres.cut_keys import has_finer_parameters
+from cratepy.server.postgres.cut_keys import has_finer_parameters, list_binary_bounds
 from cratepy.sql.analyze.expression.coercion import deepen_array
 from cratepy.statements.client_memory import KeptMemory
 from cratepy.statements.session.session import Session
@@ -385,14 +385,23 @@ class PreparedStatement:
             if data_type.is_timestamp or data_type.kind == TypeKind.TEXT:
                 are_numbers = is_binary and data_type.is_timestamp
                 decoders[position] = partial(self._decode_key, decoders[position], warning, are_numbers)
+            elif data_type.kind == TypeKind.RANGE:
+                decoders[position] = partial(self._decode_range, decoders[position], warning, is_binary)
+
+    def _warn_of_digits(self, warning: str, times: Any, *, are_numbers: bool) -> None:
+        if warning not in self._cut_keys and has_finer_parameters(times, are_numbers=are_numbers):
+            self._cut_keys.add(warning)
+            self.warnings.append(warning)
+
+    def _decode_range(self, decode: Callable[[Any], Any], warning: str, is_binary: bool, data: Any) -> Any:
+        """Decode one range of times or a column of them, and add the warning if a bound loses digits."""
+        decoded, values = decode(data), (data,) if isinstance(data, bytes) else data
+        self._warn_of_digits(warning, list_binary_bounds(values) if is_binary else values, are_numbers=is_binary)
+        return decoded
 
     def _decode_key(self, decode: Callable[[Any], Any], warning: str, are_numbers: bool, data: Any) -> Any:
         """Decode one parameter or a column of them, and add the warning if a value has digits beyond milliseconds."""
-        if warning not in self._cut_keys and has_finer_parameters(
-            (data,) if isinstance(data, bytes) else data, are_numbers=are_numbers
-        ):
-            self._cut_keys.add(warning)
-            self.warnings.append(warning)
+        self._warn_of_digits(warning, (data,) if isinstance(data, bytes) else data, are_numbers=are_numbers)
         return decode(data)
 
     def _spell_digits(self, decoders: list[Any], formats: tuple[int, ...], wrapper: Callable[..., Any]) -> None:

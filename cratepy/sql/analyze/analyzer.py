@@ -35,6 +35,7 @@ from cratepy.sql.analyze.dml.added_aggregates import add_aggregates
 from cratepy.sql.analyze.dml.copy_streams import analyze_copy_stream
 from cratepy.sql.analyze.dml.expired_buckets import analyze_history_change, analyze_history_restore, find_owned_rollup
 from cratepy.sql.analyze.dml.multi_step import analyze_multi_step
+from cratepy.sql.analyze.expression.inexact_values import warn_of_collations, watch_range_parameters
 from cratepy.sql.analyze.expression.operand_types import widen_shared_parameters
 from cratepy.sql.analyze.expression.option_values import ValuesWanted
 from cratepy.sql.analyze.expression.scales import find_column_scales
@@ -90,6 +91,7 @@ def analyze(
             context.stores_rows = isinstance(parsed.tree, statement_tree.CreateTableNode | statement_tree.InsertNode)
             for reason in parsed.unenforced:
                 context.report_unenforced(reason)
+            warn_of_collations(context, parsed.collations)
             context.require(parsed)
             try:
                 statement, tag = _analyze_statement(context, parsed.tree, parsed)
@@ -108,6 +110,7 @@ def analyze(
         as_text = [_AS_TEXT.get(kind, kind) for kind in parameter_types]
         return analyze(parsed, catalog, parameter_types=as_text, session=session, fold=fold, new_id=new_id)
     _refuse_hidden_types(catalog, parameter_types)
+    watch_range_parameters(context)
     types = [kind if kind is not None else TEXT for kind in context.parameter_types]
     types += [TEXT] * (parsed.parameters - len(types))
     return Analysis(

@@ -7,7 +7,7 @@ gives ``$1`` a type. If another use was analyzed without it, the analyzer starts
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
@@ -36,6 +36,7 @@ from cratepy.sql.session_view import SessionView
 from cratepy.sql.target import Name, Use
 from cratepy.types.data_types import MIXED_NUMBERS, UNDEFINED, DataType
 from cratepy.types.display_scales import Scales
+from cratepy.types.time_zones import TimeZone
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.query.scope import NameTrace, WithBinding
@@ -204,10 +205,14 @@ class Context:
         self._ids = 0
         self._untyped = 0  # The uses of parameters that lack their final type.
 
+    def in_utc(self) -> AbstractContextManager[None]:
+        """Analyze expressions without the session's time zone, as generated columns and checks must be."""
+        return self.in_zone(None)
+
     @contextmanager
-    def in_utc(self) -> Iterator[None]:
-        """Analyze expressions without the session's time zone, as those of a table's definition must be."""
-        zone, self.zone = self.zone, None
+    def in_zone(self, other: TimeZone | None) -> Iterator[None]:
+        """Analyze expressions in a time zone, where None is UTC."""
+        zone, self.zone = self.zone, other
         try:
             yield
         finally:
@@ -262,6 +267,10 @@ class Context:
             return False
         self.needed_revision = max(self.needed_revision, revision)
         return True
+
+    def adopts_revision(self, revision: int) -> bool:
+        """Return True if a changed rule applies that all nodes must know, and that no earlier definition follows."""
+        return self.target.revision >= revision and self.follows_revised_rule(kept_from=Stored.VIEW, revision=revision)
 
     @contextmanager
     def with_exact_times(self, *, are_exact: bool) -> Iterator[None]:

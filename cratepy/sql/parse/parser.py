@@ -85,4 +85,6 @@ def _parse_one_statement(cursor: Cursor) -> ParsedStatement:
     except ParsingError as error:
         raise explain_syntax_error(cursor) or name_unsupported_syntax(cursor) or error from None
     text = cursor.snippet(start, cursor.index)
-    return ParsedStatement(text, tree, cursor.parameters, tuple(cursor.unenforced), tuple(cursor.new_syntax))
+    return ParsedStatement(
+        text, tree, cursor.parameters, tuple(cursor.unenforced), tuple(cursor.new_syntax), tuple(cursor.collations)
+    )

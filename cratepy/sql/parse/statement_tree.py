@@ -831,3 +831,5 @@ class ParsedStatement(msgspec.Struct, frozen=True):
     unenforced: tuple[str, ...] = ()
     #: See :attr:`Cursor.new_syntax`.
     new_syntax: tuple[str, ...] = ()
+    #: See :attr:`Cursor.collations`.
+    collations: tuple[str, ...] = ()

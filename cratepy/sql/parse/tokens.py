@@ -96,6 +96,7 @@ class Cursor:
         "_keys",
         "_starts",
         "_texts",
+        "collations",
         "end",
         "function_names",
         "index",
@@ -124,6 +125,8 @@ class Cursor:
         self.positional = 0
         #: A message for each constraint or lock that was skipped, saying why it cannot be enforced.
         self.unenforced: list[str] = []
+        #: The names in the COLLATE clauses of expressions, which the syntax tree leaves out.
+        self.collations: list[str] = []
         #: The names of the constructs in the statement that nodes below protocol level 13 cannot parse.
         self.new_syntax: list[str] = []
         #: Each SELECT that has an INTO clause, with the name of the new table.

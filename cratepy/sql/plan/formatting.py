@@ -174,7 +174,8 @@ def _window_text(window: Window) -> str:
 
 def _frame_text(frame: WindowFrame) -> str:
     exclusion = f" EXCLUDE {frame.exclusion.upper()}" if frame.exclusion else ""
-    return f"{frame.unit.upper()} BETWEEN {_bound_text(frame.start)} AND {_bound_text(frame.end)}{exclusion}"
+    zone = f" IN {frame.zone}" if frame.zone else ""
+    return f"{frame.unit.upper()} BETWEEN {_bound_text(frame.start)} AND {_bound_text(frame.end)}{zone}{exclusion}"
 
 
 def _bound_text(bound: FrameBound) -> str:

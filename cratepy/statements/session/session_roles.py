@@ -10,11 +10,11 @@ A session has three names, as in PostgreSQL. Each is the one before it until a s
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import NamedTuple, get_args
+from typing import NamedTuple
 
 from cratepy.errors import InvalidRole, MissingPrivilege, RoleUnknown, Unauthorized
 from cratepy.model.catalog.names import SUPERUSER
-from cratepy.model.catalog.roles import NO_LIMITS, Access, Permission, Role, UserLimits
+from cratepy.model.catalog.roles import NO_LIMITS, Access, Role, UserLimits, would_escape_denial
 from cratepy.model.settings.session_settings import IS_SUPERUSER, NO_ROLE, ROLE, SESSION_AUTHORIZATION
 
 
@@ -151,18 +151,9 @@ def _check_role(roles: Mapping[str, Role], session_user: str, role: str) -> None
         raise InvalidRole(f'role "{role}" does not exist')
     if session_user in (SUPERUSER, role):
         return
-    member = Access(roles, session_user)
-    memberships = member.roles()
-    if role not in memberships:
+    if role not in Access(roles, session_user).roles():
         raise MissingPrivilege(f'permission denied to set role "{role}"')
-    # PostgreSQL has no DENY. Here, a member has all privileges of its roles except those that are denied to it.
-    denied = {privilege.on for name in memberships for privilege in roles[name].privileges if privilege.is_denied}
-    if not denied:
-        return
-    taken = Access(roles, role)
-    for on in denied | {privilege.on for name in taken.roles() for privilege in roles[name].privileges}:
-        for permission in get_args(Permission):
-            if taken.may(permission, on.schema, on.relation) and not member.may(permission, on.schema, on.relation):
-                raise MissingPrivilege(
-                    f'permission denied to set role "{role}": it has a privilege that is denied to "{session_user}"'
-                )
+    if would_escape_denial(roles, session_user, role):
+        raise MissingPrivilege(
+            f'permission denied to set role "{role}": it has a privilege that is denied to "{session_user}"'
+        )

@@ -82,6 +82,15 @@ class SavedSettings(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     local: dict[str, str | None] = {}
 
 
+class SettingsSnapshot(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings at BEGIN or at a savepoint."""
+
+    version: int
+    values: Mapping[str, str]
+    overridden: Mapping[str, str | None]
+    is_postgres: bool
+
+
 class SessionSettings:
     """The settings of one session, by lower-case name. Only values that were set are stored."""
 
@@ -122,6 +131,7 @@ class SessionSettings:
         self._has_empty_search_path = False
         #: The values that were set, and those that other settings imply.
         self._effective: dict[str, str] = {}
+        self._snapshot: SettingsSnapshot | None = None
 
     def set(self, name: str, value: Any) -> str | None:
         """Validate and store a setting, and return a notice for the client or None.
@@ -219,6 +229,28 @@ class SessionSettings:
         self.end_local()
         for name in sorted(local, key=lambda name: name != DUMP_MODE):
             self.set_local(name, local[name])
+
+    def take_snapshot(self) -> SettingsSnapshot:
+        """Return the current values. Savepoints share one snapshot as long as nothing changes."""
+        if self._snapshot is None or self._snapshot.version != self.version:
+            self._snapshot = SettingsSnapshot(
+                version=self.version,
+                values=dict(self._values),
+                overridden=dict(self._overridden),
+                is_postgres=self.is_postgres,
+            )
+        return self._snapshot
+
+    def roll_back(self, snapshot: SettingsSnapshot) -> None:
+        """Undo SET LOCAL since a snapshot, and also SET and RESET if it has PostgreSQL's compatibility."""
+        if snapshot.version == self.version:
+            return
+        if snapshot.is_postgres:
+            self._values, self._overridden = dict(snapshot.values), dict(snapshot.overridden)
+            self._has_empty_search_path &= self._values.get("search_path") == ""
+            self._on_change()
+        else:
+            self.restore_local({name: snapshot.values.get(name) for name in snapshot.overridden})
 
     def save(self) -> SavedSettings:
         """Return the settings in the form that :meth:`restore` takes."""

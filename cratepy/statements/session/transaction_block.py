@@ -19,6 +19,7 @@ from cratepy.model.cluster import commands
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan import plans
 from cratepy.model.plan.plans import CompiledStatement, Plan, key_read
+from cratepy.statements.session.session_settings import SettingsSnapshot
 from cratepy.statements.session.unrefreshed_writes import UnrefreshedWrites
 
 #: Stands for users, functions, settings and whatever else has no table.
@@ -36,8 +37,8 @@ class TransactionBlock:
         self.written = UnrefreshedWrites()
         #: The savepoint names, oldest first, each with the value of ``change_count`` when it was set.
         self.savepoints: list[tuple[str | None, int]] = []
-        #: The values of SET LOCAL at each savepoint, by its depth. A session that was saved and restored lacks them.
-        self.local_settings: dict[int, dict[str, str | None]] = {}
+        #: The settings at BEGIN and at each savepoint, by depth. A session that was saved and restored lacks them.
+        self.settings: dict[int, SettingsSnapshot] = {}
         #: The names of what was changed, each with the number of its last change.
         self._changed: dict[str, int] = {}
         #: The same for failed statements, which may have written some of their rows.

@@ -70,14 +70,17 @@ async def _end_block(session: Session, *, is_rollback: bool) -> str | None:
 
 
 def _roll_back(session: Session, *, depth: int, since: int) -> str | None:
-    """Return to the role of BEGIN or of a savepoint, and report the changes after the first ``since``, which stay.
+    """Return to the role and settings of BEGIN or a savepoint, and report the changes after the first ``since``.
 
     The report is a warning, or UnsupportedFeature if the session has asked for an error.
     """
     session.roles.roll_back(depth)
     session.follow_roles()
     staying = session.transaction_block.describe_changes(since)
-    if staying and session.settings.show(ROLLBACK_AFTER_WRITES) == "error":
+    is_error = staying and session.settings.show(ROLLBACK_AFTER_WRITES) == "error"
+    if (snapshot := session.transaction_block.settings.get(depth)) is not None:
+        session.settings.roll_back(snapshot)
+    if is_error:
         raise UnsupportedFeature(f"ROLLBACK has undone nothing, because {staying}")
     return ROLLBACK_WARNING if staying else None
 
@@ -99,18 +102,17 @@ def _change_block(session: Session, plan: TransactionPlan) -> str | None:
         case "begin":
             session.transaction_status = "T"
             session.roles.save(depth=0)
+            block.settings[0] = session.settings.take_snapshot()
         case "savepoint":
             if len(block.savepoints) >= SAVEPOINTS_MAX:
                 raise TooManyRequests(f"A transaction block has at most {SAVEPOINTS_MAX} savepoints")
             block.savepoints.append((plan.name, block.change_count))
             session.roles.save(depth=len(block.savepoints))
-            block.local_settings[len(block.savepoints)] = session.settings.save().local
+            block.settings[len(block.savepoints)] = session.settings.take_snapshot()
         case "release":
             del block.savepoints[block.find_savepoint(plan.name) :]
         case "rollback_to":
             del block.savepoints[block.find_savepoint(plan.name) + 1 :]
             session.transaction_status = "T"
-            if (local := block.local_settings.get(len(block.savepoints))) is not None:
-                session.settings.restore_local(local)
             return _roll_back(session, depth=len(block.savepoints), since=block.savepoints[-1][1])
     return None

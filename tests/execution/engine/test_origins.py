@@ -9,7 +9,7 @@ from cratepy.execution.engine.rendering.origins import GroupOrigins
 
 
 def test_each_group_keeps_its_first_value_and_late_groups_never_get_one() -> None:
-    chance, table, known = np.random.default_rng(0), GroupOrigins(groups_max=3_000), {}
+    chance, table, known = np.random.default_rng(0), GroupOrigins(groups_max=3_000, warnings={}), {}
     hashes = chance.integers(-(2**63), 2**63, 10_000)
     for _ in range(20):
         keys, values = chance.choice(hashes, 700), chance.random(700)

@@ -123,6 +123,32 @@ def test_the_differences_from_postgres_are_as_listed(request, server, column):
         assert {row[0]: answer(row[0]) for row in rows} == {row[0]: row[column] for row in rows}
 
 
+@pytest.mark.parametrize(("server", "column"), [("postgres", 1), ("node", 2)])
+def test_what_stays_different_from_postgres_is_as_listed(request, server, column):
+    running, warnings, wrong = request.getfixturevalue(server), [], []
+    with psycopg.connect(running if server == "postgres" else running.dsn, autocommit=True) as connection:
+        connection.execute("SET TIME ZONE 'Asia/Tokyo'" + "; SET compatibility = postgres" * (server == "node"))
+        connection.add_notice_handler(warnings.append)
+        for row in table_rows("docs/reference/compatibility.md", "Expression | PostgreSQL"):
+            warnings.clear()
+            try:
+                answer = text_rows(connection.execute(f"SELECT {row[0]}"))[0][0]
+            except psycopg.DatabaseError:
+                answer = "an error"
+            if (answer, bool(warnings)) != (row[column], server == "node" and row[3] == "yes"):
+                wrong.append((row[0], answer, len(warnings)))
+    assert not wrong, "\n".join(map(str, wrong))
+
+
+def test_the_writes_that_differ_from_cratedb_are_as_listed(node):
+    for statements, value, _, listed, _ in table_rows("docs/reference/differences.md", "Statements | Value"):
+        node.sql("CREATE TABLE t (id integer PRIMARY KEY, xs integer[], o object) CLUSTERED INTO 1 SHARDS")
+        for statement in ("INSERT INTO t VALUES (1, NULL, {k = 'a'})", *statements.split("; ")):
+            node.sql(statement)
+        assert node.sql(f"SELECT {value} FROM t WHERE id = 1")["rows"] == [[json.loads(listed)]], statements
+        node.sql("DROP TABLE t")
+
+
 def test_every_error_code_is_listed_once_with_each_of_its_sqlstates():
     listed = [(int(code), sqlstate) for code, sqlstate, _ in table_rows("docs/reference/errors.md", "Code | SQLSTATE")]
     errors = [*CLIENT_ERRORS.values(), *(SQLParseError("", fault=fault) for fault in Fault)]

@@ -99,3 +99,9 @@ def test_an_order_that_a_moving_frame_ignores_gives_a_warning() -> None:
     query = "select array_agg(fare order by fare {}) over (order by fare) from fares"
     assert "is ignored" in analysis(query.format("desc"), TABLE).notices[0]
     assert not analysis(query.format("asc"), TABLE).notices
+
+
+def test_the_third_revision_waits_for_all_nodes_and_then_keeps_older_ones_out() -> None:
+    earlier, text = Capability.THIRD_REVISION - 1, "create table t (s text check (regexp_substr(s, 'a|ab') = s))"
+    assert "revised rules" not in repr(analysis(text, session=SessionView(target=make_target(earlier))).statement)
+    assert find_unknown_feature(with_tables(text), earlier) is not None

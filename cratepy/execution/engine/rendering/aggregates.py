@@ -525,6 +525,9 @@ def _render_evaluator_call(expression: Window, ctx: RenderContext) -> str:
     """
     name, frame = f"w{len(ctx.window_functions) + 1}", expression.frame
     assert frame is not None
+    for bound in (frame.start, frame.end):
+        if frame.zone and bound.offset is not None:
+            _frame_distance(bound.offset, ctx)  # This refuses an invalid offset, which the first stage has not seen.
     ctx.window_functions.append(
         make_window_udf(
             name,
@@ -534,7 +537,7 @@ def _render_evaluator_call(expression: Window, ctx: RenderContext) -> str:
             ctx.status,
             offsets=(_row_offset(frame.start, ctx), _row_offset(frame.end, ctx)) if frame.unit == "rows" else None,
             ignores_nulls=expression.ignores_nulls,
-            excluding=expression if expression.exclusion else None,
+            irregular=expression if expression.has_irregular_frame else None,
         )
     )
     arguments = ", ".join(render(argument, ctx) for argument in expression.arguments)

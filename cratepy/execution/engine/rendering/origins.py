@@ -34,6 +34,10 @@ _LARGE: Final = 2**16
 #: A hash and a value take 16 bytes. A table is a quarter to half full, and may take an eighth of the engine's memory.
 _MEMORY_BYTES_PER_GROUP: Final = 16 * 4 * 8
 _FIRST_SLOTS: Final = 1_024
+_TOO_MANY_GROUPS: Final = (
+    "There are too many groups for the memory, so variances and covariances of large, close values may lose digits. "
+    "Subtract a typical value from them first"
+)
 
 
 def render_from_origins(
@@ -60,7 +64,9 @@ def render_from_origins(
     for argument, sql, value in zip(call.arguments, arguments, doubles, strict=True):
         name = ctx.add_kernel(
             ("origin", value, is_measured, *hashes),
-            lambda: GroupOrigins(groups_max=ctx.memory_bytes // _MEMORY_BYTES_PER_GROUP).find,
+            lambda: (
+                GroupOrigins(groups_max=ctx.memory_bytes // _MEMORY_BYTES_PER_GROUP, warnings=ctx.context.warnings).find
+            ),
             [pa.float64(), *(pa.int64() for _ in hashes)],
             pa.float64(),
             is_light=True,
@@ -96,7 +102,8 @@ def _render_hash(keys: GroupKeys, ctx: RenderContext) -> list[str]:
 class GroupOrigins:
     """The first value of each group, in a hash table with linear probing. The engine's threads share it."""
 
-    def __init__(self, *, groups_max: int) -> None:
+    def __init__(self, *, groups_max: int, warnings: dict[str, None]) -> None:
+        self._warnings = warnings
         self._lock, self._groups_max, self._count = threading.Lock(), groups_max, 0
         #: The hashes are made odd, so that 0 marks a free slot.
         self._hashes: np.ndarray = np.zeros(_FIRST_SLOTS, np.int64)
@@ -117,7 +124,10 @@ class GroupOrigins:
             origins: np.ndarray = self._origins.take(slots)
         if hashes is None:
             return pa.array(origins.repeat(len(numbers)))
-        return pa.array(origins, mask=is_new if is_new.any() else None)
+        if not is_new.any():
+            return pa.array(origins)
+        self._warnings[_TOO_MANY_GROUPS] = None
+        return pa.array(origins, mask=is_new)
 
     def _probe(self, hashes: np.ndarray) -> np.ndarray:
         """Return the slot of each hash, or the free slot at which the search for it ends."""

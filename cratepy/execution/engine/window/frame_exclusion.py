@@ -72,6 +72,8 @@ def evaluate_excluding(
 
 def _split_frames(frames: Ranges, excluded: Ranges, exclusion: str | None) -> list[Ranges]:
     """Return the ranges that remain of each frame, in order."""
+    if exclusion is None:  # The frame is computed here because it has a time zone.
+        return [frames]
     starts, ends = frames
     rows = np.arange(len(starts))
     current_row = [(rows.clip(starts, ends), (rows + 1).clip(starts, ends))] if exclusion == "ties" else []

@@ -104,7 +104,7 @@ def _size_window(window: Window, *, has_wide_rows: bool) -> Window | None:
     if not gathers and isinstance(size, Literal):
         return None
     function, argument = ("sum", size) if gathers else ("max", Cast(size, BIGINT, is_implicit=True))
-    frame = window.frame and msgspec.structs.replace(window.frame, exclusion=None)
+    frame = window.frame and msgspec.structs.replace(window.frame, exclusion=None, zone=None)
     return Window(function, (argument,), BIGINT, window.partition_by, window.order_by, frame, window.filter)
 
 

@@ -21,6 +21,7 @@ import pyarrow as pa
 
 from cratepy.errors import SQLParseError
 from cratepy.execution.engine.kernels import FragmentStatus
+from cratepy.execution.engine.window.calendar_frames import CALENDAR_MEASURES, find_calendar_frames
 from cratepy.execution.engine.window.frame_exclusion import evaluate_excluding
 from cratepy.functions.aggregate.frame_aggregates import aggregate_frames
 from cratepy.functions.kernel_utils import to_mask, to_numbers
@@ -42,22 +43,27 @@ def make_window_udf(
     *,
     offsets: RowOffsets,
     ignores_nulls: bool,
-    excluding: Window | None,
+    irregular: Window | None,
 ) -> WindowUDF:
     """Return a DataFusion user-defined window function called ``name`` that computes ``function`` with NumPy.
 
-    ``excluding`` is the call if its frame has an EXCLUDE clause.
+    ``irregular`` is the call if its frame has an EXCLUDE clause or a time zone.
     """
     # The package comes first: a thread that begins with the submodule can deadlock with one that loads the engine.
     from datafusion import udwf
     from datafusion.user_defined import WindowEvaluator
 
     def evaluate(columns: list[Any]) -> Any:
-        given = columns[: -3 if offsets is None else -1]
-        starts, ends = _frame_bounds([to_numbers(column) for column in columns[len(given) :]], offsets)
-        if excluding is not None:
+        if irregular is not None and irregular.frame is not None and irregular.zone:
+            *given, row_numbers = columns[:-CALENDAR_MEASURES]
+            partitions = _frame_bounds([to_numbers(row_numbers)], (-len(row_numbers), len(row_numbers)))
+            starts, ends = find_calendar_frames(irregular.frame, partitions, columns[-CALENDAR_MEASURES:])
+        else:
+            given = columns[: -3 if offsets is None else -1]
+            starts, ends = _frame_bounds([to_numbers(column) for column in columns[len(given) :]], offsets)
+        if irregular is not None:
             numbers = to_numbers(columns[len(given)])
-            return evaluate_excluding(function, excluding, given, numbers, (starts, ends), partial(status.wait, 0))
+            return evaluate_excluding(function, irregular, given, numbers, (starts, ends), partial(status.wait, 0))
         match function:
             case "lag" | "lead":
                 return _shift(given, starts, ends, 1 if function == "lead" else -1, ignores_nulls=ignores_nulls)

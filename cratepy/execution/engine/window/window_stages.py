@@ -1,7 +1,7 @@
 """Splits off the window functions that the engine cannot compute, or computes wrongly, into a second stage.
 
-These are moving aggregates over floats, running variances, frames with EXCLUDE, most uses of IGNORE NULLS, and calls
-whose offset or default differs from row to row.
+These are moving aggregates over floats, running variances, frames with EXCLUDE or a time zone, most uses of IGNORE
+NULLS, and calls whose offset or default differs from row to row.
 In the first stage the engine numbers the rows of each partition and measures their
 frames. The second stage is one call of :mod:`cratepy.execution.engine.window.window_evaluators` for all rows, however
 many partitions there are. ::
@@ -18,12 +18,14 @@ aggregate then gathers each row's frame as a list. That streams, but its cost gr
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 import msgspec
 
 from cratepy.errors import CrateError
 from cratepy.execution.engine.rewrite.sort_keys import with_key_columns
+from cratepy.execution.engine.window.calendar_frames import list_calendar_measures, without_calendar
 from cratepy.functions.aggregate.frame_aggregates import BITWISE_AGGREGATES, FLOAT_AGGREGATES, is_numpy_aggregate
 from cratepy.functions.aggregate.moments import DISPERSIONS, SHIFT_INVARIANT, keep_bigint
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
@@ -81,9 +83,9 @@ def split_windows(relation: Relation, context: StatementContext, *, prefers_stre
     def is_split(item: Item) -> bool:
         window = item.expression
         assert isinstance(window, Window)
-        if _is_running_statistic(window) and not window.exclusion:
+        if _is_running_statistic(window) and not window.has_irregular_frame:
             return not prefers_streaming
-        if window.exclusion or _is_moving_aggregate(window) or not _engine_takes_arguments(window, context):
+        if window.has_irregular_frame or _is_moving_aggregate(window) or not _engine_takes_arguments(window, context):
             return True
         is_slow = window.ignores_nulls and window.function in _FRAME_END_FUNCTIONS
         return is_slow and not (prefers_streaming and can_stream(window))
@@ -91,6 +93,8 @@ def split_windows(relation: Relation, context: StatementContext, *, prefers_stre
     def rewrite(node: Relation) -> Relation:
         node = with_children(node, [rewrite(child) for child in children(node)])
         node = map_expressions(node, _keep_bigints) if isinstance(node, WindowCalculation) else node
+        if prefers_streaming and isinstance(node, WindowCalculation):
+            node = map_expressions(node, partial(without_calendar, context))
         if isinstance(node, WindowCalculation) and (split := {item.id for item in node.items if is_split(item)}):
             stages = _split_into_stages(with_key_columns(node, ids), split, ids, gathers_frames=prefers_streaming)
             return Project(stages, identity_items(output_columns(node)))
@@ -110,6 +114,8 @@ def _keep_bigints(window: Expression) -> Expression:
 def can_stream(window: Window) -> bool:
     """Return True if a two-stage window function has an alternative form that does not hold all rows in memory."""
     function = window.function.removeprefix(EVALUATOR_PREFIX)
+    if window.zone and not window.exclusion:
+        return True
     if window.exclusion or (window.frame is not None and window.frame.end.kind == "unbounded_following"):
         return False
     return function in _FRAME_END_FUNCTIONS or function in FLOAT_AGGREGATES or function in BITWISE_AGGREGATES
@@ -199,7 +205,7 @@ def _split_into_stages(
         if item.id not in split:
             continue
         is_aggregate = _is_moving_aggregate(window) or _is_running_statistic(window)
-        if window.exclusion:
+        if window.has_irregular_frame:
             is_aggregate = is_numpy_aggregate(window.function, window.type)
         if is_aggregate and gathers_frames and can_stream(window):
             keys = window.partition_by, window.order_by, window.frame
@@ -207,10 +213,12 @@ def _split_into_stages(
             second.append(Item(item.id, "", Window(GATHERING_PREFIX + window.function, arguments, window.type, *keys)))
             continue
         partition = tuple(map(_to_sort_key, window.partition_by))
-        has_frame = is_aggregate or window.exclusion or window.function in _VALUE_FUNCTIONS
+        has_frame = is_aggregate or window.has_irregular_frame or window.function in _VALUE_FUNCTIONS
         frame = (window.frame or _DEFAULT_FRAME) if has_frame else _WHOLE_PARTITION
-        positions = [measure(Window("row_number", (), BIGINT, partition, window.order_by))]
-        if frame.unit != "rows":
+        positions: list[Expression] = [measure(Window("row_number", (), BIGINT, partition, window.order_by))]
+        if frame.zone:
+            positions += list_calendar_measures(frame, window.order_by[0])
+        elif frame.unit != "rows":
             for counted in (
                 WindowFrame(frame.unit, _PARTITION_START, frame.end),
                 WindowFrame(frame.unit, frame.start, frame.end),
@@ -218,7 +226,7 @@ def _split_into_stages(
                 written = None if window.frame is None else counted
                 positions.append(measure(Window("count", (), BIGINT, partition, window.order_by, written)))
         given = _moving_arguments(window) if is_aggregate else list(window.arguments)
-        if window.exclusion:
+        if window.has_irregular_frame:
             # The rank and the count up to the last peer delimit the row's group.
             given.append(window.filter or Literal(True, BOOLEAN))
             given += (measure(Window(name, (), BIGINT, partition, window.order_by)) for name in ("rank", "count"))

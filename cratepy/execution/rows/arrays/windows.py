@@ -102,7 +102,7 @@ def compile_windows(items: Sequence[Item]) -> list[Callable[[VectorBatch], Vecto
 
 
 def _compile_step(windows: dict[int, Window]) -> Callable[[VectorBatch], VectorBatch]:
-    if any(window.exclusion for window in windows.values()):
+    if any(window.has_irregular_frame for window in windows.values()):
         raise NeedsEngine
     first = next(iter(windows.values()))
     keys = [*map(SortKey, first.partition_by), *first.order_by]

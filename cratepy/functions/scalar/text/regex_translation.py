@@ -6,9 +6,11 @@ and the kernels see an ordinary constant pattern. Source: PostgreSQL's manual, 9
 
 from __future__ import annotations
 
+import itertools
 import re
 from typing import Final
 
+from cratepy import limits
 from cratepy.functions.signatures import Declaration, signatures
 
 #: The flags that become a part of the translated pattern.
@@ -24,6 +26,31 @@ _TRANSLATED: Final = {
     "[[:>:]]": r"\M",
 }
 _REPLACEMENT_PIECE: Final = re.compile(r"\\([1-9&])(\d?)|\\\\|[\\$]")
+PREFER_LONGEST: Final = "_prefer_longest"
+#: The ``regex`` package's flag for POSIX matching. The group keeps it from being read as PostgreSQL's flag ``p``.
+_LONGEST_FLAG: Final = "(?:(?p))"
+#: A quantifier that prefers short matches, or a repetition within a repetition, which has too many matches to try.
+_KEEPS_FIRST_MATCH: Final = re.compile(r"[*+?}]\?|[*+}][^(*+}]*\)[*+{]")
+#: A pattern whose only alternatives are words at a fixed place, such as ``^(GET|POST) .*``.
+_CHOICE_OF_WORDS: Final = re.compile(r"([\w |,;:/-]++)|[^*+?{|(]*+\((?:\?:)?([\w |,;:/-]++)\)(?![*+?{])[^|]*+")
+
+
+def prefer_longest(pattern: str, flags: str = "") -> str:
+    """Return a PostgreSQL pattern that takes its longest alternative, so that ``cat|category`` finds all of the word.
+
+    That tries every match and rules out the kernels, so a pattern stays as it is if only one alternative can match.
+    """
+    if "|" not in pattern or len(pattern) + len(_LONGEST_FLAG) > limits.REGEX_PATTERN_CHARS_MAX:
+        return pattern
+    start = leading.end() if (leading := _LEADING_FLAGS.match(pattern)) else 0
+    bare = _PATTERN_PIECE.sub(".", pattern[start:])
+    if "q" in flags + pattern[:start] or "|" not in bare or _KEEPS_FIRST_MATCH.search(bare):
+        return pattern
+    if choice := _CHOICE_OF_WORDS.fullmatch(bare):
+        words = sorted((choice[1] or choice[2]).casefold().replace(" ", "").split("|"))
+        if not any(longer.startswith(word) for word, longer in itertools.pairwise(words)):
+            return pattern
+    return pattern[:start] + _LONGEST_FLAG + pattern[start:]
 
 
 def translate_pattern(pattern: str, flags: str = "") -> str:
@@ -62,6 +89,12 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="_postgres_pattern",
         signatures=signatures("text -> text", "text,text -> text"),
         row=translate_pattern,
+        can_raise=False,
+    ),
+    Declaration(
+        name=PREFER_LONGEST,
+        signatures=signatures("text -> text", "text,text -> text", protocol_level=25),
+        row=prefer_longest,
         can_raise=False,
     ),
     Declaration(

@@ -4,20 +4,26 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from cratepy.errors import ColumnUnknown, SQLParseError, UnsupportedFeature
+from cratepy.errors import ColumnUnknown, CrateError, SQLParseError, UnsupportedFeature
+from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
+from cratepy.model.catalog.stored_compatibility import ZONED_DEFAULTS_REVISION
+from cratepy.model.plan.expressions import Expression
 from cratepy.model.settings.session_settings import RESTORE
+from cratepy.plan_analysis.volatility import is_immutable
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.sequences import nextval_sequence
 from cratepy.sql.analyze.expression.coercion import cast_to, resolve_type_name
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.inexact_values import warn_of_collations, warn_of_precision
 from cratepy.sql.analyze.expression.storable import check_storable
 from cratepy.sql.analyze.expression.stored_expressions import as_written, to_stored_sql
 from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import NUMERIC, TEXT, DataType, Field, TypeKind, innermost, object_of
+from cratepy.types.time_zones import TimeZone, require_zone
 
 
 def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> DataType:
@@ -34,8 +40,8 @@ def resolve_column_type(context: Context, written: statement_tree.ColumnDef) -> 
     check_storable(object_of((Field(written.name, result),)) if written.path and _is_open(result) else result)
     if _is_open(result):
         context.require("A NUMERIC column without a precision")
-    if written.collation not in ("default", "C", "POSIX", "ucs_basic"):
-        context.notices.append(f"COLLATE {written.collation} has no effect: strings are compared by code point")
+    warn_of_collations(context, [written.collation])
+    warn_of_precision(context, written.type, result)
     if context.dump_mode == RESTORE and _is_open(result):
         context.notices.append(
             f"Column {written.name} is a NUMERIC without a precision, which keeps no trailing zeros after the point"
@@ -104,7 +110,32 @@ def analyze_default_sql(context: Context, name: str, default: tuple[tree.Node, s
         ) from error
     with as_written(context, text):
         cast_to(context, expression, kind)
+        _choose_zone(a, name, node, kind)
     return to_stored_sql(context, text)
+
+
+def _choose_zone(a: ExpressionAnalyzer, name: str, default: tree.Node, kind: DataType) -> None:
+    """Mark a default such as ``current_date`` as following the zone of each session, or warn that it does not."""
+    context = a.context
+    if context.target.revision < ZONED_DEFAULTS_REVISION or (context.zone is None and not context.is_postgres):
+        return
+
+    def analyze(zone: TimeZone | None) -> Expression:
+        with context.in_zone(zone):
+            return cast_to(context, a.analyze(default), kind)
+
+    try:
+        # Any other zone shows whether the expression depends on it.
+        in_utc, in_zone = analyze(None), analyze(context.zone or require_zone("+01:00"))
+        if is_immutable(in_utc):
+            in_utc, in_zone = context.fold([in_utc, in_zone])
+    except CrateError:
+        return  # The error counts only for a row that needs the default.
+    if in_utc == in_zone:
+        return
+    follows = context.is_postgres and not is_immutable(in_utc) and context.adopts_revision(ZONED_DEFAULTS_REVISION)
+    if not follows and context.zone is not None:
+        context.notices.append(WarningText(f"The default of {name} is computed in UTC, unless it names a time zone"))
 
 
 def column_at(table: TableDefinition, path: tuple[str, ...]) -> ColumnDefinition:

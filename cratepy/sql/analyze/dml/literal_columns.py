@@ -22,6 +22,7 @@ from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.plan.expressions import Literal
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.inexact_values import warn_of_texts
 from cratepy.sql.analyze.expression.session_zone import prepare_cast_operand, zone_of_cast
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.statement_tree import LiteralRows
@@ -110,6 +111,7 @@ def convert_literal_columns(
             raise NotNullViolation("A primary key value must not be NULL", fault=Fault.NULL_KEY)
         if cuts_digits(table, name) and has_finer_digits(_raw_column(values, kinds, kind)):
             context.notices.append(cut_key_warning(name))
+        warn_of_texts(context, values, kind)
         if context.zone is not None and "s" in kinds and holds_moments(kind):
             values = [resolve_local_times(value, TEXT, kind, context.zone) for value in values]
         column = table.column(name)

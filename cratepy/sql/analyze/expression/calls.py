@@ -45,6 +45,7 @@ from cratepy.sql.analyze.expression.casts import boolean_to_integer
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, read_key_as_array, resolve_overload
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.hypothetical_sets import HYPOTHETICAL_SETS, rewrite_hypothetical_set
+from cratepy.sql.analyze.expression.inexact_values import warn_of_range_bounds
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, order_json_options, rewrite_json_call
 from cratepy.sql.analyze.expression.key_numbers import (
     as_key_value,
@@ -59,7 +60,12 @@ from cratepy.sql.analyze.expression.operand_types import cast_shared_arguments
 from cratepy.sql.analyze.expression.ordered_types import can_order
 from cratepy.sql.analyze.expression.outer_values import move_to_outer_query
 from cratepy.sql.analyze.expression.outputs import numeric_as_text
-from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_table_arguments, numerics_to_doubles
+from cratepy.sql.analyze.expression.postgres_calls import (
+    adapt_aggregate,
+    adapt_own_pattern,
+    adapt_table_arguments,
+    numerics_to_doubles,
+)
 from cratepy.sql.analyze.expression.postgres_casts import decimal_literal
 from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
 from cratepy.sql.analyze.expression.searching import analyze_search
@@ -213,7 +219,7 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
     match bare_name, written:
         case "normalize", (subject, tree.Name((form,))) if form.upper() in NORMAL_FORMS:
             written = (subject, tree.StringLiteral(form))
-    arguments = [a.analyze(argument) for argument in written]
+    arguments = adapt_own_pattern(a.context, name, [a.analyze(argument) for argument in written])
     if bare_name in ("trim", "ltrim", "rtrim") and len(arguments) == 2:
         name = "btrim" if bare_name == "trim" else bare_name
     match bare_name, arguments:
@@ -235,6 +241,8 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
         case "parse_url", [_] if name.removeprefix("pg_catalog.") == bare_name and a.context.target.revision >= 3:
             if a.context.follows_revised_rule(kept_from=Stored.VIEW, revision=3):
                 name = "_parse_url_with_nulls"
+        case "tsrange" | "tstzrange", _:
+            warn_of_range_bounds(a.context, arguments[:2])
         case "format", _ if a.context.is_postgres:
             name = "_postgres_format"
     if bare_name == "format" and arguments:
@@ -596,6 +604,7 @@ def analyze_table_arguments(a: ExpressionAnalyzer, name: str, node: tree.Functio
         arguments = arrays
     if name.removeprefix("pg_catalog.") == "generate_series":
         return adapt_series_arguments(a.context, arguments, lambda function, given: a.call(function, given, node))
+    arguments = adapt_own_pattern(a.context, name, arguments)
     return adapt_table_arguments(a.context, name, arguments) if a.context.is_postgres else arguments
 
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cratepy.errors import FunctionUnknown, SQLParseError, UnsupportedFeature
+from cratepy.errors import ColumnUnknown, FunctionUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter, strip_casts
 from cratepy.model.plan.relations import Item, Relation
@@ -67,6 +67,7 @@ from cratepy.sql.analyze.expression.operand_types import (
 )
 from cratepy.sql.analyze.expression.ordered_types import can_order
 from cratepy.sql.analyze.expression.periods import analyze_overlaps
+from cratepy.sql.analyze.expression.plain_indexes import list_indexed_columns
 from cratepy.sql.analyze.expression.postgres_calls import build_postgres_call, numerics_to_doubles
 from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
 from cratepy.sql.analyze.expression.row_comparisons import (
@@ -320,7 +321,12 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
     if operator in _COMPARISONS and (rows := as_rows(*_expand_sides(a, node))) is not None:
         test = expand_row_comparison(a.context, operator, *rows)
         return analyze_row_test(a, test, rows, uses=2) if operator in _ORDERINGS else a.analyze(test)
-    left = a.analyze(node.left)
+    try:
+        left = a.analyze(node.left)
+    except ColumnUnknown:
+        if (on_index := _match_plain_index(a, node)) is None:
+            raise
+        return on_index
     if operator == "#" and left.type == JSONB and isinstance(node.right, tree.Unary) and node.right.operator == "-":
         a.context.require("The operator #- with a computed path")
         return a.call("op_#-", [left, a.analyze(node.right.operand)], node)  # The grammar has read ``# -path``.
@@ -344,6 +350,18 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
         if operator == "||":
             left, right = coerce_concat_operand(left, right), coerce_concat_operand(right, left)
     return a.call(f"op_{operator}", [left, right], node)
+
+
+def _match_plain_index(a: ExpressionAnalyzer, node: tree.Binary) -> Expression | None:
+    """Return the condition for ``index ~ pattern``, or None if the node is something else."""
+    # A definition that stores results has to show which columns it reads.
+    if node.operator not in ("~", "~*") or a.context.semantics.stored >= Stored.TABLE_EXPRESSION:
+        return None
+    if not isinstance(node.left, tree.Name) or not (columns := list_indexed_columns(a.scope, node.left)):
+        return None
+    a.context.require_in_definition("A regular expression on a named index")
+    # An index has no entry for NULL, so such a column does not count unless all are NULL.
+    return a.call("greatest", [a.analyze(replace(node, left=column)) for column in columns], node)
 
 
 def _expand_sides(a: ExpressionAnalyzer, node: tree.Binary | tree.IsDistinct) -> tuple[Node, Node]:

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from cratepy.functions import registry
 from cratepy.functions.scalar.operators import array_depth
-from cratepy.functions.scalar.text.regex_translation import FLAGS
+from cratepy.functions.scalar.text.regex_translation import FLAGS, PREFER_LONGEST, prefer_longest
 from cratepy.model.plan.expressions import (
     Aggregate,
     Branch,
@@ -31,6 +31,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
+from cratepy.sql.analyze.expression.inexact_values import warn_of_overflow
 from cratepy.sql.analyze.expression.operand_types import read_decimals_as_reals
 from cratepy.sql.analyze.expression.outputs import adapt_format, as_json, as_output
 from cratepy.sql.analyze.expression.session_zone import build_cast, with_timestamp_kind
@@ -63,6 +64,8 @@ from cratepy.types.temporal import MICROS, TICKS_PER_DAY
 _Call = TypeVar("_Call", Aggregate, Window)
 #: The position of the flags among the arguments of each function whose second argument is a regular expression.
 _FLAGS_AT: Final = {"regexp_replace": 3, "regexp_count": 3, "regexp_instr": 5, "regexp_match": 2, "regexp_matches": 2}
+#: The same for the functions that CrateDB lacks, which read PostgreSQL's patterns with either compatibility.
+_OWN_FLAGS_AT: Final = {"regexp_substr": 4, "regexp_split_to_array": 2, "regexp_split_to_table": 2}
 #: The functions that PostgreSQL has only for doubles.
 _OF_DOUBLES: Final = ("sin", "cos", "tan", "cot", "asin", "acos", "atan", "atan2", "degrees", "radians")
 #: The functions that build JSON from their arguments, and from the elements of an array.
@@ -95,7 +98,9 @@ def build_postgres_call(context: Context, bind: Bind, name: str, arguments: list
     """Return the call of a scalar function or an operator, with PostgreSQL's meaning."""
     calls, plain = _Calls(context, bind), name.removeprefix("pg_catalog.")
     adapt = _adapt_extract if plain.startswith("extract_") else _ADAPTERS.get(plain)
-    return (adapt and adapt(calls, plain, arguments)) or calls.call(name, *arguments)
+    call = (adapt and adapt(calls, plain, arguments)) or calls.call(name, *arguments)
+    warn_of_overflow(context, call)
+    return call
 
 
 def adapt_table_arguments(context: Context, name: str, arguments: list[Expression]) -> list[Expression]:
@@ -256,12 +261,31 @@ def _translate_patterns(context: Context, name: str, arguments: list[Expression]
         return Call(function, tuple(cast_to(context, operand, TEXT) for operand in given), TEXT)
 
     flags = arguments[flags_at : flags_at + 1]
-    adapted[1] = apply("_postgres_pattern", arguments[1], *flags)
+    adapted[1] = apply("_postgres_pattern", _with_longest_match(context, arguments[1], flags), *flags)
     if flags:
         adapted[flags_at] = apply("translate", *flags, Literal(FLAGS, TEXT), Literal("", TEXT))
     if name.endswith("replace") and len(arguments) > 2:
         adapted[2] = apply("_postgres_replacement", arguments[2])
     return adapted
+
+
+def adapt_own_pattern(context: Context, name: str, arguments: list[Expression]) -> list[Expression]:
+    """Make ``regexp_substr`` and the functions that split take the longest match. Others keep their arguments."""
+    flags_at = _OWN_FLAGS_AT.get(name.removeprefix("pg_catalog."))
+    if flags_at is None or len(arguments) < 2:
+        return arguments
+    text, pattern, *others = arguments
+    return [text, _with_longest_match(context, pattern, arguments[flags_at : flags_at + 1]), *others]
+
+
+def _with_longest_match(context: Context, pattern: Expression, flags: list[Expression]) -> Expression:
+    """Return the pattern that takes the longest of its alternatives, and not the first."""
+    match strip_casts(pattern):
+        case Literal(value) if not isinstance(value, str) or prefer_longest(value) == value:
+            return pattern
+    if not context.adopts_revision(3):
+        return pattern
+    return Call(PREFER_LONGEST, tuple(cast_to(context, operand, TEXT) for operand in (pattern, *flags)), TEXT)
 
 
 def _adapt_regexp(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
@@ -273,7 +297,9 @@ def _adapt_substring(calls: _Calls, name: str, arguments: list[Expression]) -> E
     found = calls.call(name, *arguments)
     match found:
         case Call("substring", (text, pattern)) if pattern.type.kind == TypeKind.TEXT:
-            return calls.call(name, text, calls.call("_postgres_pattern", pattern))
+            return calls.call(
+                name, text, calls.call("_postgres_pattern", _with_longest_match(calls.context, pattern, []))
+            )
         case Call("substring", (_, start, _)) if not (isinstance(start, Literal) and (start.value or 0) >= 1):
             return calls.call("_postgres_substring", *found.arguments)
     return found
@@ -293,6 +319,16 @@ def _adapt_cardinality(calls: _Calls, _name: str, arguments: list[Expression]) -
     is_nested = len(arguments) == 1 and array_depth(arguments[0].type) > 1
     is_available = is_nested and calls.context.target.has_postgres_output
     return calls.call("_postgres_cardinality", *arguments) if is_available else None
+
+
+def _adapt_array_position(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``array_position``, which searches the whole array from a start below 1."""
+    match found := calls.call(name, *arguments):
+        case Call(arguments=(_, _, Literal(int() as index))) if index > 0:
+            return found
+        case Call(arguments=(array, value, start)) if calls.context.adopts_revision(3):
+            return replace(found, arguments=(array, value, calls.call("greatest", start, Literal(1, INTEGER))))
+    return found
 
 
 def _adapt_concat_operator(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
@@ -430,6 +466,7 @@ _ADAPTERS: Final[dict[str, _Adapter]] = {
     **dict.fromkeys(("quote_literal", "quote_nullable"), _adapt_quote),
     "_postgres_format": _adapt_format,
     "array_to_string": _adapt_array_to_string,
+    "array_position": _adapt_array_position,
     "age": _adapt_age,
     "cardinality": _adapt_cardinality,
     "decode": _adapt_decode,

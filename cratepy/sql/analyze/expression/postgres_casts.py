@@ -10,6 +10,7 @@ import re
 import sys
 from typing import Final
 
+from cratepy.functions.scalar.arrays.element_casts import POSTGRES_ELEMENTS
 from cratepy.functions.scalar.time.digit_strings import SPELL_DIGITS
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context, Stored
@@ -63,6 +64,10 @@ def decimals_as_doubles(context: Context, expression: Expression) -> Expression:
 def adapt_cast_operand(context: Context, operand: Expression, target: DataType) -> Expression:
     """Return the operand with which a cast to ``target`` gives PostgreSQL's result."""
     source = operand.type
+    if source.element is not None and target.element is not None:
+        element = _choose_element(innermost(source), innermost(target))
+        if element is not None and context.adopts_revision(3):
+            return _apply(context, POSTGRES_ELEMENTS, (operand,), with_element(source, element))
     if target.is_integer and source.kind in FLOAT_KINDS:
         return _apply(context, "_postgres_round", (operand if source == DOUBLE else Cast(operand, DOUBLE),), DOUBLE)
     if target.is_integer and source.kind == TypeKind.NUMERIC:
@@ -82,6 +87,17 @@ def adapt_cast_operand(context: Context, operand: Expression, target: DataType) 
         doubles = with_element(source, DOUBLE)
         return decimals_as_doubles(context, operand) if isinstance(operand, Literal) else Cast(operand, doubles)
     return operand
+
+
+def _choose_element(source: DataType, target: DataType) -> DataType | None:
+    """Return the type that the elements of an array get before their cast, or None if CrateDB's cast is right."""
+    if target.is_integer and source.kind in FLOAT_KINDS:
+        return DOUBLE
+    if target.is_integer and source.kind == TypeKind.NUMERIC and may_have_fraction(source):
+        return NUMERIC
+    if target == BOOLEAN and source.is_integer:
+        return BOOLEAN
+    return TEXT if target.kind in CHARACTER_KINDS and source.kind in _WITH_OWN_TEXT else None
 
 
 def round_seconds(context: Context, value: Expression, digits: int) -> Expression:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from cratepy.functions.scalar.time.zones import CAST_IN_ZONE
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.expression.inexact_values import warn_of_texts
 from cratepy.sql.analyze.expression.key_types import write_objects_as_json
 from cratepy.sql.analyze.expression.postgres_casts import adapt_cast_operand
 from cratepy.sql.analyze.expression.timestamp_precision import follows_postgres, is_whole_seconds, may_have_finer_digits
@@ -71,6 +72,7 @@ def build_cast(
 def prepare_cast_operand(context: Context, operand: Expression, target: DataType) -> Expression:
     """Return the expression that is cast in place of the operand, which in most cases is the operand itself."""
     if isinstance(operand, Literal) and operand.type == TEXT and operand.value is not None:
+        warn_of_texts(context, [operand.value], target)
         if (relative := _read_relative_time(context, operand.value, target)) is not None:
             return relative
     if innermost(target).kind in CHARACTER_KINDS or innermost(target).kind in JSON_TEXT_KINDS:

@@ -23,11 +23,13 @@ from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.schema import NEW_COLUMN_IDS, ColumnDefinition, TableDefinition
 from cratepy.model.catalog.sql_text import strip_line_comments
 from cratepy.model.catalog.stored_compatibility import (
+    ZONED_DEFAULTS_REVISION,
     is_neutral,
     is_postgres_sql,
     mark_expression,
     mark_query,
     mark_revised_expression,
+    read_revision,
     unmark_expression,
     unmark_query,
 )
@@ -46,6 +48,7 @@ from cratepy.sql.parse.parser import parse, parse_to_cursor
 from cratepy.sql.parse.tokens import STRING, Cursor, tokenize_statements
 from cratepy.types.data_types import BOOLEAN, DataType
 from cratepy.types.registry import TYPE_NAMES
+from cratepy.types.time_zones import TimeZone
 
 #: The stored expressions, such as defaults and checks, whose syntax trees are kept.
 STORED_EXPRESSIONS_CACHED_MAX: Final = 4_096
@@ -246,15 +249,15 @@ def _parse_expression(text: str) -> tree.Node:
     return query.body.items[0].expression
 
 
-def _analyze_stored(a: ExpressionAnalyzer, text: str, target: DataType) -> Expression:
-    """Analyze a stored expression in UTC and with its own compatibility, and cast it to a type.
+def _analyze_stored(a: ExpressionAnalyzer, text: str, target: DataType, *, zone: TimeZone | None = None) -> Expression:
+    """Analyze a stored expression in ``zone`` or UTC and with its own compatibility, and cast it to a type.
 
     A user of the table needs no privilege on the functions and types in it.
     """
     catalog = a.context.catalog
     catalog.is_in_stored_expression = True
     try:
-        with a.context.in_utc(), a.context.in_stored_sql(Stored.TABLE_EXPRESSION, text):
+        with a.context.in_zone(zone), a.context.in_stored_sql(Stored.TABLE_EXPRESSION, text):
             return cast_to(a.context, a.analyze(_parse_expression(text)), target)
     finally:
         catalog.is_in_stored_expression = False
@@ -275,7 +278,8 @@ def table_scope(context: Context, definition: TableDefinition, alias: str | None
 def default_expression(context: Context, text: str, target: DataType) -> Expression:
     """Analyze the stored SQL text of a DEFAULT, and cast it to the column's type."""
     a = ExpressionAnalyzer(context, Scope(), clause="DEFAULT")
-    return _analyze_stored(a, text, target)
+    follows_session = is_postgres_sql(text) and read_revision(text) >= ZONED_DEFAULTS_REVISION
+    return _analyze_stored(a, text, target, zone=context.zone if follows_session else None)
 
 
 def analyze_defaults(context: Context, definition: TableDefinition, targets: tuple[str, ...]) -> tuple[Item, ...]:

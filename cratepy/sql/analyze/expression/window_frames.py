@@ -6,7 +6,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.errors import InvalidFrameOffset, InvalidWindow, SQLParseError, TypeMismatch, UnsupportedFeature
+from cratepy.errors import (
+    CrateError,
+    InvalidFrameOffset,
+    InvalidWindow,
+    SQLParseError,
+    TypeMismatch,
+    UnsupportedFeature,
+)
 from cratepy.functions.scalar.comparison_keys import SORTED_BY
 from cratepy.model.plan.expressions import (
     Aggregate,
@@ -39,6 +46,7 @@ from cratepy.types.data_types import (
     TypeKind,
     decimal_digits,
 )
+from cratepy.types.time_zones import unambiguous_name
 
 #: The digits after the point by which a RANGE frame with an offset compares numerics that have no precision.
 RANGE_KEY_SCALE: Final = 18
@@ -83,7 +91,27 @@ def analyze_frame(
     ):
         bounds = (replace(b, offset=b.offset and _measure(a, b.offset)) for b in (frame.start, frame.end))
         frame, key = WindowFrame(unit, next(bounds), next(bounds)), _measure(a, key)
+    has_days = (
+        is_read
+        and key.type.kind == TypeKind.TIMESTAMPTZ
+        and any(_may_have_days(a, b) for b in (frame.start, frame.end))
+    )
+    # A view needs its revision even if it is created in UTC, because it follows the zone of each reader.
+    matters = has_days and (a.context.zone is not None or a.context.is_definition)
+    if matters and a.context.adopts_revision(3) and a.context.zone is not None:
+        frame = replace(frame, zone=unambiguous_name(a.context.zone))
     return frame, (replace(order_by[0], expression=_widen_key(key)),)
+
+
+def _may_have_days(a: ExpressionAnalyzer, bound: FrameBound) -> bool:
+    """Return True if the offset may have days or months, whose length depends on the time zone."""
+    if bound.offset is None or bound.offset.type != INTERVAL:
+        return False
+    try:
+        (offset,) = a.context.fold([bound.offset])
+    except CrateError:
+        return False  # The error is raised when the window is computed.
+    return not isinstance(offset, Literal) or (offset.value is not None and any(intervals.unpack(offset.value)[:2]))
 
 
 def _measure(a: ExpressionAnalyzer, duration: Expression) -> Expression:

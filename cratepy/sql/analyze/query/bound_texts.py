@@ -20,7 +20,7 @@ from cratepy.model.plan.external import FilesWanted
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS
-from cratepy.sql.analyze.query.scope import NameTrace, Scope, matches_qualifier
+from cratepy.sql.analyze.query.scope import MergedColumn, NameTrace, Scope, Source, matches_qualifier
 from cratepy.sql.analyze.view_binding import ViewBinding, is_natural_join, walk_syntax
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.grammar.queries import parse_qualified_name, parse_query
@@ -181,9 +181,8 @@ def _list_star_columns(scope: Scope, qualifier: tuple[str, ...]) -> Sequence[str
     merged = {} if qualifier else scope.merged_sources
     items: list[str] = []
     for source in sources:
-        items += map(format_identifier, () if qualifier else scope.list_merged_before(source))
-        is_shared = sum(other.alias == source.alias for other in scope.sources) > 1
-        prefix = "".join(f"{format_identifier(part)}." for part in (is_shared and source.schema, source.alias) if part)
+        items += (_format_merged(scope, column) for column in scope.list_merged_before(source) if not qualifier)
+        prefix = _format_prefix(scope, source)
         if prefix and not source.unbound and not merged:
             items.append(f"{prefix}*")
         else:
@@ -194,6 +193,20 @@ def _list_star_columns(scope: Scope, qualifier: tuple[str, ...]) -> Sequence[str
             )
             items += (prefix + format_identifier(name) for name in names)
     return items
+
+
+def _format_prefix(scope: Scope, source: Source) -> str:
+    """Return the qualifier of a source's columns, with its dot."""
+    is_shared = sum(other.alias == source.alias for other in scope.sources) > 1
+    return "".join(f"{format_identifier(part)}." for part in (is_shared and source.schema, source.alias) if part)
+
+
+def _format_merged(scope: Scope, column: MergedColumn) -> str:
+    """Return the item of a select list for a merged column, whose bare name may stand for that of another join."""
+    name = format_identifier(column.name)
+    if scope.merged[column.name] is column.value:
+        return name
+    return f"coalesce({', '.join(_format_prefix(scope, origin) + name for origin in column.origins)}) AS {name}"
 
 
 def _parse(text: str) -> tuple[Cursor, tree.Query]:

@@ -57,6 +57,7 @@ from cratepy.sql.analyze.expression.calls import analyze_table_arguments
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer, PendingApply, compare
+from cratepy.sql.analyze.expression.inexact_values import warn_of_collations
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.scales import note_scales
 from cratepy.sql.analyze.query.applies import empty_row, filter_with_applies, read_ids, with_applies
@@ -75,7 +76,15 @@ from cratepy.sql.analyze.query.outer_join_subqueries import join_through_pairs
 from cratepy.sql.analyze.query.promql_functions import PROMQL_FUNCTIONS, analyze_promql
 from cratepy.sql.analyze.query.record_functions import expand_records, makes_records
 from cratepy.sql.analyze.query.sampling import analyze_sample
-from cratepy.sql.analyze.query.scope import DerivedSource, Scope, Source, TableSource, WithBinding, as_outer
+from cratepy.sql.analyze.query.scope import (
+    DerivedSource,
+    MergedColumn,
+    Scope,
+    Source,
+    TableSource,
+    WithBinding,
+    as_outer,
+)
 from cratepy.sql.analyze.query.sequence_views import sequence_view
 from cratepy.sql.analyze.query.table_sizes import SIZES, built_in_views
 from cratepy.sql.analyze.view_binding import ViewBinding
@@ -341,6 +350,7 @@ def _expand_view(context: Context, view: ViewDefinition) -> tuple[Relation, tupl
         raise SQLParseError(f"View '{view.name}' is defined by views nested too deeply")
     context.count_expansion()
     (parsed,) = parse(view.sql)
+    warn_of_collations(context, parsed.collations)
     assert isinstance(parsed.tree, tree.Query)
     outside = context.catalog
     # A dump has no privileges, so the owner may still lack them when the views on top of this one are restored.
@@ -573,11 +583,18 @@ def _analyze_join(context: Context, table: tree.JoinTable, scope: Scope) -> Rela
 def _analyze_on(context: Context, on: tree.Node, scope: Scope, before: int) -> tuple[Expression, list[PendingApply]]:
     """Return a join's condition and its subqueries. The first ``before`` sources of the scope are outside the join."""
     # Only the tables of this join are visible in its condition.
+    sources, merged = scope.sources[before:], scope.merged
+    foreign = {name for name in merged if not _is_merged_from(scope, name, sources)}
+    # If just one of them has a column, that hides the equally named one of a separate join.
+    hidden = {name for name in foreign if sum(name in source.names() for source in sources) == 1}
+    if hidden and context.follows_revised_rule(kept_from=Stored.VIEW, revision=3):
+        merged = {name: value for name, value in merged.items() if name not in hidden}
     visible = Scope(
-        sources=scope.sources[before:],
+        sources=sources,
         parent=scope.parent,
         with_names=scope.with_names,
-        merged=scope.merged,
+        merged=merged,
+        merged_columns=scope.merged_columns,
         merged_sources=scope.merged_sources,
     )
     a = ExpressionAnalyzer(context, visible, clause="ON")
@@ -641,6 +658,7 @@ def _analyze_using(
         names = tuple(name for name in dict.fromkeys((*merged_on_left, *on_left)) if name in others)
         inner = {name: start for name, start in scope.natural_starts.items() if name not in names}
         scope.natural_starts = dict.fromkeys(names, left[0]) | inner
+    columns: dict[str, MergedColumn] = {}
     conditions: list[Expression] = []
     for name in names:
         if table.is_natural and name in scope.merged and name not in (*left_scope.merged, *right_scope.merged):
@@ -660,9 +678,24 @@ def _analyze_using(
             shared = a.call("coalesce", [first, second], tree.Name((name,)))
         else:
             shared = first
+        sides = {"right": [right], "full": [left, right]}.get(table.kind, [left])
+        origins = tuple(origin for side in sides for origin in _find_origins(scope, name, side))
+        columns[name] = MergedColumn(name, shared, left[0], origins)
         scope.merged[name] = shared
         scope.merged_sources[name] = [*scope.merged_sources.get(name, ()), *left, *right]
+    joined = set(map(id, (*left, *right)))
+    kept = (column for column in scope.merged_columns if column.name not in names or id(column.start) not in joined)
+    scope.merged_columns = [*columns.values(), *kept]
+    scope.context = context
     return build_balanced_tree("op_and", conditions) if conditions else Literal(True, BOOLEAN)
+
+
+def _find_origins(scope: Scope, name: str, side: list[Source]) -> tuple[Source, ...]:
+    """Return the FROM items from which one side of a join gets the column of this name."""
+    for column in scope.merged_columns:
+        if column.name == name and any(column.start is source for source in side):
+            return column.origins
+    return tuple(source for source in side if name in source.names())
 
 
 def _resolve_using_column(scope: Scope, name: str, side: str) -> Expression:

@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from cratepy.errors import AmbiguousColumn, RelationUnknown, SQLParseError
+from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.kept_conflicts import may_hold_conflicts
 from cratepy.model.catalog.names import DEFAULT_SCHEMA
 from cratepy.model.catalog.oids import system_relation_oids
@@ -35,7 +36,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import column_ids, identity_items, map_child_expressions
 from cratepy.sql.analyze.catalog import SystemTable
-from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.scales import has_derived_scale
 from cratepy.sql.analyze.query.materialization import WithReaders
 from cratepy.sql.analyze.similar_names import unknown_column
@@ -274,6 +275,18 @@ class WithBinding:
     materialized: tuple[int, tuple[OutputColumn, ...]] | None = None
 
 
+@dataclass(frozen=True, slots=True)
+class MergedColumn:
+    """The one column that JOIN … USING or NATURAL JOIN makes of the equally named columns of its two sides."""
+
+    name: str
+    value: Expression
+    #: The first FROM item of the join.
+    start: Source
+    #: The FROM items whose columns give the value. A FULL JOIN has several, and takes the first that is not NULL.
+    origins: tuple[Source, ...]
+
+
 @dataclass(slots=True)
 class Scope:
     """The relations and WITH queries that names can refer to at one level of a query.
@@ -288,6 +301,12 @@ class Scope:
     merged_sources: dict[str, list[Source]] = field(default_factory=dict)
     #: For each merged column of a NATURAL JOIN, in the order of ``*``, the first FROM item of that join.
     natural_starts: dict[str, Source] = field(default_factory=dict)
+    #: All merged columns, with those of the outermost join first. Separate joins can merge the same name.
+    merged_columns: list[MergedColumn] = field(default_factory=list)
+    #: True if ``*`` has the merged columns at the start of their own join, as in standard SQL.
+    has_standard_order: bool = False
+    #: The analysis that the scope belongs to, once it has merged columns.
+    context: Context | None = None
     #: In ON CONFLICT DO UPDATE: the columns of the proposed row.
     excluded: dict[str, Expression] | None = None
     #: In the empty scope between a subquery and its parent: the ExpressionAnalyzer of the clause that has the subquery.
@@ -341,6 +360,10 @@ class Scope:
         name = parts[-1]
         if len(parts) == 1:
             if name in self.merged:
+                if self.context is not None and sum(column.name == name for column in self.merged_columns) > 1:
+                    self.context.notices.append(
+                        WarningText(f'Column "{name}" is ambiguous, and stands for that of the last join. Qualify it')
+                    )
                 return self.merged[name]
             candidates = self.sources
         else:
@@ -383,18 +406,39 @@ class Scope:
             scope = scope.parent
         return parts[-1]
 
-    def list_merged_before(self, source: Source) -> list[str]:
-        """Return the merged columns that ``*`` has just before those of the source. Those of USING precede all."""
+    def list_merged_before(self, source: Source) -> list[MergedColumn]:
+        """Return the merged columns that ``*`` has just before those of the source.
+
+        Without ``has_standard_order``, those of USING precede all sources, and each name appears once.
+        """
+        if self.has_standard_order:
+            return [column for column in self.merged_columns if column.start is source]
+        latest = {column.name: column for column in reversed(self.merged_columns)}
         natural = [name for name, start in self.natural_starts.items() if start is source]
-        using = self.merged if source is self.sources[0] else ()
-        return [*natural, *(name for name in using if name not in self.natural_starts)]
+        using = [name for name in self.merged if name not in self.natural_starts] if source is self.sources[0] else []
+        return [latest[name] for name in (*natural, *using) if name in latest]
+
+    def _needs_standard_order(self) -> bool:
+        """Return True if ``*`` would otherwise lose a column, or differ from PostgreSQL's with its compatibility."""
+        if self.context is None:
+            return False
+        is_wrong = len(self.merged_columns) > len(self.merged_sources) or (
+            self.context.is_postgres
+            and any(
+                [column.name for column in self.list_merged_before(source)]
+                != [column.name for column in self.merged_columns if column.start is source]
+                for source in self.sources
+            )
+        )
+        return is_wrong and self.context.follows_revised_rule(kept_from=Stored.VIEW, revision=3)
 
     def expand_star(self, qualifier: tuple[str, ...]) -> list[tuple[str, Expression]]:
         """Expand ``*`` or ``t.*`` to (name, column) pairs."""
         if not qualifier:
+            self.has_standard_order = self.has_standard_order or self._needs_standard_order()
             expanded: list[tuple[str, Expression]] = []
             for source in self.sources:
-                expanded += ((name, self.merged[name]) for name in self.list_merged_before(source))
+                expanded += ((merged.name, merged.value) for merged in self.list_merged_before(source))
                 for name, column in _all_columns(source):
                     if not any(source is merged for merged in self.merged_sources.get(name, ())):
                         expanded.append((name, column))

@@ -164,7 +164,7 @@ def _parse_keyword_predicate(cursor: Cursor, node: Node) -> Node | None:
         return tree.IsNull(node, key == "notnull")
     if key == "collate":
         cursor.advance()
-        _skip_qualified_name(cursor)
+        cursor.collations.append(_parse_last_name(cursor))
         if cursor.key not in _LEVEL_OF:
             return node
         cursor.new_syntax.append("An operator after COLLATE")
@@ -588,11 +588,12 @@ def _parse_case(cursor: Cursor) -> Node:
     return tree.CaseNode(operand, tuple(branches), default)
 
 
-def _skip_qualified_name(cursor: Cursor) -> None:
-    """Skip a dotted name."""
-    cursor.any_word()
+def _parse_last_name(cursor: Cursor) -> str:
+    """Parse a dotted name, and return its last part."""
+    name = cursor.any_word()
     while cursor.take("."):
-        cursor.any_word()
+        name = cursor.any_word()
+    return name
 
 
 def _parse_list_until(cursor: Cursor, closing: str) -> tuple[Node, ...]:

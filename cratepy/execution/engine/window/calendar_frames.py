@@ -1,0 +1,62 @@
+"""Finds the rows of RANGE frames whose days and months count in the calendar of a time zone.
+
+In Berlin, ``RANGE '1 day' PRECEDING`` spans 23 to 25 hours. The engine can count in a zone too, but takes wrong rows if
+a bound is a local time that occurs twice. So each row's bounds are computed like ``ts - '1 day'``, and searched here.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import numpy as np
+from msgspec.structs import replace
+
+from cratepy.functions.aggregate.frame_aggregates import Ranges
+from cratepy.functions.kernel_utils import to_mask, to_numbers
+from cratepy.model.plan.expressions import Call, Cast, Expression, FrameBound, Literal, SortKey, Window, WindowFrame
+from cratepy.model.plan.plans import StatementContext
+from cratepy.types.data_types import BIGINT, TEXT, with_micros
+
+#: The number of expressions that :func:`list_calendar_measures` returns.
+CALENDAR_MEASURES: Final = 4
+_FIXED_DAYS: Final = "A window has too many rows for the memory, so its frames count days and months in UTC"
+
+
+def list_calendar_measures(frame: WindowFrame, key: SortKey) -> list[Expression]:
+    """Return the expressions for the direction of the order, a row's time, and the times of its frame's two ends."""
+    kind = with_micros(key.expression.type)
+    time = key.expression if key.expression.type == kind else Cast(key.expression, kind, is_implicit=True)
+
+    def move(bound: FrameBound) -> Expression:
+        if bound.offset is None:
+            return time
+        function = "date_add" if (bound.kind == "preceding") == key.is_descending else "date_subtract"
+        return Call(function, (time, bound.offset, Literal(frame.zone, TEXT)), kind)
+
+    return [Literal(-1 if key.is_descending else 1, BIGINT), time, move(frame.start), move(frame.end)]
+
+
+def find_calendar_frames(frame: WindowFrame, partitions: Ranges, measures: list[Any]) -> Ranges:
+    """Return each row's frame, given its partition and the values of :func:`list_calendar_measures`."""
+    signs, is_null = to_numbers(measures[0]), to_mask(measures[1].is_null())
+    times, firsts, lasts = (np.where(is_null, 0, signs * to_numbers(column)) for column in measures[1:])
+    # No offset leads out of a run, which is the rows of a partition that have a time, or those that have none.
+    runs = np.cumsum(np.diff(2 * partitions[0] + is_null, prepend=-1) != 0)
+    distinct = np.unique(times)
+    bases = runs * (len(distinct) + 1)
+    ranks = bases + distinct.searchsorted(times)
+    starts, ends = partitions
+    # As in PostgreSQL, a frame never moves backwards, even when the clocks do.
+    if frame.start.kind != "unbounded_preceding":
+        starts = np.maximum.accumulate(ranks.searchsorted(bases + distinct.searchsorted(firsts)))
+    if frame.end.kind != "unbounded_following":
+        ends = np.maximum.accumulate(ranks.searchsorted(bases + distinct.searchsorted(lasts, "right")))
+    return starts, np.maximum(starts, ends)
+
+
+def without_calendar(context: StatementContext, window: Expression) -> Expression:
+    """Return a window that counts in UTC, which the engine can stream, and warn of that."""
+    if not isinstance(window, Window) or window.frame is None or window.zone is None or window.exclusion:
+        return window
+    context.warnings[_FIXED_DAYS] = None
+    return replace(window, frame=replace(window.frame, zone=None))

@@ -1,0 +1,100 @@
+"""Warns where a statement asks for something that the types cannot keep, so that its answer is not PostgreSQL's.
+
+For example, ``'[0:1]={7,8}'::int[]`` is accepted, but every array starts at 1. Decision 0159 says why these cases get a
+warning instead of the right answer or an error.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterable
+from typing import Any, Final
+
+from cratepy.errors import CrateError
+from cratepy.model.catalog.cut_keys import WarningText, has_finer_digits
+from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter, strip_casts
+from cratepy.model.plan.walk import has_columns, subexpressions
+from cratepy.sql.analyze.context import Context
+from cratepy.sql.parse import tree
+from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind, innermost
+from cratepy.types.temporal import MICROS
+
+_CODE_POINT_COLLATIONS: Final = frozenset({"default", "c", "posix", "ucs_basic", "c.utf8", "c.utf-8", "pg_c_utf8"})
+_OTHER_BOUNDS: Final = re.compile(r"\s*(?:\[1:\d+\])*\[(?!1:)-?\d+:")
+_WITHOUT_OFFSET: Final = re.compile(r"[\d:. ]+")
+_OVERFLOWING_FUNCTIONS: Final = frozenset({"op_+", "op_-", "op_*", "op_/", "op_^", "_postgres_divide", "power", "exp"})
+_CUT_RANGE: Final = WarningText("The bounds of a range keep only milliseconds, so further digits are cut off")
+
+
+def warn_of_collations(context: Context, names: Iterable[str]) -> None:
+    """Warn of each collation that does not order strings by their code points."""
+    for name in names:
+        if name.lower() not in _CODE_POINT_COLLATIONS:
+            context.notices.append(WarningText(f"COLLATE {name} has no effect: strings are compared by code point"))
+
+
+def warn_of_precision(context: Context, written: tree.TypeName, kind: DataType) -> None:
+    """Warn if the type of a column is ``time(p)`` or ``interval(p)``, which does not round its values."""
+    inner = innermost(kind).kind
+    if inner in (TypeKind.TIME, TypeKind.INTERVAL) and written.arguments and written.arguments[0] < MICROS.digits:
+        name = f"{written.name}({written.arguments[0]})"
+        context.notices.append(WarningText(f"A column of type {name} keeps six digits. Cast its values to round them"))
+
+
+def warn_of_texts(context: Context, values: Iterable[Any], target: DataType) -> None:
+    """Warn if a cast to ``target`` changes what one of the strings among these constants says."""
+    if target.kind not in (TypeKind.ARRAY, TypeKind.RANGE, TypeKind.TIMETZ):
+        return
+    texts = [value for value in values if isinstance(value, str)]
+    if target.element is not None and any(map(_OTHER_BOUNDS.match, texts)):
+        context.notices.append(WarningText("The bounds of an array are ignored: its first index is always 1"))
+    if _is_time_range(innermost(target)) and has_finer_digits(texts):
+        context.notices.append(_CUT_RANGE)
+    if target.kind == TypeKind.TIMETZ and context.zone is not None and any(map(_WITHOUT_OFFSET.fullmatch, texts)):
+        context.notices.append(WarningText("A timetz without an offset is in UTC, and not in the session's time zone"))
+
+
+def watch_range_parameters(context: Context) -> None:
+    """Have the protocols warn if the value of a parameter is a range with digits beyond milliseconds."""
+    for index, kind in enumerate(context.parameter_types):
+        if kind is not None and _is_time_range(kind):
+            context.key_parameters[index] = _CUT_RANGE
+
+
+def warn_of_range_bounds(context: Context, bounds: Iterable[Expression]) -> None:
+    """Warn if the arguments of ``tsrange`` or ``tstzrange`` may have digits beyond milliseconds."""
+    for bound in bounds:
+        parts = list(subexpressions(bound))
+        context.key_parameters.update((part.index, _CUT_RANGE) for part in parts if isinstance(part, Parameter))
+        texts = (part.value for part in parts if isinstance(part, Literal) and isinstance(part.value, str))
+        if has_finer_digits(texts) or (bound.type.has_micros and _may_have_micros(context, bound)):
+            context.notices.append(_CUT_RANGE)
+
+
+def warn_of_overflow(context: Context, call: Expression) -> None:
+    """Warn if arithmetic on finite constants gives an infinity, which is an error in PostgreSQL."""
+    if call.type.kind not in FLOAT_KINDS or not isinstance(call, Call) or call.function not in _OVERFLOWING_FUNCTIONS:
+        return
+    if not all(isinstance(strip_casts(argument), Literal) for argument in call.arguments):
+        return
+    infinities = (math.inf, -math.inf)
+    if _evaluate(context, call) in infinities and all(_evaluate(context, a) not in infinities for a in call.arguments):
+        context.notices.append(WarningText(f"A value is out of range for {call.type.name}, and becomes Infinity"))
+
+
+def _is_time_range(kind: DataType) -> bool:
+    return kind.kind == TypeKind.RANGE and kind.attributes[0].type.is_timestamp
+
+
+def _may_have_micros(context: Context, time: Expression) -> bool:
+    return has_columns(time) or bool((_evaluate(context, time) or 0) % MICROS.per_millisecond)
+
+
+def _evaluate(context: Context, expression: Expression) -> Any:
+    """Return the value of an expression, or None if it is not known yet."""
+    try:
+        (folded,) = context.fold([expression])
+    except CrateError:
+        return None  # The error counts only if a row reaches the expression.
+    return folded.value if isinstance(folded, Literal) else None
