@@ -13,10 +13,12 @@ from typing import Any, Final
 import msgspec
 
 from cratepy.types.canonical_strings import json_document, json_text
-from cratepy.types.data_types import DataType, TypeKind, innermost
+from cratepy.types.data_types import UNDEFINED, DataType, TypeKind, innermost
 
 #: A double holds every number of 15 digits.
 LONG_NUMBER: Final = re.compile(rb"[0-9][0-9.]{16}|[0-9]{16}[eE]")
+#: This many digits identify any double.
+_DOUBLE_DIGITS_MAX: Final = 17
 
 
 def has_numeric_keys(data_type: DataType) -> bool:
@@ -46,6 +48,21 @@ def quote_long_numbers(text: str, data_type: DataType) -> str:
         return text
     restored = restore_from_text(value, text, data_type)
     return text if restored == value else json_text(restored)
+
+
+def find_rounded_fraction(text: str, data_type: DataType) -> Decimal | None:
+    """Return a number of a JSON text that has more digits than any double, and whose key has no type."""
+    data = text.encode(errors="replace")
+    pending = [(decode_exactly(data), innermost(data_type))] if LONG_NUMBER.search(data) else []
+    while pending:
+        value, kind = pending.pop()
+        if type(value) is dict and kind.kind in (TypeKind.OBJECT, TypeKind.UNDEFINED):
+            pending += ((part, innermost(kind.field(key) or UNDEFINED)) for key, part in value.items())
+        elif type(value) is list:
+            pending += ((item, kind) for item in value)
+        elif type(value) is Decimal and kind == UNDEFINED and any(value.as_tuple().digits[_DOUBLE_DIGITS_MAX:]):
+            return value
+    return None
 
 
 def decode_exactly(data: bytes) -> Any:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
+from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.stored_compatibility import (
@@ -61,6 +62,15 @@ class Stored(IntEnum):
     TABLE_EXPRESSION = 2
     #: The stored columns of a rollup are also named after its expressions.
     MATERIALIZED_VIEW = 3
+
+
+def _warn_of_earlier_rules(stored: Stored, open_views: Sequence[RelationName]) -> WarningText:
+    subject = "A default, check or generated column of the table" if stored == Stored.TABLE_EXPRESSION else "The view"
+    name = f" '{open_views[-1]}'" if stored == Stored.VIEW and open_views else ""
+    return WarningText(
+        f"{subject}{name} follows the rules of an earlier version, so its results can differ from those of a query. "
+        "Create it again to correct that"
+    )
 
 
 class Semantics(Struct, frozen=True, kw_only=True):
@@ -259,11 +269,14 @@ class Context:
         """Return True if a rule that a revision has changed applies. Call this only where the rule makes a difference.
 
         With ``kept_from=Stored.TABLE_EXPRESSION``, for example, queries and views always follow the new rule. Generated
-        columns and materialized views do so only if they were stored with this revision or a later one.
+        columns and materialized views do so only if they were stored with this revision or a later one. Otherwise the
+        client gets a warning, once creating them again would help.
         """
         if self.semantics.stored < kept_from:
             return True
         if self.semantics.revision < revision:
+            if self.dump_mode == "off" and self.target.revision >= revision:
+                self.notices.append(_warn_of_earlier_rules(self.semantics.stored, self.open_views))
             return False
         self.needed_revision = max(self.needed_revision, revision)
         return True

@@ -142,6 +142,20 @@ def test_a_numeric_key_is_returned_with_all_its_digits(ask):
     assert ask("UPDATE t SET o = typed RETURNING o") == [[{"n": str(number)}]]
 
 
+def test_a_new_dynamic_key_takes_short_and_long_numerics(ask):
+    ask("CREATE TABLE t (n NUMERIC(21, 20), o OBJECT) CLUSTERED INTO 1 SHARDS")
+    texts = ["0.50000000000000000000", "0.12345678901234567891"]
+    ask("INSERT INTO t (n) VALUES ({}), ({})".format(*texts))
+    rows = ask("UPDATE t SET o['a'] = n, o['b'] = {n = n} RETURNING o")
+    assert rows == [[{"a": text, "b": {"n": text}}] for text in texts]
+
+
+def test_generated_and_built_objects_have_numbers(ask):
+    ask("CREATE TABLE t (n NUMERIC(5, 2), r REAL, o OBJECT(IGNORED) GENERATED ALWAYS AS {n = n, r = r})")
+    rows = ask("INSERT INTO t (n, r) VALUES (10.5, 19.99) RETURNING o, json_build_object('n', n, 'r', r)")
+    assert rows == [[{"n": Decimal("10.5"), "r": Decimal("19.99")}] * 2]
+
+
 def test_changing_an_untyped_array_keeps_its_other_elements(ask):
     half = Decimal("0.5")
     stored = [LONG_ID, half, "7", {"n": half}]

@@ -38,7 +38,7 @@ from cratepy.execution.external.files.formats.json_rows import (
 )
 from cratepy.execution.external.files.formats.long_numbers import Digits
 from cratepy.execution.external.files.formats.parquet_rows import column_type, parse_parquet
-from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
+from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats, warn_of_nanoseconds
 from cratepy.execution.external.files.formats.parsed_block import Chunk, ParsedBlock, UnknownNames, check_new_columns
 from cratepy.execution.external.files.line_rows import choose_line_targets, parse_lines
 from cratepy.execution.external.files.log_patterns import MESSAGE, TIME_TYPE, list_columns
@@ -51,6 +51,7 @@ from cratepy.execution.external.files.sources import SourceFile, find_files
 from cratepy.execution.external.files.values.cells import convert_strings
 from cratepy.execution.external.files.values.json_types import finalize_type, infer_type
 from cratepy.execution.external.files.values.log_times import check_time_options, read_time_fields, spell_time_numbers
+from cratepy.execution.external.files.values.missing_cells import clear_missing_cells
 from cratepy.execution.external.files.values.rounded_times import choose_parsed_layout, round_times
 from cratepy.execution.results import Result
 from cratepy.execution.writes.block_writer import BlockOutcome, BlockWriter
@@ -211,9 +212,10 @@ class _CopyFromState:
             return
         if self._path_values:
             self._use_layout(self._layout)
+        options = replace(self._options, table_columns=tuple(self._layout.position_by_name))
         chunks = (
             piece
-            for chunk in read_chunks(file, self._options)
+            for chunk in read_chunks(file, options)
             for piece in split_sparse_chunk(chunk, columns=len(self._wanted))
         )
         with BatchGate(limits.COPY_CHUNKS_AHEAD) as gate:
@@ -435,6 +437,7 @@ class _CopyFromState:
         elif not isinstance(chunk.data, bytes):
             batch = spell_time_numbers(chunk.data, layout, self._options)
             parsed = parse_parquet(batch, wanted, layout, chunk.first_line, unknown=self._unknown)
+            parsed.warnings |= {warning: warning for warning in warn_of_nanoseconds(batch, parsed.targets)}
         elif chunk.header is not None:
             names = match_table_columns(chunk.header.names, layout.position_by_name) or [
                 name for name in self._positional if name not in self._path_values or not self._has_path_options
@@ -442,6 +445,7 @@ class _CopyFromState:
             if self._unknown == "added":
                 wanted = (*wanted, *(name for name in names if name and name not in wanted))
             parsed = parse_csv(chunk, names, wanted, layout, self._options, self._csv, unknown=self._unknown)
+            clear_missing_cells(parsed, layout, self._options)
         else:
             parsed = parse_json(chunk, wanted, layout, memory, unknown=self._unknown)
         read_time_fields(parsed, layout, self._options)

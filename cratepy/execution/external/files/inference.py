@@ -28,7 +28,11 @@ from cratepy.execution.external.files.formats.csv_header import Header, number_r
 from cratepy.execution.external.files.formats.json_rows import decode_json_lines
 from cratepy.execution.external.files.formats.long_numbers import Digits, has_long_fractions
 from cratepy.execution.external.files.formats.parquet_rows import column_type
-from cratepy.execution.external.files.formats.parquet_values import ParquetValueStats
+from cratepy.execution.external.files.formats.parquet_values import (
+    ParquetValueStats,
+    counts_nanoseconds,
+    warn_of_nanoseconds,
+)
 from cratepy.execution.external.files.formats.parsed_block import Chunk
 from cratepy.execution.external.files.line_rows import parse_lines
 from cratepy.execution.external.files.log_patterns import TIME_TYPE, list_columns
@@ -200,6 +204,7 @@ class _SchemaSurvey:
         trio.from_thread.check_cancelled()
         if file.format == "parquet":
             with open_source_file(file) as raw, open_parquet(file, raw) as parquet:
+                is_in_sample = self._rows_max is None or self.rows < self._rows_max
                 self.rows += parquet.metadata.num_rows
                 schema = parquet.schema_arrow
             fields = dict(zip(number_repeated_names(schema.names), schema.types, strict=True))
@@ -208,6 +213,8 @@ class _SchemaSurvey:
                 self._arrow_types.setdefault(name, {})[arrow_type] = None
                 self._seen.setdefault(name, ParquetValueStats(narrows_decimals=self._rows_max is None))
             self._sample_parquet_values(file, fields)
+            if is_in_sample and (times := {name for name, kind in fields.items() if counts_nanoseconds(kind)}):
+                self._look_for_nanoseconds(file, times)
         elif self.fixed_types and len(self.fixed_types) == len(self._types):
             self.is_partial = True  # No type depends on the rows, so they are not even counted.
         elif not self.is_partial:
@@ -239,6 +246,17 @@ class _SchemaSurvey:
                     self._seen[name].observe(chunk.data.column(name))
                 is_enough = self._rows_max is not None and chunk.first_line + len(chunk.data) > self._rows_max
                 if is_enough or not any(self._seen[name].depends_on_values(fields[name]) for name in names):
+                    return
+
+    def _look_for_nanoseconds(self, file: SourceFile, names: set[str]) -> None:
+        """Add a notice for each column whose sample loses digits. A scan may leave the file to the engine unseen."""
+        with contextlib.closing(read_chunks(file, parse_copy_options(self._options, None), names)) as chunks:
+            for chunk in chunks:
+                trio.from_thread.check_cancelled()
+                assert isinstance(chunk.data, pa.RecordBatch)
+                self.notices += (found := warn_of_nanoseconds(chunk.data, names))
+                is_enough = self._rows_max is not None and chunk.first_line + len(chunk.data) > self._rows_max
+                if is_enough or len(found) == len(names):
                     return
 
     def _merge_parquet_types(self) -> None:

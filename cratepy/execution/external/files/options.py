@@ -63,6 +63,8 @@ class CopyOptions:
     escape: str | None = None
     #: Whether to detect title lines, and to choose the delimiter from the rows rather than from the header alone.
     auto_detect: bool = False
+    #: The columns of the table that COPY FROM fills, by which it tells a header from a title.
+    table_columns: tuple[str, ...] = ()
     #: Whether rows with errors are skipped and reported.
     ignore_errors: bool = False
     #: The column that gets the name of each row's file.

@@ -15,6 +15,7 @@ import pyarrow as pa
 
 from cratepy.errors import SQLParseError
 from cratepy.functions.scalar.geo.area import area
+from cratepy.functions.scalar.geo.outlines import SPLIT_AT_DATE_LINE, split_at_date_line
 from cratepy.functions.scalar.geo.shape_kernels import points_within
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
@@ -147,5 +148,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("geo_shape -> double"),
         row=area,
     ),
+    Declaration(name=SPLIT_AT_DATE_LINE, signatures=(), row=split_at_date_line, can_raise=False),
     Declaration(name="geohash", signatures=signatures("geo_point -> text"), row=_geohash),
 )

@@ -13,23 +13,28 @@ from cratepy.model.catalog.schema import SubcolumnDefault, TableDefinition
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import with_column
 from cratepy.sql.analyze.ddl.subcolumn_constraints import walk_declarations
-from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.expression.storable import check_storable
-from cratepy.sql.analyze.expression.stored_expressions import as_written, referenced_paths, table_scope, to_stored_sql
+from cratepy.sql.analyze.expression.stored_expressions import (
+    as_written,
+    cast_to_column,
+    referenced_paths,
+    table_scope,
+    to_stored_sql,
+)
 from cratepy.sql.analyze.expression.timestamp_precision import follows_postgres
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.types.data_types import Field, TypeKind, innermost, object_of
 
 
 def analyze_generated_columns(
-    context: Context, definition: TableDefinition, new: Sequence[statement_tree.ColumnDef]
+    context: Context, definition: TableDefinition, new: Sequence[statement_tree.ColumnDef], keys: Collection[str] = ()
 ) -> TableDefinition:
     """Return the definition with the types and stored SQL of the generated columns among ``new`` filled in.
 
-    The definition must already contain the new columns. Raise ColumnValidation or SQLParseError for an invalid
-    expression.
+    The definition must already contain the new columns. ``keys`` are those that the table's clauses name to identify or
+    place a row. Raise ColumnValidation or SQLParseError for an invalid expression.
     """
     written = {path: column.generated for path, column in walk_declarations(new) if column.generated is not None}
     generated = [*list_generated(definition), *written]
@@ -37,7 +42,9 @@ def analyze_generated_columns(
         if list_enclosing_arrays(definition, path):
             raise UnsupportedFeature(f"Cannot create generated column {path} within an array of objects")
         _check_sources(path, text, generated)
+        context.is_row_key = path in keys or any(column.name == path and column.is_primary_key for column in new)
         definition = _with_expression(context, definition, path, node, text)
+        context.is_row_key = False
     return definition
 
 
@@ -70,7 +77,7 @@ def _with_expression(
         check_storable(kind)
     else:
         with as_written(context, text):
-            cast_to(context, expression, kind)
+            cast_to_column(context, expression, kind)
     if kind.is_timestamp and expression.type.is_integer:
         # A bucket that is declared a time has a width in seconds, as in the dumps of earlier versions.
         context.integer_buckets.clear()

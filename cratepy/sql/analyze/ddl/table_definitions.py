@@ -22,6 +22,7 @@ from cratepy.errors import (
     UnsupportedFeature,
 )
 from cratepy.limits import TABLE_SHARDS_MAX
+from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.model.catalog.inferred_types import mark_as_inferred, types_by_keys
 from cratepy.model.catalog.key_rules import list_enclosing_arrays, with_one_element
@@ -42,7 +43,7 @@ from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateTable
 from cratepy.model.cluster.machines import count_machines, is_surplus
 from cratepy.model.cluster.routing import routing_shards_of
-from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.expressions import Call, Column, Expression
 from cratepy.model.plan.external import FileTable
 from cratepy.model.plan.plans import CommandPlan, InsertPlan
 from cratepy.model.plan.relations import ExternalScan, OutputColumn, Project, Relation, Scan, children, output_columns
@@ -98,7 +99,9 @@ def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_b
     definition = TableDefinition(name=name, uuid=context.new_uuid(), oid=0, columns=columns)
     definition = with_subcolumn_rules(context, definition, node.columns)
     for_keys = definition
-    definition = analyze_generated_columns(context, definition, node.columns)
+    named = (*(node.primary_key or ()), *node.partitioned_by, node.clustered_by)
+    row_keys = [written.parts[0] for written in named if isinstance(written, tree.Name)]
+    definition = analyze_generated_columns(context, definition, node.columns, row_keys)
     if any(part.is_generated for part in definition.part_defaults):
         for_keys = definition  # A key is a sub-column only once it has a type.
     key, key_name = _primary_key(node, for_keys)
@@ -232,6 +235,9 @@ def analyze_check_constraints(
                     f"CHECK constraint on column `{column}` cannot refer to column `{part.name}`. "
                     "Use full path to refer to a sub-column or a table check constraint instead"
                 )
+        if any(map(_tests_array_of_keys, subexpressions(expression))):
+            warning = f"CHECK ({text}) tests the array, and not each element. Declare the key NOT NULL for that"
+            context.notices.append(WarningText(warning))
         sql = to_stored_sql(context, text)
         found.append(CheckConstraint(name or _generate_check_name(definition.name, column, sql), sql, array_path))
     names = [check.name for check in found]
@@ -239,6 +245,14 @@ def analyze_check_constraints(
         if names.count(name) > 1:
             raise SQLParseError(f"a check constraint of the same name is already declared [{name}]")
     return tuple(found)
+
+
+def _tests_array_of_keys(condition: Expression) -> bool:
+    """Return True for a test such as ``items['sku'] IS NULL``, where ``items`` is an array of objects."""
+    match condition:
+        case Call("op_isnull", (Call("subscript", (objects, key, *_)),)):
+            return objects.type.element is not None and key.type.kind == TypeKind.TEXT
+    return False
 
 
 def _analyze_condition(context: Context, definition: TableDefinition, node: tree.Node, text: str) -> Expression:

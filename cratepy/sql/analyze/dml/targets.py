@@ -20,6 +20,7 @@ from cratepy.errors import (
     SQLParseError,
     UnsupportedFeature,
 )
+from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.inferred_types import declared_type, is_inferred_at
 from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
 from cratepy.model.catalog.key_rules import is_made_by_keys
@@ -38,7 +39,7 @@ from cratepy.sql.analyze.expression.coercion import (
 )
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.key_numbers import restore_key_value
-from cratepy.sql.analyze.expression.key_types import converts_keys, remove_key_types
+from cratepy.sql.analyze.expression.key_types import converts_keys, needs_text_key, remove_key_types
 from cratepy.sql.analyze.expression.key_values import reals_as_doubles, to_key_value
 from cratepy.sql.analyze.expression.literals import expand_quoted_path
 from cratepy.sql.analyze.expression.naming import format_syntax_node, item_name
@@ -67,7 +68,7 @@ from cratepy.types.data_types import (
     with_element,
     with_micros,
 )
-from cratepy.types.numeric_keys import has_numeric_keys, quote_long_numbers
+from cratepy.types.numeric_keys import find_rounded_fraction, has_numeric_keys, quote_long_numbers
 from cratepy.types.object_numbers import TYPED_NUMBER_KINDS
 from cratepy.types.zoned_casts import depends_on_zone
 
@@ -195,8 +196,10 @@ def cast_declared(
     """
     if expression.type == kind and not isinstance(expression, Parameter | Literal):
         return expression
-    declared, expression = declared_type(column, kind, keys), keep_key_digits(context, expression, kind)
-    expression = remove_key_types(context, expression, kind, declared, is_stored=True)
+    declared = declared_type(column, kind, keys)
+    if innermost(kind).kind == TypeKind.OBJECT and isinstance(expression, Literal):
+        _warn_of_rounding(context, expression.value if expression.type == TEXT else expression.written, declared)
+    expression = remove_key_types(context, keep_key_digits(context, expression, kind), kind, declared, is_stored=True)
     if isinstance(expression, Literal):
         if declared != kind or keeps_conflicts(table):  # The cast may then not know the numeric keys.
             if expression.type == TEXT and expression.value is not None and has_numeric_keys(kind):
@@ -212,18 +215,29 @@ def cast_declared(
     return cast_to(context, expression, declared)
 
 
+def _warn_of_rounding(context: Context, written: str | None, declared: DataType) -> None:
+    """Warn if the JSON text of a constant has a fraction that loses digits because its key is not declared."""
+    if written is not None and (number := find_rounded_fraction(written, declared)) is not None:
+        warning = f"A long fraction is stored as {float(number)}. Declare its key as NUMERIC to keep all digits"
+        context.notices.append(WarningText(warning))
+
+
 def _convert_for_new_target(
     context: Context, value: Expression, column: ColumnDefinition | None, keys: Keys
 ) -> Expression:
     """Prepare a value for a column or key without a type. Unless it is IGNORED, it takes the value's type."""
-    if keys and innermost(value.type).kind in (*TYPED_NUMBER_KINDS, TypeKind.BYTEA) and converts_keys(context):
-        return to_key_value(context, value)
+    if keys and isinstance(value, Literal):
+        _warn_of_rounding(context, value.written, UNDEFINED)
     owner = UNDEFINED if column is None else column.type
     for key in keys:
         if (inner := innermost(owner).field(key)) is None:
             break
         owner = inner
     place = ANY_JSON if innermost(owner).has_untyped_keys else UNDEFINED
+    element = innermost(value.type)
+    if keys and element.kind in (*TYPED_NUMBER_KINDS, TypeKind.BYTEA) and converts_keys(context):
+        if place == ANY_JSON or element.precision is None or not needs_text_key(context, keys[-1], element):
+            return to_key_value(context, value)
     return cast_to(context, remove_key_types(context, value, place, is_stored=True), dynamic_type(value.type))
 
 

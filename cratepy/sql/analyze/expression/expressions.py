@@ -77,6 +77,13 @@ from cratepy.sql.analyze.expression.row_comparisons import (
     expand_row_comparison,
     expand_row_in_list,
 )
+from cratepy.sql.analyze.expression.shape_calls import (
+    SHAPE_FUNCTIONS,
+    build_shape_equality,
+    expand_shape_list,
+    prepare_shape,
+    warn_of_shapes,
+)
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.subscripts import (
     analyze_field_access,
@@ -247,6 +254,8 @@ class ExpressionAnalyzer:
             self.context.reads_catalog = True
         if chosen.function in ("op_||", "concat") and chosen.result_type.kind == TypeKind.OBJECT:
             return merge_objects(self.context, Call(chosen.function, cast, chosen.result_type), arguments)
+        if chosen.function in SHAPE_FUNCTIONS:
+            cast = tuple(prepare_shape(self.context, argument) for argument in cast)
         if chosen.function == "_map":
             return build_untyped_object(self.context, cast)
         if chosen.result_type.kind in JSON_TEXT_KINDS or chosen.function in _WRITE_ANY_TYPE:
@@ -432,14 +441,8 @@ def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expre
     if operator in _ORDERINGS and left.type.kind == TypeKind.ARRAY and not can_order(a.context, left.type):
         raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)}: {left.type.name} has no order")
     if operator in ("=", "<>") and left.type == right.type == GEO_SHAPE:
-        return negate_if(share_operands([left, right], _build_shape_equality, uses=2), operator == "<>")
+        return negate_if(build_shape_equality(left, right), operator == "<>")
     return a.call(f"op_{operator}", [left, right], node)
-
-
-def _build_shape_equality(shapes: Sequence[Expression]) -> Expression:
-    """Return the condition that two shapes cover the same points, however they are written."""
-    tests = (Call("within", tuple(order), BOOLEAN) for order in (shapes, shapes[::-1]))
-    return Call("op_and", tuple(tests), BOOLEAN)
 
 
 def _refuse_unordered(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression, node: Node) -> None:
@@ -503,6 +506,7 @@ def _analyze_is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expres
             return build_balanced_tree("op_and" if node.is_negated else "op_or", tests)
     left, right = align_compared_objects(a.context, a.analyze(node.left), a.analyze(node.right))
     left, right = coerce_for_comparison(a.context, *align_with_time(a.context, left, right))
+    warn_of_shapes(a.context, left, "IS DISTINCT FROM")
     return negate_if(a.call("op_is_distinct_from", [left, right], node), node.is_negated)
 
 
@@ -538,7 +542,7 @@ def _analyze_in_items(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
     if isinstance(node.operand, tree.RowNode):
         test = expand_row_in_list(a.context, node.operand, node.items)
         return negate_if(analyze_row_test(a, test, (node.operand,), uses=len(node.items)), node.is_negated)
-    return negate_if(analyze_in_list(a, node), node.is_negated)
+    return negate_if(expand_shape_list(a.context, analyze_in_list(a, node)), node.is_negated)
 
 
 def _analyze_like(a: ExpressionAnalyzer, node: tree.Like) -> Expression:
@@ -591,6 +595,7 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
     left, right = align_with_time(a.context, *narrow_beside_reals(a.context, left, right))
     if node.quantifier == "any" and function.endswith("like") and _is_earlier_pattern(a.context, left):
         function += "_either"
+    warn_of_shapes(a.context, left, node.quantifier.upper())
     return a.call(function, [left, right], node)
 
 

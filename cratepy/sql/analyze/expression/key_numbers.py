@@ -58,9 +58,9 @@ def keep_key_fractions(
 ) -> list[Expression] | None:
     """Return the arguments with a type for their undeclared keys, or None unless the overload would truncate one.
 
-    Earlier rollups and the generated keys of rows have stored their results as integers, so they stay as they are.
+    Earlier rollups and earlier generated keys have stored their results as integers, so they stay as they are.
     """
-    if not any(map(_is_key, arguments)) or context.semantics.is_earlier_rollup or context.is_row_key:
+    if not any(map(_is_key, arguments)) or context.semantics.is_earlier_rollup:
         return None
     is_statistic = is_aggregate and chosen.result_type == DOUBLE
     # The number of leading arguments that may have fractions. In "round(x, digits)", only the first may.
@@ -68,6 +68,8 @@ def keep_key_fractions(
     if not any(map(_is_key, arguments[:count])) or not all(
         data_type.is_integer for data_type in chosen.argument_types[:count]
     ):
+        return None
+    if context.is_row_key and not context.follows_revised_rule(kept_from=Stored.TABLE_EXPRESSION, revision=3):
         return None
     kind = DOUBLE if is_statistic and not (context.is_postgres and chosen.function == "avg") else NUMERIC
     return [

@@ -84,22 +84,28 @@ def _find_kept_types(
         is_inferred = infers and (known != UNDEFINED or not wanted.has_untyped_keys)
         if kind.fields:
             fields.append(Field(field.name, _find_kept_types(context, field.type, known, cast, infers=is_inferred)))
-        elif cast != UNDEFINED or known not in (UNDEFINED, BIGINT, DOUBLE):
+        elif (
+            cast != UNDEFINED
+            or known not in (UNDEFINED, BIGINT, DOUBLE)
+            or (is_inferred and known == UNDEFINED and needs_text_key(context, field.name, kind))
+        ):
             fields.append(field)
-        elif is_inferred and known == UNDEFINED and _has_long_fractions(kind):
-            # If the first row made it a key of doubles, the rows with more digits would be refused.
-            fields.append(field)
-            warning = f"The new key '{field.name}' is stored as text to keep its digits. Declare it, or cast its value"
-            context.notices.append(WarningText(warning))
     return with_element(source, replace(given, fields=tuple(fields)))
 
 
-def _has_long_fractions(kind: DataType) -> bool:
-    """Return True for a numeric type whose ordinary values may have more digits than a double."""
+def needs_text_key(context: Context, name: str, kind: DataType) -> bool:
+    """Return True, with a warning, if a new dynamic key gets numerics that often have more digits than a double.
+
+    If the first row made it a key of doubles, the rows with more digits would be refused.
+    """
     if kind.kind != TypeKind.NUMERIC:
         return False
     digits = decimal_digits(kind)
-    return digits is None or (digits[0] > sys.float_info.dig and digits[1] > _AMOUNT_SCALE)
+    if digits is not None and (digits[0] <= sys.float_info.dig or digits[1] <= _AMOUNT_SCALE):
+        return False
+    warning = f"The new key '{name}' is stored as text to keep its digits. Declare it, or cast its value"
+    context.notices.append(WarningText(warning))
+    return True
 
 
 def build_untyped_object(context: Context, arguments: tuple[Expression, ...]) -> Expression:

@@ -41,12 +41,13 @@ from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.key_types import remove_key_types
 from cratepy.sql.analyze.expression.naming import format_syntax_node
 from cratepy.sql.analyze.query.scope import Scope, TableSource
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.parser import parse, parse_to_cursor
 from cratepy.sql.parse.tokens import STRING, Cursor, tokenize_statements
-from cratepy.types.data_types import BOOLEAN, DataType
+from cratepy.types.data_types import BOOLEAN, DataType, innermost
 from cratepy.types.registry import TYPE_NAMES
 from cratepy.types.time_zones import TimeZone
 
@@ -258,9 +259,16 @@ def _analyze_stored(a: ExpressionAnalyzer, text: str, target: DataType, *, zone:
     catalog.is_in_stored_expression = True
     try:
         with a.context.in_zone(zone), a.context.in_stored_sql(Stored.TABLE_EXPRESSION, text):
-            return cast_to(a.context, a.analyze(_parse_expression(text)), target)
+            return cast_to_column(a.context, a.analyze(_parse_expression(text)), target)
     finally:
         catalog.is_in_stored_expression = False
+
+
+def cast_to_column(context: Context, value: Expression, target: DataType) -> Expression:
+    """Cast the value of a stored expression to the type of its column."""
+    if innermost(target).has_untyped_keys:
+        value = remove_key_types(context, value, target, target)
+    return cast_to(context, value, target)
 
 
 def table_scope(context: Context, definition: TableDefinition, alias: str | None = None) -> tuple[Scope, TableSource]:
@@ -344,7 +352,9 @@ def partition_columns(context: Context, definition: TableDefinition) -> tuple[Pa
     if not definition.partitioned_by:
         return ()
     # The expression of a generated key cannot rule out a partition, because the key of a NULL object is NULL.
+    notice_count = len(context.notices)
     generated = analyze_generated(context, definition)
+    del context.notices[notice_count:]  # They concern only the statements that compute these columns.
     expressions = {item.name: item.expression for item in generated if definition.column(item.name) is not None}
     return tuple(
         PartitionColumn(part.source, part.type, expressions.get(part.name))

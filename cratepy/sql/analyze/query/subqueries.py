@@ -15,6 +15,7 @@ from cratepy.sql.analyze.expression.operand_types import cast_to_common_type
 from cratepy.sql.analyze.expression.outer_values import add_outer_value
 from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
 from cratepy.sql.analyze.expression.scales import find_scales, has_derived_scale, note_scales
+from cratepy.sql.analyze.expression.shape_calls import warn_of_shapes
 from cratepy.sql.analyze.expression.subscripts import build_attribute_access
 from cratepy.sql.analyze.expression.time_comparisons import align_with_time, note_milliseconds
 from cratepy.sql.analyze.query.materialization import evaluate_once
@@ -83,6 +84,7 @@ def _compare_with_subquery(
     if operator in ("like", "ilike", "not like", "not ilike"):
         raise UnsupportedFeature(f"{operator.upper()} {kind.upper()} (subquery) is not supported")
     operand, value = cast_to_common_type(a.context, aligned, is_comparison=True)
+    warn_of_shapes(a.context, operand, "IN, ANY or ALL with a subquery")
     if value != reference(column):
         relation = Project(relation, (Item(a.context.next_id(), column.name, value),))
     return _add_pending_apply(

@@ -124,13 +124,9 @@ def test_csv_with_a_header_is_imported_and_its_bad_lines_are_reported(tmp_path: 
             assert await summary(cluster, path) == [
                 (
                     f"file://{path}",
-                    3,
-                    3,
+                    4,
+                    2,
                     {
-                        "Cannot cast value `` to type `integer`: it is empty; say empty_string_as_null = true": {
-                            "count": 1,
-                            "line_numbers": [3],
-                        },
                         "Number of values exceeds number of keys in csv file at line 6": {
                             "count": 1,
                             "line_numbers": [6],
@@ -139,7 +135,7 @@ def test_csv_with_a_header_is_imported_and_its_bad_lines_are_reported(tmp_path: 
                     },
                 )
             ]
-            assert cluster.rows() == [(1, "a,b", 5), (3, "", 7), (4, "x", None)]
+            assert cluster.rows() == [(1, "a,b", 5), (2, 'q"q', None), (3, "", 7), (4, "x", None)]
 
     trio.run(main)
 

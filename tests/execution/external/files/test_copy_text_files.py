@@ -96,8 +96,8 @@ def test_every_encoding_and_dialect_gives_the_same_rows(
         (
             "title.csv",
             "Sales,,\n,,\nid,name,n\n1,a,2\n",
-            [],
-            ("line 1 was taken for the header; say skip = 2 if it is line 3"),
+            [1],
+            "line 3 is taken for the header; say skip = 0 if the first one is",
         ),
         ("more.csv", "id,name,other\n1,a,b\n", [], "Column other unknown; to leave it out, list the columns to import"),
         ("nomark.csv", PLAIN.encode("utf-16-le"), [], "looks like UTF-16 without a byte-order mark"),

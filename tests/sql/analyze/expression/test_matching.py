@@ -256,10 +256,10 @@ def test_an_invalid_match_gives_the_expected_error(text: str, error: str) -> Non
 @pytest.mark.parametrize(
     ("using", "predicate"),
     [
-        ("", "intersects(g, "),
-        ("using intersects", "intersects(g, "),
-        ("using within", "within(g, "),
-        ("using disjoint", "(NOT intersects(g, "),
+        ("", "intersects(_split_at_date_line(g), "),
+        ("using intersects", "intersects(_split_at_date_line(g), "),
+        ("using within", "within(_split_at_date_line(g), "),
+        ("using disjoint", "(NOT intersects(_split_at_date_line(g), "),
     ],
 )
 def test_a_match_on_a_shape_becomes_a_spatial_function(using: str, predicate: str) -> None:

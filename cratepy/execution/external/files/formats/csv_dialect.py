@@ -105,10 +105,15 @@ def detect_dialect(
         escape = "\\"
         notices.append("the backslash is taken for an escape character; say escape => '' if it is ordinary text")
     header_line = first_line
-    if options.auto_detect and options.has_header:
+    if options.has_header and (options.auto_detect or (options.table_columns and "auto_detect" not in options.given)):
         if escape is not None:
             text = _rewrite(text, CsvRewriter(delimiter, comment=None, escape=escape))
-        title_lines, header_notices = _find_titles(_first_rows(text, delimiter, first_line), first_line, options)
+        named_line = None
+        if not options.auto_detect and "skip" not in options.given:
+            fixed = delimiter if named else options.delimiter or usual_delimiter
+            delimiter, named_line = _find_named_header(text, first_line, delimiter, fixed, options.table_columns)
+        rows = _first_rows(text, delimiter, first_line)
+        title_lines, header_notices = _find_titles(rows, first_line, options, named_line)
         lines_above, notices = max(lines_above, title_lines), notices + header_notices
         header_line += title_lines
         if is_whole_file and (total := _TOTAL.search(text)):
@@ -350,16 +355,41 @@ def _is_well_formed(text: str, delimiter: str, *, is_whole_file: bool) -> bool:
 # --- titles ----------------------------------------------------------------------------------------------------------
 
 
-def _find_titles(rows: Sequence[Record], first_line: int, options: CopyOptions) -> tuple[int, list[str]]:
+def _find_named_header(
+    text: str, first_line: int, delimiter: str, fixed_delimiter: str | None, columns: Sequence[str]
+) -> tuple[str, int | None]:
+    """Return the delimiter, and the line below a title that names the table's columns, or None if there is no title.
+
+    A title names none of them, so that nothing could be loaded into them if it were the header.
+    """
+    known = {name.lower() for name in columns}
+
+    def count_names(row: Record) -> int:
+        return sum(cell.encode("latin-1").decode(errors="replace").strip().lower() in known for cell in row.cells)
+
+    if not any(map(count_names, _first_rows(text, delimiter)[:1])):
+        chosen = fixed_delimiter or _choose_delimiter(text, None)
+        rows = _first_rows(text, chosen, first_line)
+        header = _first_full_row(rows)
+        if header is not None and header is not rows[0] and count_names(header):
+            return chosen, header.line
+    return delimiter, None
+
+
+def _find_titles(
+    rows: Sequence[Record], first_line: int, options: CopyOptions, named_line: int | None
+) -> tuple[int, list[str]]:
     """Return the number of title lines above the header, and notices about the header.
 
-    If the option ``skip`` is given, the first of ``rows`` is the header.
+    If the option ``skip`` is given, the first of ``rows`` is the header. So it is without ``auto_detect``, unless
+    the names of the table's columns were found in ``named_line``.
     """
     header = _first_full_row(rows)
     if header is None:
         return 0, []
     first = rows[0]
-    if "skip" in options.given or (_has_numbers(header) and sum(map(bool, first.cells)) > 1):
+    is_first = "skip" in options.given or not (options.auto_detect or header.line == named_line)
+    if is_first or (_has_numbers(header) and sum(map(bool, first.cells)) > 1):
         header = first
     notices = []
     if header is not first:

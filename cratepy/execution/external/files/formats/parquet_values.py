@@ -6,7 +6,7 @@ digits, as BigQuery does, while a table stores at most 38.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Final
 
 import pyarrow as pa
@@ -83,6 +83,28 @@ class ParquetValueStats:
                 yield from self._find_leaves(part)
         else:
             yield array
+
+
+def warn_of_nanoseconds(batch: pa.RecordBatch, names: Collection[str]) -> list[str]:
+    """Return a warning for each of the named columns that has a time which microseconds cannot hold."""
+    columns = zip(batch.schema.names, batch.columns, strict=True)
+    cut = (name for name, array in columns if name in names and _has_nanoseconds(array))
+    return [f"the nanoseconds of column {name} are cut off" for name in cut]
+
+
+def counts_nanoseconds(arrow_type: pa.DataType) -> bool:
+    """Return True for a timestamp, time or duration in nanoseconds, and for lists and structs that have one."""
+    parts = () if pa.types.is_map(arrow_type) else range(arrow_type.num_fields)
+    is_own = getattr(arrow_type, "unit", None) == "ns"
+    return is_own or any(counts_nanoseconds(arrow_type.field(part).type) for part in parts)
+
+
+def _has_nanoseconds(array: pa.Array) -> bool:
+    if not counts_nanoseconds(array.type):
+        return False
+    if pa.types.is_nested(array.type):
+        return any(map(_has_nanoseconds, array.flatten() if pa.types.is_struct(array.type) else [array.flatten()]))
+    return bool((array.view(pa.int64()).drop_null().to_numpy() % 1000).any())
 
 
 def is_binary(arrow_type: pa.DataType) -> bool:

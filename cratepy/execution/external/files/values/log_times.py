@@ -1,7 +1,7 @@
 """Reads the column that the option ``time_field`` names: numbers of any unit, and the notations of logs.
 
 Each notation is rewritten as ISO 8601 for a whole array at once, and `convert_strings` then casts the result as it does
-any other string. Digits beyond microseconds are cut off.
+any other string. Digits beyond microseconds are cut off with a warning.
 
 For example, ``rewrite_times`` turns both ``1700000000`` and ``1700000000000`` into ``2023-11-14 22:13:20.000000Z``.
 """
@@ -41,6 +41,8 @@ _SHORT_YEAR_NOTATIONS: Final = (
     r"^(?P<short_year>[0-6]\d)(?P<month>\d\d)(?P<day>\d\d) (?P<hour>\d\d)(?P<minute>\d\d)(?P<second>\d\d)$",
 )
 _NUMBER: Final = r"^\s*(?P<sign>-?)(?P<whole>[0-8]?\d{1,18})(?:\.(?P<fraction>\d{0,6})\d*)?\s*$"
+#: A fraction of a second, or a count of nanoseconds, that is no whole number of microseconds.
+_NANOSECONDS: Final = r"[.,:]\d{6}0*[1-9]|^\d{15,16}(?:[1-9]\d\d|0[1-9]\d|00[1-9])$"
 _DIGIT_DATE: Final = r"^(?:19|20)\d\d[01]\d[0-3]\d(?:[0-2]\d[0-5]\d[0-5]\d)?$"
 #: The microseconds of the years 1 to 9999.
 _FIRST_MICROS: Final = -62_135_596_800 * MICROS.per_second
@@ -120,6 +122,8 @@ def rewrite_times(
         found = texts.filter(is_found).dictionary_encode()
         groups = pc.extract_regex(found.dictionary, notation)
         parts = {field.name: array for field, array in zip(groups.type, groups.flatten(), strict=True)}
+        if pc.match_substring_regex(found.dictionary, _NANOSECONDS).true_count:
+            warnings[".nanoseconds"] = "the nanoseconds of the times are cut off"
         if notation == _NUMBER:
             times = _format_numbers(parts, options.time_unit, "Z" if has_zone else "")
         else:

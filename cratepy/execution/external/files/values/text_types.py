@@ -22,7 +22,7 @@ from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import BIGINT, BOOLEAN, DATE, DOUBLE, TEXT, TIMESTAMP, TIMESTAMPTZ, DataType, with_micros
 from cratepy.types.temporal import MICROS, MILLIS
 
-_MISSING: Final = frozenset({"", "na", "n/a", "#n/a", "null", "none", "nil", "\\n", "-", "?"})
+MISSING_WORDS: Final = frozenset({"", "na", "n/a", "#n/a", "null", "none", "nil", "\\n", "-", "?"})
 _DAY: Final = r"\d{4}-\d\d-\d\d"
 _TIME: Final = r"[T ]([01]\d|2[0-3]):[0-5]\d(:[0-5]\d(\.\d{1,9})?)?"
 #: The pattern of each type's values after normalization to SQL notation.
@@ -108,7 +108,7 @@ class StringColumnInference:
         probe = texts[:_PROBED_VALUES]
         are_distinct = len(pc.unique(probe)) > _DISTINCT_SHARE * len(probe)
         values = (texts if are_distinct else pc.unique(texts)).drop_null()
-        is_missing = pc.is_in(pc.ascii_lower(pc.utf8_trim_whitespace(values)), pa.array(_MISSING, pa.string()))
+        is_missing = pc.is_in(pc.ascii_lower(pc.utf8_trim_whitespace(values)), pa.array(MISSING_WORDS, pa.string()))
         self.missing_words.update(pc.unique(values.filter(is_missing)).to_pylist())
         values = values.filter(pc.invert(is_missing))
         if len(values):

@@ -1,0 +1,65 @@
+"""Examines the outlines of polygons: splits a rectangle at the date line, and finds edges that cross each other.
+
+Both may run on the event loop, which must not wait for the import of shapely.
+"""
+
+from __future__ import annotations
+
+from itertools import pairwise
+from typing import Any, Final
+
+from cratepy.resources.work_budget import spend_work
+from cratepy.types.shapes import simple_shapes
+
+SPLIT_AT_DATE_LINE: Final = "_split_at_date_line"
+CROSSING_WARNING: Final = "A polygon crosses itself. The parts that it encloses twice count as outside of it"
+#: The other edges that an edge is compared with, which keeps the search linear. A meridian rarely meets as many.
+OPEN_EDGES_MAX: Final = 64
+#: The rough time in nanoseconds for comparing an edge with the others.
+_EDGE_NS: Final = 5_000
+
+_Edge = list[list[float]]
+
+
+def split_at_date_line(shape: dict[str, Any]) -> dict[str, Any]:
+    """Return the two halves of a rectangle that is wider than 180°, which CrateDB takes to cross the date line.
+
+    Any other shape is returned unchanged. So is a rectangle that ends on that line, such as the whole world.
+    """
+    if shape["type"].lower() != "polygon" or list(map(len, shape["coordinates"])) != [5]:
+        return shape
+    (ring,) = shape["coordinates"]
+    (west, south), (east, north) = min(ring), max(ring)
+    if east - west <= 180 or west == -180 or east == 180:
+        return shape
+    if (
+        len(set(map(tuple, ring))) != 4
+        or south == north
+        or any(a[0] != b[0] and a[1] != b[1] for a, b in pairwise(ring))
+    ):
+        return shape
+    halves = [
+        [[[left, south], [right, south], [right, north], [left, north], [left, south]]]
+        for left, right in ((east, 180.0), (-180.0, west))
+    ]
+    return {"coordinates": halves, "type": "MultiPolygon"}
+
+
+def crosses_itself(shape: dict[str, Any]) -> bool:
+    """Return True if two edges of one polygon are found to cross. Edges that only touch do not count."""
+    for rings in (rings for kind, rings in simple_shapes(shape) if kind == "polygon"):
+        spend_work(_EDGE_NS * sum(map(len, rings)))
+        open_edges: list[_Edge] = []
+        for edge in sorted(sorted(ends) for ring in rings for ends in pairwise(ring)):  # From west to east.
+            open_edges = [other for other in open_edges[-OPEN_EDGES_MAX:] if other[1][0] > edge[0][0]]
+            if any(_separates(edge, other) and _separates(other, edge) for other in open_edges):
+                return True
+            open_edges.append(edge)
+    return False
+
+
+def _separates(edge: _Edge, other: _Edge) -> bool:
+    """Return True if the ends of ``other`` lie on different sides of the line through ``edge``."""
+    ((x, y), (end_x, end_y)), (first, second) = edge, other
+    dx, dy = end_x - x, end_y - y
+    return (dx * (first[1] - y) - dy * (first[0] - x)) * (dx * (second[1] - y) - dy * (second[0] - x)) < 0

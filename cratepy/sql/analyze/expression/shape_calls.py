@@ -1,0 +1,65 @@
+"""Builds the tests of shapes, which go by the points that a shape covers and not by how it is written."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+from cratepy.functions.scalar.geo.outlines import (
+    CROSSING_WARNING,
+    SPLIT_AT_DATE_LINE,
+    crosses_itself,
+    split_at_date_line,
+)
+from cratepy.model.catalog.cut_keys import WarningText
+from cratepy.model.plan.expressions import Call, Cast, Expression, InList, Literal
+from cratepy.sql.analyze.context import Context, Stored
+from cratepy.sql.analyze.expression.compound import build_balanced_tree
+from cratepy.sql.analyze.expression.shared_operands import share_operands
+from cratepy.types.casts import try_convert
+from cratepy.types.data_types import BOOLEAN, GEO_SHAPE
+
+#: The functions whose arguments need :func:`prepare_shape`.
+SHAPE_FUNCTIONS: Final = frozenset({"within", "intersects", "area"})
+
+
+def prepare_shape(context: Context, value: Expression) -> Expression:
+    """Let a wide rectangle cross the date line, and warn of a constant polygon that crosses itself."""
+    if value.type != GEO_SHAPE:
+        return value
+    constant = value.argument if isinstance(value, Cast) else value
+    if isinstance(constant, Literal):
+        shape = try_convert(constant.value, constant.type, GEO_SHAPE)
+        if shape is not None and crosses_itself(shape):
+            context.notices.append(WarningText(CROSSING_WARNING))
+        if shape is None or split_at_date_line(shape) is shape:
+            return value
+    return Call(SPLIT_AT_DATE_LINE, (value,), GEO_SHAPE) if _is_revised(context) else value
+
+
+def build_shape_equality(left: Expression, right: Expression) -> Expression:
+    """Return the condition that two shapes cover the same points."""
+
+    def build(shapes: Sequence[Expression]) -> Expression:
+        tests = (Call("within", tuple(order), BOOLEAN) for order in (shapes, shapes[::-1]))
+        return Call("op_and", tuple(tests), BOOLEAN)
+
+    return share_operands([left, right], build, uses=2)
+
+
+def expand_shape_list(context: Context, test: InList) -> Expression:
+    """Rewrite IN with a list of shapes to equalities. Return any other list unchanged."""
+    if test.operand.type != GEO_SHAPE or not _is_revised(context):
+        return test
+    return build_balanced_tree("op_or", [build_shape_equality(test.operand, item) for item in test.items])
+
+
+def warn_of_shapes(context: Context, operand: Expression, construct: str) -> None:
+    """Warn if a construct that can only compare coordinates gets a shape."""
+    if operand.type == GEO_SHAPE:
+        warning = f"{construct} compares shapes by their coordinates. Use = to test whether they cover the same points"
+        context.notices.append(WarningText(warning))
+
+
+def _is_revised(context: Context) -> bool:
+    return context.target.revision >= 3 and context.follows_revised_rule(kept_from=Stored.VIEW, revision=3)
