@@ -1,8 +1,8 @@
 """Reads foreign tables through asyncpg, on an asyncio loop separate from trio. Each scan has its own connection.
 
 CrateDB supports neither asyncpg's cursors nor its type introspection
-(docs/architecture/security.md#outgoing-connections). Rows are therefore read with DECLARE and FETCH, and asyncpg passes
-all values through as raw bytes.
+(docs/architecture/security.md#outgoing-connections). Rows are therefore read with DECLARE and FETCH
+(``foreign_cursor``), and asyncpg converts no values.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from cratepy import limits
 from cratepy.errors import ConversionError, CrateError, RelationUnknown, RemoteFailed
 from cratepy.execution.batches import batch_of
 from cratepy.execution.engine.constants import compute_constants
+from cratepy.execution.external.foreign_cursor import FetchedRows, ForeignCursor
 from cratepy.execution.external.foreign_types import (
     adapt_sql,
     build_describe_sql,
@@ -63,11 +64,8 @@ from cratepy.types.memory_checks import reserve
 from cratepy.types.registry import ORDERED_AS_TEXT, TYPE_NAMES, type_oid
 from cratepy.types.temporal import MILLIS
 
-#: The most rows that are fetched from another database at once, and connections of a node to such databases.
-FOREIGN_BATCH_ROWS: Final = 10_000
+#: The most connections of a node to other databases.
 FOREIGN_CONNECTIONS_MAX: Final = 32
-#: What a fetched value counts in addition to its bytes, even if it is NULL.
-_CELL_BYTES: Final = 16
 
 _COLUMNS: Final = """
     SELECT table_name::text, column_name::text, data_type::text, udt_name::text, numeric_precision::int,
@@ -113,16 +111,19 @@ class ForeignDatabases:
         """
         values = compute_constants(query.parameters, context)
         async with self._connection(query.server, query.user, f"Foreign table {scan.table}") as connection:
-            await self._loop.run(_declare_cursor(connection, query, values))
-            cursor, account = _Cursor(connection), LEDGER.accounts[Use.FOREIGN_SCANS]
-            decode = partial(_decode_rows, cursor.oids, scan, is_crate=_is_crate(connection), warn=warn)
-            while rows := await self._loop.run(cursor.fetch()):
-                with account.hold_nowait(bulk.BATCH_COPIES * cursor.fetched_bytes):
-                    reserve(f"the rows of foreign table {scan.table}", cursor.fetched_bytes)
-                    batch = await trio.to_thread.run_sync(decode, rows)
-                    del rows
-                    if not await take(batch):
-                        return
+            name, account = f"the rows of foreign table {scan.table}", LEDGER.accounts[Use.FOREIGN_SCANS]
+            decode = partial(_decode_rows, scan, is_crate=_is_crate(connection), warn=warn)
+            cursor = await self._loop.run(_declare_cursor(connection, query, values, name))
+            try:
+                while rows := await self._loop.run(cursor.fetch()):
+                    with account.hold_nowait(bulk.BATCH_COPIES * rows.size_bytes):
+                        reserve(name, rows.size_bytes)
+                        batch = await trio.to_thread.run_sync(decode, rows)
+                        del rows
+                        if not await take(batch):
+                            return
+            finally:
+                self._loop.call(cursor.close)
 
     async def import_tables(self, plan: ImportSchemaPlan, user: str) -> list[ForeignTable]:
         """Return the foreign table definitions for IMPORT FOREIGN SCHEMA, from the server's information_schema.
@@ -192,43 +193,7 @@ class ForeignDatabases:
                     self._loop.start(_close(connection))
 
 
-class _Cursor:
-    """Fetches batches of a bounded size from the cursor of a connection, although FETCH can only count rows."""
-
-    def __init__(self, connection: Any) -> None:
-        self._connection = connection
-        self._sizer = bulk.BatchSizer(FOREIGN_BATCH_ROWS, starts_short=True)
-        #: The prepared FETCH for each number of rows.
-        self._statements: dict[int, Any] = {}
-        self._is_exhausted = False
-        #: The type oids of the columns, which the first fetch fills in, and the size of the latest batch.
-        self.oids: list[int] = []
-        self.fetched_bytes = 0
-
-    async def fetch(self) -> list[Any]:
-        """Return the next batch of rows, which is empty at the end."""
-        rows: list[Any] = []
-        self.fetched_bytes = 0
-        while (
-            not self._is_exhausted
-            and 2 * len(rows) < FOREIGN_BATCH_ROWS
-            and 2 * self.fetched_bytes < bulk.batch_bytes()
-        ):
-            count = 1 << (self._sizer.rows.bit_length() - 1)  # Powers of two need few statements.
-            if count not in self._statements:
-                self._statements[count] = await self._connection.prepare(f"FETCH FORWARD {count} FROM scan")
-                self.oids[:] = _result_oids(self._statements[count])
-            fetched = await self._statements[count].fetch()
-            size = sum(map(len, filter(None, itertools.chain.from_iterable(fetched))))
-            size += _CELL_BYTES * len(fetched) * len(self.oids)
-            self._sizer.record(rows=len(fetched), size_bytes=size)
-            self._is_exhausted = not fetched
-            self.fetched_bytes += size
-            rows += fetched
-        return rows
-
-
-async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence[Any]) -> None:
+async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence[Any], name: str) -> ForeignCursor:
     """Begin a transaction, and open the cursor ``scan`` for the query.
 
     ``values`` are the query's parameters. The connection is set to pass values as undecoded bytes.
@@ -246,6 +211,7 @@ async def _declare_cursor(connection: Any, query: ForeignQuery, values: Sequence
     ]
     sql = adapt_sql(query, remote, values, is_crate=is_crate)
     await connection.fetch(f"DECLARE scan NO SCROLL CURSOR FOR {sql}", *parameters)
+    return ForeignCursor(connection, name)
 
 
 async def _describe_result(connection: Any, sql: str) -> list[int]:
@@ -279,11 +245,6 @@ def _encode_parameter(kind: DataType, value: Any) -> bytes:
     return (binary_encoder if is_read_in_binary(type_oid(kind)) else text_encoder)(kind)(value)
 
 
-def _result_oids(statement: Any) -> list[int]:
-    """Return the type oids of a prepared statement's result columns."""
-    return [attribute.type.oid for attribute in statement.get_attributes()]
-
-
 async def _close(connection: Any) -> None:
     """Close an asyncpg connection, after letting the cancellation of an abandoned query reach the server."""
     await asyncio.sleep(0)
@@ -294,18 +255,18 @@ async def _close(connection: Any) -> None:
 
 
 def _decode_rows(
-    remote: Sequence[int], scan: ExternalScan, rows: list[Any], *, is_crate: bool, warn: Callable[[str], None]
+    scan: ExternalScan, rows: FetchedRows, *, is_crate: bool, warn: Callable[[str], None]
 ) -> pa.RecordBatch:
-    """Decode fetched rows into a batch of the scan's declared types. ``remote`` has the type oids of the result."""
-    cells, arrays = list(zip(*rows, strict=True)), []
+    """Decode fetched rows into a batch of the scan's declared types."""
+    cells, remote, arrays = rows.split_columns(), rows.oids, []
     for index, column in enumerate(scan.columns):
         try:
-            arrays.append(decode_column(list(cells[index]), remote[index], column.type))
+            arrays.append(decode_column(cells[index], remote[index], column.type))
         except CrateError as error:
             raise ConversionError(f"Column {column.name} of foreign table {scan.table}: {error.message}") from error
         if change := describe_change(cells[index], remote[index], column.type, is_crate=is_crate):
             warn(f"Column {column.name} of foreign table {scan.table}: {change}")
-    return batch_of(arrow_schema(output_columns(scan)), arrays, len(rows))
+    return batch_of(arrow_schema(output_columns(scan)), arrays, len(rows.starts))
 
 
 def _local_type_for(

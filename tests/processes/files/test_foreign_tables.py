@@ -7,7 +7,7 @@ import psycopg
 import pytest
 
 from harness.postgres import postgres_server
-from harness.processes import SqlError
+from harness.processes import Cluster, SqlError, peak_memory_mib, polls
 
 pytestmark = pytest.mark.one_node
 
@@ -147,6 +147,28 @@ def test_a_slow_or_changed_remote_table_gives_a_clear_error(node, link, postgres
         connection.execute("SET statement_timeout = 500")
         with pytest.raises(psycopg.errors.QueryCanceled):
             connection.execute("SELECT * FROM near.slow")
+
+
+def test_long_rows_after_short_ones_keep_to_the_memory_limit(tmp_path, postgres):
+    postgres.execute(
+        "CREATE VIEW growing AS SELECT g AS id, repeat(repeat('x', 1000), CASE WHEN g > 100 THEN 2000 END) AS body "
+        "FROM generate_series(1, 300) AS g"
+    )
+    with Cluster(tmp_path, size=1, settings=("memory.limit=384mb",)) as cluster:
+        (node,) = cluster.nodes
+        options = f"host '127.0.0.1', port '{postgres.info.port}'"
+        node.sql(f"CREATE SERVER s FOREIGN DATA WRAPPER postgres_fdw OPTIONS ({options})")
+        node.sql("""CREATE USER MAPPING FOR crate SERVER s OPTIONS ("user" 'postgres')""")
+        node.sql("CREATE FOREIGN TABLE growing (id int, body text) SERVER s OPTIONS (schema_name 'public')")
+        with peak_memory_mib(node) as peak:
+            node.sql("CREATE TABLE t AS SELECT id, octet_length(body) AS size FROM growing")
+            assert node.sql("SELECT id FROM growing WHERE md5(body) <> '' LIMIT 1")["rowcount"] == 1
+        assert peak() < 384
+        node.sql("REFRESH TABLE t")
+        assert node.sql("SELECT count(*), sum(id), sum(size) FROM t")["rows"] == [[300, 45_150, 400_000_000]]
+        connections = "SELECT 1 FROM pg_stat_activity WHERE application_name = 'cratepy'"
+        assert any(not postgres.execute(connections).fetchall() for _ in polls(20)), "the abandoned FETCH has ended"
+        cluster.discard()
 
 
 def test_the_error_for_an_unreachable_server_names_it(link):
