@@ -28,7 +28,7 @@ from cratepy.model.settings.access_paths import AccessPath, take_path
 from cratepy.storage.chunks.column_cache import take_rows
 from cratepy.storage.operations import ColumnRange
 from cratepy.storage.read.scanning import LiveBlock
-from cratepy.storage.read.vectors import find_nearest
+from cratepy.storage.read.vectors import find_nearest, list_graphs
 from cratepy.storage.shard import Shard
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import BOOLEAN, TEXT
@@ -119,7 +119,7 @@ class _KnnSearch:
             raise BadRequest(f"knn_match needs a vector of {length} finite numbers, as its column has")
         if not blocks:
             return []
-        has_index = any(source in block.live.segment.vector_files for block in blocks)
+        has_index = any(list_graphs(block.live.segment.vector_files, source) for block in blocks)
         reason = "" if has_index else "no segment is large enough to have an index"
         uses_index = take_path(AccessPath.VECTOR_INDEX, self._context, unless=reason)
         near = find_nearest(blocks, list(map(self._prefilter, blocks)), source, target, count, uses_index=uses_index)

@@ -42,7 +42,7 @@ from cratepy.storage.maintenance.merge_policy import (
 from cratepy.storage.maintenance.merged_rows import MergePlan, map_rows_to_merged, plan_merge
 from cratepy.storage.maintenance.old_runs import RunSize, describe_runs, find_newest_ms, list_joins
 from cratepy.storage.maintenance.segment_sizes import describe_segment, estimate_written_bytes
-from cratepy.storage.read.vectors import add_vector_indexes, indexed_bytes_max, indexed_sources, missing_indexes
+from cratepy.storage.read.vectors import add_vector_indexes, indexed_sources, missing_indexes
 from cratepy.storage.segment.block_pieces import count_pieces
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import LiveSegment, Segment
@@ -172,9 +172,8 @@ class ShardMerger:
     @property
     def _bytes_max(self) -> int:
         """Return the maximum size of a segment that a background merge may create."""
-        if indexed_sources(self._core.layout):
-            return min(TEXT_MERGE_BYTES_MAX, indexed_bytes_max())
-        return TEXT_MERGE_BYTES_MAX if text_fields(self._core.layout.definition) else limits.MERGE_BYTES_MAX
+        has_indexes = text_fields(self._core.layout.definition) or indexed_sources(self._core.layout)
+        return TEXT_MERGE_BYTES_MAX if has_indexes else limits.MERGE_BYTES_MAX
 
     def merge(self, *, bytes_min: int, bytes_max: int, pause: Pause, is_quiet: bool = False) -> bool:
         """Run the merge that the policy prefers within the size range, and return True if one was run.

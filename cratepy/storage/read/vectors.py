@@ -3,14 +3,15 @@ otherwise.
 
 The index is usearch's HNSW graph (Malkov and Yashunin, 2016), keyed by the segment's row numbers. It is a segment file,
 so it is verified, copied and restored like the others. Building it takes far longer than writing the rows, so only
-background merges and OPTIMIZE do so.
+background merges and OPTIMIZE do so. A graph is built in memory, so a segment with many vectors gets several, each
+for some of its rows.
 """
 
 from __future__ import annotations
 
 import itertools
-import logging
-from collections.abc import Callable, Sequence
+import math
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -29,12 +30,10 @@ from cratepy.storage.segment.segment_writing import write_file
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.types.data_types import TypeKind
 
-logger = logging.getLogger(__name__)
-
 #: Segments with fewer rows have no vector index and are searched by brute force.
 VECTOR_INDEX_ROWS_MIN: Final = 16_384
-#: Neither have segments whose vectors in one column exceed the node's memory divided by this. A build holds them all.
-VECTOR_INDEX_MEMORY_FRACTION: Final = 7
+#: One graph takes about the node's memory divided by this at most. Saving it needs as much again.
+VECTOR_INDEX_MEMORY_FRACTION: Final = 16
 #: The links of one vector in the graph.
 _LINK_BYTES: Final = 160
 #: The number of candidates that a search keeps while walking the graph. More improve recall but take longer.
@@ -67,28 +66,20 @@ def indexed_sources(layout: Layout) -> list[str]:
 def missing_indexes(segment: Segment, layout: Layout) -> list[str]:
     """Return the stored names of the vector columns that should have an index in this segment but do not.
 
-    A segment with fewer than ``VECTOR_INDEX_ROWS_MIN`` rows needs none, and one whose index this node lacks the memory
-    to build gets none.
+    A segment with fewer than ``VECTOR_INDEX_ROWS_MIN`` rows needs none.
     """
-    lacking = _list_unindexed(segment, layout)
-    return [source for source in lacking if _measure_vectors(segment, source, layout)[1] <= indexed_bytes_max()]
-
-
-def indexed_bytes_max() -> int:
-    """Return the bytes of vectors that this node can put into one index."""
-    return LEDGER.share(VECTOR_INDEX_MEMORY_FRACTION)
-
-
-def _measure_vectors(segment: Segment, source: str, layout: Layout) -> tuple[int, int]:
-    """Return the number of vectors in a column of a segment, and their bytes."""
-    chunks = (block.chunk_metadata(source) for block in segment.blocks)
-    count = segment.rows - sum(chunk.null_count for chunk in chunks if chunk is not None)
-    return count, count * np.dtype(np.float32).itemsize * (layout.type_of(source).length or 1)
-
-
-def _list_unindexed(segment: Segment, layout: Layout) -> list[str]:
     wanted = indexed_sources(layout) if segment.rows >= VECTOR_INDEX_ROWS_MIN else ()
-    return [source for source in wanted if segment.blocks[0].has(source) and source not in segment.vector_files]
+    return [
+        source for source in wanted if segment.blocks[0].has(source) and not list_graphs(segment.vector_files, source)
+    ]
+
+
+def list_graphs(vector_files: Iterable[str], source: str) -> list[str]:
+    """Return the names of the graphs that together index a column of a segment: ``c3``, or ``c3-0``, ``c3-1`` …
+
+    Earlier versions know only the first form, so they never take one of several graphs for the whole index.
+    """
+    return [name for name in vector_files if name.partition("-")[0] == source]
 
 
 def add_vector_indexes(
@@ -100,27 +91,41 @@ def add_vector_indexes(
     """
     path = directory / segment_name(segment.number)
     for source in missing_indexes(segment, layout):
-        count, size = _measure_vectors(segment, source, layout)
-        # Saving the index copies it.
-        with LEDGER.accounts[Use.MERGES].hold(2 * (size + count * _LINK_BYTES), check, fraction=1):
-            file = write_file(files, path, VECTORS_PREFIX + source, (_build_index(segment, source, layout, check),))
-        segment.entry = msgspec.structs.replace(segment.entry, files=(*segment.entry.files, file))
+        length = layout.type_of(source).length or 1
+        chunks = (block.chunk_metadata(source) for block in segment.blocks)
+        count = max(segment.rows - sum(chunk.null_count for chunk in chunks if chunk is not None), 1)
+        size_bytes = count * (length * np.dtype(np.float32).itemsize + _LINK_BYTES)
+        graphs = math.ceil(size_bytes / LEDGER.share(VECTOR_INDEX_MEMORY_FRACTION))
+        vectors = _read_vectors(segment, source, length, check)
+        for number in range(graphs):
+            name = VECTORS_PREFIX + (source if graphs == 1 else f"{source}-{number}")
+            with LEDGER.accounts[Use.MERGES].hold(2 * size_bytes // graphs, check, fraction=1):
+                file = write_file(files, path, name, (_build_graph(vectors, length, math.ceil(count / graphs)),))
+            segment.entry = msgspec.structs.replace(segment.entry, files=(*segment.entry.files, file))
     segment.open_vector_files()
-    if _list_unindexed(segment, layout):
-        logger.warning("%s is searched without a vector index, because building one needs a higher memory.limit", path)
 
 
-def _build_index(segment: Segment, source: str, layout: Layout, check: Callable[[], None]) -> bytes:
-    """Return the contents of the index file for a column of a segment."""
-    length, first = layout.type_of(source).length or 1, 0
-    index = _empty_index(length)
+def _read_vectors(
+    segment: Segment, source: str, length: int, check: Callable[[], None]
+) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+    """Yield the row numbers and vectors of a column, a few at a time."""
+    first = 0
     for block in itertools.chain.from_iterable(map(split_block, segment.blocks)):
         positions, matrix = _to_matrix(block.column(source), length)
         for start in range(0, len(positions), _ADDED_AT_ONCE):
             check()
             part = slice(start, start + _ADDED_AT_ONCE)
-            index.add(positions[part] + first, matrix[part], threads=1)
+            yield positions[part] + first, matrix[part]
         first += block.row_count
+
+
+def _build_graph(vectors: Iterator[tuple[np.ndarray, np.ndarray]], length: int, count: int) -> bytes:
+    """Return the contents of an index file with at least the next ``count`` vectors, or with all that are left."""
+    index = _empty_index(length)
+    for rows, matrix in vectors:
+        index.add(rows, matrix, threads=1)
+        if len(index) >= count:
+            break
     saved: bytes = index.save()
     return saved
 
@@ -144,7 +149,7 @@ def find_nearest(
         segment_blocks = {number: (blocks[number], allowed[number]) for number in group}
         near = (
             _search_index(segment_blocks, source, target, count)
-            if uses_index and source in segment.vector_files
+            if uses_index and list_graphs(segment.vector_files, source)
             else []
         )
         if len(near) < count:
@@ -196,22 +201,32 @@ def _search_index(
     candidates = 2 * count * segment.rows // max(allowed_rows, 1)
     if candidates > limits.NEAREST_ROWS_MAX or candidates * _CANDIDATE_COST > allowed_rows:
         return []
-    index, _mapped_file = _open_index(any_block, source, len(target))
-    near = index.search(target, max(candidates, _CANDIDATES), threads=1)
+    rows, distances = _search_graphs(any_block, source, target, max(candidates, _CANDIDATES))
     found = []
     for number, (block, allowed) in blocks.items():
-        stored = near.keys.astype(np.int64) - segment.starts[block.index]
+        stored = rows - segment.starts[block.index]
         positions = (stored if block.selection is None else block.selection.searchsorted(stored)).clip(
             0, block.row_count - 1
         )
         qualifies = (block.stored_positions(positions) == stored) & (True if allowed is None else allowed[positions])
-        pairs = zip(near.distances[qualifies][:count].tolist(), positions[qualifies].tolist(), strict=False)
+        pairs = zip(distances[qualifies][:count].tolist(), positions[qualifies].tolist(), strict=False)
         found += [Neighbour(distance, number, place) for distance, place in pairs]
     return found
 
 
-def _open_index(block: LiveBlock, source: str, length: int) -> tuple[Any, pa.Buffer]:
-    """Return the segment's vector index for a column, verifying and opening it on first use.
+def _search_graphs(block: LiveBlock, source: str, target: np.ndarray, count: int) -> tuple[np.ndarray, np.ndarray]:
+    """Return the numbers and distances of the ``count`` nearest rows in all graphs of a block's segment, in order."""
+    found = []
+    for name in list_graphs(block.live.segment.vector_files, source):
+        index, _mapped_file = _open_graph(block, name, len(target))
+        found.append(index.search(target, count, threads=1))
+    distances = np.concatenate([near.distances for near in found])
+    nearest = distances.argsort(kind="stable")[:count]
+    return np.concatenate([near.keys for near in found]).astype(np.int64)[nearest], distances[nearest]
+
+
+def _open_graph(block: LiveBlock, name: str, length: int) -> tuple[Any, pa.Buffer]:
+    """Return a graph of the segment's vector index, verifying and opening it on first use.
 
     The index is a view of the returned bytes, which the caller must keep for as long as it searches.
     """
@@ -224,7 +239,7 @@ def _open_index(block: LiveBlock, source: str, length: int) -> tuple[Any, pa.Buf
     segment = block.live.segment
     assert isinstance(segment, Segment), "buffered rows have no index"
     try:
-        return segment.vector_files[source].load(view)
+        return segment.vector_files[name].load(view)
     except SegmentDamaged as error:
         raise block.fail_as_corrupt(error) from error
 
