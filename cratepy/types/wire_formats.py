@@ -15,6 +15,7 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 import msgspec
+import numpy as np
 import orjson
 
 from cratepy.errors import ConversionError
@@ -276,6 +277,13 @@ def encode_array(values: list[Any], encode: Callable[[Any], bytes], element_oid:
     return header + b"".join(items)
 
 
+def encode_vector(values: list[float], element_oid: int) -> bytes:
+    """Encode reals without NULLs like :func:`encode_array`, but without a call for each of them."""
+    items: np.ndarray = np.empty(len(values), [("length", ">i4"), ("value", ">f4")])
+    items["length"], items["value"] = items["value"].itemsize, values
+    return struct.pack(">iiIii", 1, False, element_oid, len(values), 1) + items.tobytes()
+
+
 # --- JSON of HTTP replies --------------------------------------------------------------------------------------------
 
 
@@ -293,6 +301,19 @@ def double_to_json(value: float) -> Any:
         return value
     text = double_text(value)
     return text if text[-1] in "Ny" else orjson.Fragment(text)
+
+
+def vector_to_json(values: list[float]) -> Any:
+    """Prepare reals like :func:`real_to_json`. orjson writes those without an exponent alike, and many times faster."""
+    reals = np.array(values, np.float32)
+    text, sizes = orjson.dumps(reals, option=orjson.OPT_SERIALIZE_NUMPY), np.abs(reals)
+    is_plain = (sizes >= _PLAIN_DOUBLE_MIN) & (sizes < _PLAIN_DOUBLE_END) | (sizes == 0)
+    if is_plain.all():
+        return orjson.Fragment(text)
+    items = text[1:-1].split(b",")
+    for index in np.flatnonzero(~is_plain).tolist():
+        items[index] = orjson.dumps(real_to_json(values[index]))
+    return orjson.Fragment(b"[%b]" % b",".join(items))
 
 
 def real_to_json(value: float) -> Any:

@@ -42,6 +42,9 @@ TAIL_CHARS: Final = 8
 #: An encoding that adds an indirection must save at least a quarter of the size.
 _SIZE_RATIO_MAX: Final = 0.75
 _SAMPLE_ROWS: Final = 1_024
+#: Strings of this average length are first compared by so many bytes at their start.
+_LONG_STRING_BYTES: Final = 400
+_STRING_START_BYTES: Final = 48
 _DICTIONARY_VALUES_MAX: Final = 65_536
 #: A dictionary is tried if the block is estimated to have this many rows for each value.
 _ROWS_PER_VALUE_MIN: Final = 4
@@ -342,6 +345,14 @@ def _build_dictionary(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | Non
     return view_numbers(indices), distinct, width_of(len(distinct) - 1)
 
 
+def _are_long_and_distinct(array: pa.Array, size_bytes: int) -> bool:
+    """Return True if the starts of long strings show that none repeats. Trying a dictionary would copy them all."""
+    if size_bytes < _LONG_STRING_BYTES * len(array):
+        return False
+    starts = pc.binary_slice(array.view(pa.binary()), 0, _STRING_START_BYTES)
+    return len(starts.unique()) == len(array)
+
+
 def _build_dictionary_if_repetitive(array: pa.Array) -> tuple[np.ndarray, pa.Array, int] | None:
     """Dictionary-encode strings or bytes like :func:`_build_dictionary`, but return None early if samples show few
     repeats.
@@ -420,7 +431,8 @@ def _encode_text(array: pa.Array, head: ColumnChunk) -> tuple[ColumnChunk, bytes
     else:
         width = 2 if longest * GROUP_ROWS < 1 << 16 or _max_group_span(offsets) < 1 << 16 else 4
         size = rows * width + len(data)
-    if rows >= 2 and (found := _build_dictionary_if_repetitive(array)) is not None:
+    may_repeat = rows >= 2 and not _are_long_and_distinct(array, len(data))
+    if may_repeat and (found := _build_dictionary_if_repetitive(array)) is not None:
         if rows * found[2] + found[1].nbytes <= size * _SIZE_RATIO_MAX:
             return _add_dictionary(body, head, *found)
     if width == 2:

@@ -59,8 +59,9 @@ def build_directory(blocks: Sequence[StoredBlock], runs: Sequence[Run], layout: 
     if len(keys := {run.sorted_by for run in runs}) > 1:
         return None
     schema = blocks[0].schema
-    key, time = _split_key([source for source in keys.pop() if source in schema.names], schema, layout)
-    others = [source for _, source in layout.columns if source in schema.names and source not in (*key, time)]
+    stored = set(schema.names)
+    key, time = _split_key([source for source in keys.pop() if source in stored], schema, layout)
+    others = [source for _, source in layout.columns if source in stored and source not in (*key, time)]
     objects = [source for source in others if layout.types[source].kind is TypeKind.OBJECT]
     builder = _Builder(blocks, layout)
     if not key or not builder.add_key(key, DIRECTORY_LABELED_ROWS_MIN if objects else DIRECTORY_ROWS_MIN):

@@ -104,12 +104,15 @@ def _vector_similarity(left: list[float], right: list[float]) -> float:
 def _vector_similarities(left: pa.Array, right: pa.Array) -> pa.Array:
     """Return ``1 / (1 + squared Euclidean distance)`` for each pair of vectors, or NULL if one is NULL."""
     is_known = pc.and_(left.is_valid(), right.is_valid())
-    left, right = left.filter(is_known), right.filter(is_known)
+    if is_known.false_count:
+        left, right = left.filter(is_known), right.filter(is_known)
     if not left.value_lengths().equals(right.value_lengths()):
         raise SQLParseError("Vectors must have same length")
     with np.errstate(all="ignore"):
-        squares = np.subtract(np.asarray(left.flatten()), np.asarray(right.flatten()), dtype=np.float64) ** 2
-        sums = np.bincount(np.asarray(left.value_parent_indices()), squares, len(left))
+        squares = np.subtract(np.asarray(left.flatten()), np.asarray(right.flatten()), dtype=np.float64)
+        squares *= squares
+        lengths, sums = np.asarray(left.value_lengths()), np.zeros(len(left))
+        sums[lengths > 0] = np.add.reduceat(squares, (lengths.cumsum() - lengths)[lengths > 0])
     found = pa.array((1 / (1 + sums)).astype(np.float32))
     return pc.replace_with_mask(pa.nulls(len(is_known), pa.float32()), is_known, found)
 

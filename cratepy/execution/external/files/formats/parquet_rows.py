@@ -152,20 +152,19 @@ def parse_parquet(
             wanted = (*wanted, *new)
         except CrateError as error:
             errors = dict.fromkeys(range(batch.num_rows), error)
-    targets = tuple(name for name in names if name in wanted)
+    targets = tuple(filter(set(wanted).__contains__, names))
+    arrays = dict(zip(reversed(names), reversed(batch.columns), strict=True))  # The first of equal names counts.
     for name in targets:
-        refuse_changed_times(batch.column(names.index(name)), layout.find(name), errors)
+        refuse_changed_times(arrays[name], layout.find(name), errors)
     columns, failed = [], dict[int, str]()
     for name in targets:
         known = len(errors)
-        columns.append(_convert_column(batch.column(names.index(name)), layout.find(name), errors))
+        columns.append(_convert_column(arrays[name], layout.find(name), errors))
         failed |= dict.fromkeys(list(errors)[known:] if len(errors) > known else (), name)
-    cut = (
-        name for name in targets if cuts_digits(layout.definition, name) and _is_finer(batch.column(names.index(name)))
-    )
+    cut = (name for name in targets if cuts_digits(layout.definition, name) and _is_finer(arrays[name]))
     warnings: dict[str, str] = {name: cut_key_warning(name) for name in cut}
     for name in targets:
-        array = batch.column(names.index(name))
+        array = arrays[name]
         is_cast = not pa.types.is_string(array.type)  # `convert_strings` examines the strings.
         is_time = is_cast and (column := layout.find(name)) is not None and column.type.is_timestamp
         if is_time and (warning := describe_implausible_times(name, array, suggests_options=False)):
@@ -196,7 +195,8 @@ def _convert_column(
     source, is_inferred = column_type(array.type), column is not None and column.is_inferred
     # After an error here, the values are read one by one.
     with contextlib.suppress(pa.ArrowInvalid, pa.ArrowNotImplementedError, pa.ArrowTypeError):
-        array = array.cast(_map_types(array.type, _canonical_type), safe=False)
+        if (canonical := _map_types(array.type, _canonical_type)) is not array.type:
+            array = array.cast(canonical, safe=False)
         if pa.types.is_binary(array.type) and data_type.kind not in (TypeKind.BYTEA, TypeKind.UUID):
             array = array.cast(pa.string())
         if innermost(data_type).is_integer and not is_inferred and not pa.types.is_integer(array.type):
