@@ -81,14 +81,11 @@ def _find_kept_types(
             continue
         known = innermost(wanted.field(field.name) or UNDEFINED)
         cast = innermost(innermost(declared).field(field.name) or UNDEFINED)
+        has_type = cast != UNDEFINED or known not in (UNDEFINED, BIGINT, DOUBLE)
         is_inferred = infers and (known != UNDEFINED or not wanted.has_untyped_keys)
         if kind.fields:
             fields.append(Field(field.name, _find_kept_types(context, field.type, known, cast, infers=is_inferred)))
-        elif (
-            cast != UNDEFINED
-            or known not in (UNDEFINED, BIGINT, DOUBLE)
-            or (is_inferred and known == UNDEFINED and needs_text_key(context, field.name, kind))
-        ):
+        elif has_type or (is_inferred and known == UNDEFINED and needs_text_key(context, field.name, kind)):
             fields.append(field)
     return with_element(source, replace(given, fields=tuple(fields)))
 
