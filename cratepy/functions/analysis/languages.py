@@ -89,3 +89,10 @@ ELISIONS: Final[Mapping[str, tuple[str, ...]]] = {
     ),
     "catalan": ("d", "l", "m", "n", "s", "t"),
 }  # fmt: skip
+
+
+def describe_missing_stemmer(analyzer: str | None) -> list[str]:
+    """Return a notice if an analyzer is named after a language of which it knows no word forms, such as ``czech``."""
+    if analyzer not in LANGUAGES or analyzer in STEMMERS or analyzer == "cjk":
+        return []
+    return [f"The analyzer {analyzer} does not stem words or remove stop words, so it finds only the same word form"]

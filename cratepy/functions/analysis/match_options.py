@@ -1,8 +1,7 @@
 """Parses and validates the options of MATCH: ``USING kind WITH (option = value, …)``.
 
 Options and error messages follow CrateDB's MATCH predicate, and Elasticsearch 7 for ``fuzziness`` and
-``minimum_should_match``. ``cutoff_frequency``, ``rewrite`` and ``fuzzy_rewrite`` are accepted and ignored, because they
-only choose how the same rows are found.
+``minimum_should_match``. ``cutoff_frequency``, ``rewrite`` and ``fuzzy_rewrite`` are ignored with a notice.
 """
 
 from __future__ import annotations
@@ -243,3 +242,12 @@ def _is_within_edit_distance(word: str, other: str, edits: int, *, has_transposi
         if min(row) > edits:
             return False
     return row[-1] <= edits
+
+
+def describe_ignored_options(kind: str, names: Sequence[str]) -> list[str]:
+    """Return a notice for each of the given options that has no effect on a MATCH of this type."""
+    ignored = [name for name in names if name in ("cutoff_frequency", "rewrite", "fuzzy_rewrite")]
+    notices = [f"The option {name} of MATCH has no effect" for name in ignored]
+    if kind in _PHRASES and "fuzziness" in names:
+        notices.append("The option fuzziness of MATCH has no effect on a prefix or on a phrase of several words")
+    return notices

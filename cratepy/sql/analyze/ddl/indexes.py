@@ -14,6 +14,7 @@ from collections.abc import Iterable, Sequence
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, has_log_words
+from cratepy.functions.analysis.languages import describe_missing_stemmer
 from cratepy.model.catalog.full_text import AnalyzerDefinition, IndexDefinition, subcolumn_path
 from cratepy.model.catalog.schema import ColumnDefinition
 from cratepy.sql.analyze.context import Context
@@ -48,9 +49,10 @@ def column_index(context: Context, written: statement_tree.ColumnDef, kind: Data
 
 def _resolve_analyzer_name(context: Context, name: str, options: Iterable[tuple[str, tree.Node]]) -> str:
     """Return the text analyzer in the index options of column ``name``, or the default. Raise if it is unknown."""
-    analyzer = str(
-        {option: evaluate_constant(context, value) for option, value in options}.get("analyzer", DEFAULT_ANALYZER)
-    )
+    given = {option: evaluate_constant(context, value) for option, value in options}
+    analyzer = str(given.pop("analyzer", DEFAULT_ANALYZER))
+    context.notices += [f"The option {option} of a full-text index has no effect" for option in given]
+    context.notices += describe_missing_stemmer(analyzer)
     if not context.catalog.has_analyzer(analyzer):
         raise SQLParseError(f'Analyzer "{analyzer}" not found for column "{name}"')
     if has_log_words([analyzer], context.catalog.state.analyzers.values()):

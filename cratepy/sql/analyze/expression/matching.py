@@ -19,7 +19,8 @@ import msgspec
 
 from cratepy.errors import BadRequest, ColumnUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions.analysis.analyzers import DEFAULT_ANALYZER, find_analyzer, has_log_words
-from cratepy.functions.analysis.match_options import check_option_names, match_options
+from cratepy.functions.analysis.languages import describe_missing_stemmer
+from cratepy.functions.analysis.match_options import check_option_names, describe_ignored_options, match_options
 from cratepy.functions.analysis.search_terms import analyze_term
 from cratepy.functions.analysis.similar_values import IS_SIMILAR
 from cratepy.functions.analysis.snippets import DEFAULT_LENGTH, HIGHLIGHT, Search, Searches
@@ -115,6 +116,8 @@ def analyze_match(a: ExpressionAnalyzer, node: tree.MatchNode) -> Expression:
         bare = next(target.name for target in targets if target.index is None)
         raise UnsupportedFeature(f"Column {bare} has no fulltext index, so MATCH can only compare it")
     indexed = [target for target in targets if target.index is not None]
+    for analyzer in filter(None, map(_find_target_analyzer, indexed)):
+        a.context.notices += describe_missing_stemmer(analyzer.name)
     if indexed:
         predicates.append(_add_fulltext_match(a, indexed, term, kind, options, late))
     result = predicates[0]
@@ -231,6 +234,10 @@ def find_index_analyzer(a: ExpressionAnalyzer, node: tree.Node) -> AnalyzerDefin
         target = _resolve_target(a, node, None)
     except (SQLParseError, UnsupportedFeature, ColumnUnknown):
         return None
+    return _find_target_analyzer(target)
+
+
+def _find_target_analyzer(target: _Target) -> AnalyzerDefinition | None:
     definition = target.definition
     indexed: list[ColumnDefinition | IndexDefinition] = [
         column for column in definition.columns if column.index == "fulltext"
@@ -572,6 +579,8 @@ def _analyze_options(
         raise SQLParseError(f"[match] analyzer [{checked.analyzer}] not found")
     if has_log_words([checked.analyzer], definition.analyzers):
         a.context.require("The analyzer {}", str(checked.analyzer))
+    a.context.notices += describe_ignored_options(checked.kind, [name.lower() for name, _ in node.options])
+    a.context.notices += describe_missing_stemmer(checked.analyzer)
     return checked.kind, tuple(found.items()), late
 
 

@@ -25,7 +25,7 @@ from cratepy.functions.analysis.search_terms import HAS_TERM, analyze_term
 from cratepy.functions.analysis.tokenizers import COLORS, ESCAPE
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.model.catalog.full_text import AnalyzerDefinition
-from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Cast, Expression, Literal
+from cratepy.model.plan.expressions import MIRRORED_COMPARISONS, Branch, Call, Case, Cast, Expression, Literal
 from cratepy.model.plan.plans import NO_STATEMENT
 from cratepy.protocols.log_reader.usual_fields import name_level, number_severity
 from cratepy.resources.work_budget import leave_event_loop, spend_steps
@@ -99,13 +99,16 @@ def record_for_highlight(a: ExpressionAnalyzer, column: tree.Node, term: Term | 
 class RowTests:
     """Builds the tests for the conditions of one search, and collects the notices about them."""
 
-    def __init__(self, a: ExpressionAnalyzer, column: tree.Node, fields: Fields, *, is_filter: bool) -> None:
+    def __init__(
+        self, a: ExpressionAnalyzer, column: tree.Node, fields: Fields, *, is_filter: bool, is_stored: bool
+    ) -> None:
         self._a = a
         self._column = column
         self._fields = fields
         self._words = a.context.search_words
         #: True if the search has the same effect whether it is NULL or false.
         self._is_filter = is_filter
+        self._is_stored = is_stored
         #: False while older nodes lack the functions for terms. Regular expressions and casts then replace them.
         self._has_term_tests = a.context.target.has_term_tests
         self.notices: list[str] = []
@@ -127,6 +130,23 @@ class RowTests:
                 return self._test_fields(condition, is_wanted=is_wanted)
             case _:
                 assert_never(condition)
+
+    def keep_nulls(self, column: tree.Node, lookup: Expression, without_index: Expression) -> Expression:
+        """Return a lookup in a column's index that is NULL where the same search without an index is.
+
+        MATCH is false for a NULL text, so ``NOT search(body, 'x')`` would keep that row only if ``body`` has an index.
+        A view keeps that meaning, because its results may be stored.
+        """
+        if self._is_filter:
+            return lookup
+        if self._is_stored:
+            self.notices.append(
+                "In a view, a search through a full-text index is false for a NULL text, and without the index it is "
+                "NULL. To exclude rows, negate within the text, as in '-word'"
+            )
+            return lookup
+        is_null = Call("op_isnull", (self._a.analyze(column),), BOOLEAN)
+        return Case((Branch(is_null, without_index),), lookup, BOOLEAN)
 
     def _call(self, name: str, *arguments: Expression | str) -> Expression:
         spend_steps(len(arguments))
@@ -188,7 +208,8 @@ class RowTests:
         analyzer = None if term.has_wildcards else find_index_analyzer(a, column)
         if analyzer is not None and analyzer not in PLAIN_ANALYZERS and _has_tokens(analyzer, self._words.read(term)):
             # This analyzer was chosen to decide which words are alike, for example by their stems.
-            return a.analyze(tree.MatchNode(((column, None),), tree.StringLiteral(self._words.read(term)), "phrase"))
+            phrase = tree.MatchNode(((column, None),), tree.StringLiteral(self._words.read(term)), "phrase")
+            return self.keep_nulls(column, a.analyze(phrase), Literal(None, BOOLEAN))
         text = cast_to(a.context, a.analyze(column), TEXT)
         if self._has_term_tests:
             return self._has_term(text, term)

@@ -89,7 +89,7 @@ def _analyze_text(a: ExpressionAnalyzer, node: tree.Function, text: str, argumen
     else:
         condition = words.hide(condition)
 
-    tests = RowTests(a, column, fields, is_filter=id(node) in a.filter_operands)
+    tests = RowTests(a, column, fields, is_filter=id(node) in a.filter_operands, is_stored=is_stored)
     translator = _Translator(a, column, fields, tests)
     try:
         expression = translator.translate(condition)
@@ -142,17 +142,17 @@ class _Translator:
         parts: list[Expression] = []
         for conjunct in _list_conjuncts(search):
             test = self._tests.build(conjunct, is_wanted=True)
-            lookup, is_exact = self._look_up(conjunct)
+            column = self._find_text(next(list_terms(conjunct))) or self._column
+            lookup, is_exact = self._look_up(conjunct, column)
             if lookup is not None:
-                parts.append(lookup)
+                parts.append(self._tests.keep_nulls(column, lookup, test))
             if not is_exact:
                 parts.append(test)
         return build_balanced_tree("op_and", parts or [_TRUE])
 
-    def _look_up(self, conjunct: Condition) -> tuple[Expression | None, bool]:
+    def _look_up(self, conjunct: Condition, column: tree.Node) -> tuple[Expression | None, bool]:
         """Return a MATCH that finds all rows of a condition or None, and whether it finds no others."""
         a = self._a
-        column = self._find_text(next(list_terms(conjunct))) or self._column
         analyzer = find_index_analyzer(a, column) if a.clause in ("WHERE", "ON") else None
         if analyzer not in PLAIN_ANALYZERS or not a.context.target.has_match_formulas:
             return None, False
