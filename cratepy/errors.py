@@ -663,7 +663,7 @@ class PromqlEvaluationError(CrateError):
 
 
 class ThinnedSamplesOverlap(PromqlEvaluationError):
-    """Nodes have thinned a series that is in several tables. The handler node repeats the query with all samples."""
+    """Several nodes have thinned or evaluated one series. The handler node repeats the query with all samples."""
 
 
 class CircuitBreaking(CrateError):

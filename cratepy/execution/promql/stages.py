@@ -15,6 +15,7 @@ The columns ``input`` and ``times`` say what a row of the first stage holds:
 the number of an input          not NULL   samples of one series from that input
 the number of a selector        NULL       a series or a partial state of that one's part
 -1                              NULL       a warning or another annotation
+-2 - the number of a selector   NULL       a result of that part from native histograms
 ==============================  =========  ================================================
 """
 
@@ -30,8 +31,9 @@ import pyarrow as pa
 from msgspec.structs import replace
 
 from cratepy import limits
-from cratepy.errors import BadRequest
+from cratepy.errors import BadRequest, PromqlEvaluationError, ThinnedSamplesOverlap
 from cratepy.execution.batches import batch_bytes
+from cratepy.execution.promql.double_counts import FLOATS_AND_HISTOGRAMS, warn_of_double_counts
 from cratepy.execution.promql.evaluation import Evaluator, to_vector
 from cratepy.execution.promql.input_rows import InputRows
 from cratepy.execution.promql.parts import Part, QueryTimes, list_parts, make_steps
@@ -69,6 +71,7 @@ from cratepy.resources.work_budget import expect_work, is_on_event_loop, spend_w
 from cratepy.types.fixed_width import from_numpy, is_constant
 
 _ANNOTATIONS: Final = -1
+_FROM_HISTOGRAMS: Final = -2
 _TIMES: Final = pa.list_(pa.int64())
 #: The times of a query are at most this far from 1970, so that no sum of times and durations overflows.
 _DISTANCE_MS_MAX: Final = 2**60
@@ -164,7 +167,13 @@ def run_second_stage(
     if operator.output == LABEL_SETS:
         labels = exchange.from_batches(supply.results.get(0, ()), 1).labels
         return build_label_batches(_reduce_to_listed(labels, operator), operator.columns, context)
-    return _evaluate(operator, Evaluator(times, supply, context), times, context)
+    try:
+        return _evaluate(operator, Evaluator(times, supply, context), times, context)
+    except PromqlEvaluationError as error:
+        if error.message == series.DUPLICATE_LABELS and any(each.partitions is not None for each in operator.spreads):
+            # The duplicates may be one series, which two protocols have sent. Only all samples can show that.
+            raise ThinnedSamplesOverlap(error.message) from error
+        raise
 
 
 def _bind(operator: SeriesEvaluation, times: QueryTimes, statement: StatementContext) -> SeriesEvaluation:
@@ -282,12 +291,22 @@ def _run_first_stage(
             chunks = _set_aside(scanned, windows, group.is_shared, shared, context)
             for result in evaluator.compute_part(part, steps, chunks):
                 if result.labels.count:
-                    yield _tag(exchange.to_batch(result), part.selector.number, operator)
+                    yield _tag(exchange.to_batch(result), _choose_tag(part, group, inputs, operator), operator)
             for batch in shared:
                 yield _tag(batch, group.numbers[0], operator)
     if texts := sorted(context.warnings | context.infos):
         annotations = label_sets.from_dicts([{"text": text} for text in texts])
         yield _tag(_encode_label_sets(annotations), _ANNOTATIONS, operator)
+
+
+def _choose_tag(part: Part, group: _InputGroup, inputs: Sequence[InputRows], operator: SeriesEvaluation) -> int:
+    """Return the column ``input`` for a part's results. Raises ThinnedSamplesOverlap for a metric of both kinds."""
+    kinds = {operator.spreads[number].marks_histograms for number in group.numbers if inputs[number].has_rows}
+    if True not in kinds or part.selector.metric is None:
+        return part.selector.number
+    if False in kinds:
+        raise ThinnedSamplesOverlap(FLOATS_AND_HISTOGRAMS)
+    return _FROM_HISTOGRAMS - part.selector.number
 
 
 def _set_aside(
@@ -342,6 +361,8 @@ class _ReceivedSamples:
         #: The results by the number of their selector, and the samples by that of their input.
         self.results: dict[int, list[pa.RecordBatch]] = {}
         self._samples: dict[int, list[pa.RecordBatch]] = {}
+        #: The labels of the results that have been read, by the number of their selector.
+        self._result_labels: dict[int, list[Labels]] = {}
         for batch in batches:
             context.reserve(_count_bytes([batch]))
             for rows in _split_kinds(batch):
@@ -365,16 +386,26 @@ class _ReceivedSamples:
             if batches := self._samples.pop(group.numbers[0], None):
                 self._context.reserve(4 * sum(batch.nbytes for batch in batches))
                 samples = merge_thinned([exchange.samples_from_batch(batch) for batch in batches])
+                if group.is_shared.all():
+                    computed = self._result_labels.get(part.selector.number, ())
+                    warn_of_double_counts(part, samples.labels, computed, self._context)
                 yield samples, None if group.is_shared.all() else group.is_shared
 
     def read_results(self, part: Part, width: int) -> list[Vector]:
         batches = self.results.pop(part.selector.number, [])
+        if from_histograms := self.results.pop(_FROM_HISTOGRAMS - part.selector.number, None):
+            if batches:
+                raise ThinnedSamplesOverlap(FLOATS_AND_HISTOGRAMS)
+            batches = from_histograms
         for batch in batches:
             self._context.check()
             spend_work(_LABEL_NS * len(batch.column(0).values))
         if len(batches) > 1 and _count_bytes(batches) <= limits.COMPACT_INLINE_BYTES_MAX:
             batches = [pa.concat_batches(batches)]  # Then the fixed cost of decoding does not grow with the nodes.
-        return [exchange.from_batches([batch], width) for batch in batches]
+        results = [exchange.from_batches([batch], width) for batch in batches]
+        if self._samples and part.aggregate is not None:
+            self._result_labels[part.selector.number] = [result.labels for result in results]
+        return results
 
 
 def _count_bytes(batches: Sequence[pa.RecordBatch]) -> int:

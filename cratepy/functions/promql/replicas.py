@@ -20,9 +20,10 @@ from typing import Final
 import numpy as np
 
 from cratepy import limits
+from cratepy.functions.promql import histograms
 from cratepy.functions.promql import labels as label_sets
 from cratepy.functions.promql.arrays import Floats, Indexes, Mask, expand_runs, to_offsets
-from cratepy.functions.promql.histograms import HistogramCells
+from cratepy.functions.promql.histograms import COUNT, HistogramCells
 from cratepy.functions.promql.labels import Labels
 from cratepy.functions.promql.series import STALE_BITS, Context, Samples, order_by_series_and_time
 from cratepy.resources.work_budget import spend_work
@@ -60,7 +61,7 @@ def _join_pairs(samples: Samples, rows: Indexes, is_second: Mask, context: Conte
     firsts, lengths = (~is_second).nonzero()[0], np.diff(samples.offsets)[rows]
     pair_of_row, offsets = (~is_second).cumsum() - 1, to_offsets(lengths)
     starts = firsts[np.unique(offsets[firsts] // limits.PROMQL_CHUNK_SAMPLES, return_index=True)[1]]
-    chunks = [(rows[:0], rows[:0], samples.values[:0])]
+    chunks = [(rows[:0], rows[:0], rows[:0])]
     for start, end in pairwise([*starts.tolist(), len(rows)]):
         if not (count := int(offsets[end] - offsets[start])):
             continue
@@ -72,14 +73,35 @@ def _join_pairs(samples: Samples, rows: Indexes, is_second: Mask, context: Conte
         is_spare: Mask = np.repeat(is_second[start:end], lengths[start:end])
         order = order_by_series_and_time(pairs, samples.times[positions])
         positions = positions[order]
-        line = _Timeline(pairs, samples.times[positions], samples.values[positions], is_spare[order])
+        line = _Timeline(pairs, samples.times[positions], _read_totals(samples, positions), is_spare[order])
         kept = line.choose(has_markers=not is_counter)
-        values = line.level_counters(kept) if is_counter else samples.values[positions[kept]]
-        chunks.append((positions[kept], pairs[kept], values))
-    positions, pairs, values = (np.concatenate(pieces) for pieces in zip(*chunks, strict=True))
+        chosen = positions[kept]
+        chunks.append((chosen, pairs[kept], positions[line.level_counters(kept)] if is_counter else chosen))
+    positions, pairs, sources = (np.concatenate(pieces) for pieces in zip(*chunks, strict=True))
     labels = label_sets.take(samples.labels, rows[firsts])
-    cells = samples.histograms and HistogramCells(samples.histograms.slots[positions], samples.histograms.table)
+    cells = samples.histograms and _take_histograms(samples.histograms, sources, is_repeated=sources != positions)
+    values = samples.values[sources]
     return Samples(labels, pairs.searchsorted(np.arange(labels.count + 1)), samples.times[positions], values, cells)
+
+
+def _read_totals(samples: Samples, positions: Indexes) -> Floats:
+    """Return the values of some samples. That of a native histogram is its count, which shows if a copy lags."""
+    totals = samples.values[positions]
+    if samples.histograms is not None:
+        slots = samples.histograms.slots[positions]
+        totals[slots >= 0] = samples.histograms.table.fields[COUNT, slots[slots >= 0]]
+    return totals
+
+
+def _take_histograms(cells: HistogramCells, positions: Indexes, *, is_repeated: Mask) -> HistogramCells:
+    """Return the histograms at some positions. One that announces a reset does not do so again where it is repeated."""
+    slots = cells.slots[positions]
+    repeats = (is_repeated & (slots >= 0)).nonzero()[0]
+    if not len(repeats):
+        return HistogramCells(slots, cells.table)
+    copies = HistogramCells(np.arange(len(repeats)), histograms.take(cells.table, slots[repeats]))
+    slots[repeats] = len(cells.table) + copies.slots
+    return HistogramCells(slots, histograms.concat([cells.table, histograms.forget_resets(copies).table]))
 
 
 class _Timeline:
@@ -130,13 +152,16 @@ class _Timeline:
                 is_kept[markers] = has_ended & (self._measure(markers, markers + 1) > 0)
         return is_kept.nonzero()[0]
 
-    def level_counters(self, kept: Indexes) -> Floats:
-        """Return the chosen values, raised so that changing to a copy that lags behind does not look like a reset."""
+    def level_counters(self, kept: Indexes) -> Indexes:
+        """Return the position from which each chosen sample takes its value.
+
+        That is an earlier sample where changing to a copy that lags behind would look like a reset.
+        """
         values, pairs, is_second = self._values[kept], self._pairs[kept], self._is_second[kept]
         is_continued, is_fall = pairs[1:] == pairs[:-1], values[1:] < values[:-1]
         changes = (is_continued & is_fall & (is_second[1:] != is_second[:-1])).nonzero()[0]
         if not len(changes):
-            return values
+            return kept
         is_false: Mask = np.zeros(len(changes), np.bool_)
         for copy in self._copies:
             # A fall is no reset if one copy has samples on both sides of it, and has not fallen between them.
@@ -150,5 +175,7 @@ class _Timeline:
         changes = changes[is_false]
         lengths = ends[ends.searchsorted(changes, "right")] - changes
         raised = expand_runs(changes + 1, lengths)
-        values[raised] = np.maximum(values[raised], np.repeat(values[changes], lengths))
-        return values
+        held: Indexes = np.repeat(changes, lengths)
+        sources = kept.copy()
+        sources[raised] = kept[np.where(values[raised] < values[held], held, raised)]
+        return sources

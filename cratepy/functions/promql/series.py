@@ -21,6 +21,8 @@ Scalar: TypeAlias = Floats
 
 #: The NaN that marks the end of a series.
 STALE_BITS: Final = 0x7FF0000000000002
+#: The message with which Prometheus refuses two values of one series at one step.
+DUPLICATE_LABELS: Final = "vector cannot contain metrics with the same labelset"
 STALE: Final = np.array(STALE_BITS, np.int64).view(np.float64)
 #: The memory of a vector for one series at one step.
 CELL_BYTES: Final = 9
@@ -285,7 +287,7 @@ def merge_duplicates(vector: Vector) -> Vector:
     if len(firsts) == vector.labels.count:
         return vector
     if find_collision(vector.occupied, ids) is not None:
-        raise PromqlEvaluationError("vector cannot contain metrics with the same labelset")
+        raise PromqlEvaluationError(DUPLICATE_LABELS)
     return merge_rows(vector, ids, firsts)
 
 

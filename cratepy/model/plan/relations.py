@@ -441,6 +441,8 @@ class SeriesSpread(msgspec.Struct, frozen=True):
     partitions: tuple[PartitionColumn, ...] | None
     #: True if the nodes may thin the samples that they send. An earlier version neither sets this nor reads it.
     takes_thinned: bool = False
+    #: True for native histograms whose results the nodes mark as such. The same holds for an earlier version.
+    marks_histograms: bool = False
 
 
 #: What a SeriesEvaluation returns: a row for each value, one with arrays for each series, or only the label sets.

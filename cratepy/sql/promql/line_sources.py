@@ -32,14 +32,17 @@ _TAGS, _SERIES, _NANOS = "tags", "series_id", "time_nanos"
 
 
 def find_measurements(
-    catalog: CatalogView, schemas: Sequence[str], matchers: Sequence[LabelMatcher]
+    catalog: CatalogView, schemas: Sequence[str], matchers: Sequence[LabelMatcher], *, are_closed: bool = False
 ) -> dict[RelationName, list[str]]:
-    """Return the tables that the user may read, each with those of its metrics that the selector's name accepts."""
+    """Return the tables that the user may read, each with those of its metrics that the selector's name accepts.
+
+    With ``are_closed``, return those that are closed or blocked for reads instead of the others.
+    """
     of_names = tuple(matcher for matcher in matchers if matcher.name == NAME_LABEL and matcher.parameter is None)
     # The plan is kept for as long as this answer stays the same, whichever other tables change.
     return {
         name: select_values(of_names, list(_name_fields(_get_table(catalog, name))))
-        for name in catalog.state.look_up(_list_measurements, tuple(schemas), of_names)
+        for name in catalog.state.look_up(_list_measurements, tuple(schemas), of_names, are_closed)
         if catalog.access.may("DQL", name.schema, name.name)
     }
 
@@ -51,7 +54,7 @@ def _get_table(catalog: CatalogView, name: RelationName) -> TableDefinition:
 
 
 def _list_measurements(
-    state: ClusterState, schemas: tuple[str, ...], matchers: tuple[LabelMatcher, ...]
+    state: ClusterState, schemas: tuple[str, ...], matchers: tuple[LabelMatcher, ...], are_closed: bool
 ) -> tuple[RelationName, ...]:
     """Return the tables that have a field whose metric satisfies the matchers."""
     metric = next((matcher.value for matcher in matchers if matcher.operator == "="), None)
@@ -61,7 +64,7 @@ def _list_measurements(
             table, metric, is_chosen=bool(schemas)
         ):
             continue
-        if not is_read_protected(table) and select_values(matchers, list(_name_fields(table))):
+        if is_read_protected(table) == are_closed and select_values(matchers, list(_name_fields(table))):
             found.append(table.name)
     return tuple(sorted(found, key=lambda name: (name.schema, name.name)))
 

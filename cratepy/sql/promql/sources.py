@@ -8,9 +8,9 @@ Relation                            Default schemas         Described by
 a measurement of line protocol      all                     ``line_sources``
 ==================================  ======================  =======================
 
-A relation that the user may not read is left out, so it shows neither in a result nor in an error. So is a table
-that is closed to reads, because it would fail the queries for the metrics of all other tables. If a query names
-no schema, ``precedence`` decides between the schemas that have the same metric.
+A relation that the user may not read is left out, so it shows neither in a result nor in an error. A table that is
+closed to reads is left out with a warning, because an error would fail the queries for the metrics of all other tables.
+If a query names no schema, ``precedence`` decides between the schemas that have the same metric.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def find_sources(
     check_may_read(catalog, schemas)
     stored = {source.table: (source, columns) for source, columns in _find_stored(catalog, schemas, matchers, describe)}
     measurements = find_measurements(catalog, schemas, matchers)
-    found = FoundSources(sources=[], yielding=set(), warnings=[])
+    found = FoundSources(sources=[], yielding=set(), warnings=_warn_of_closed_tables(catalog, schemas, matchers))
     if rule_schema:
         for table in catalog.state.look_up(list_untrusted, tuple(measurements), rule_schema):
             if describe_fields(catalog, table, measurements.pop(table), matchers):
@@ -134,6 +134,17 @@ def find_sources(
                         (source, Precedence(offered=(*source.fields,), preferred=queries) if queries else None)
                     )
     return replace(found, sources=_mark_shared_series(found.sources))
+
+
+def _warn_of_closed_tables(catalog: CatalogView, schemas: Sequence[str], matchers: Sequence[LabelMatcher]) -> list[str]:
+    closed = [name for table in _STORED for name in list_readable(catalog, schemas, table, are_closed=True)]
+    closed += find_measurements(catalog, schemas, matchers, are_closed=True)
+    return list(map(describe_closed, closed))
+
+
+def describe_closed(table: RelationName) -> str:
+    """Return the warning that a query leaves out a table that cannot be read at present."""
+    return f"The table {table} was left out, because it is closed or blocked for reads"
 
 
 def describe_untrusted(table: RelationName) -> str:
@@ -170,6 +181,8 @@ def find_schemas_for_any_name(catalog: CatalogView, schemas: Sequence[str], metr
 
 
 def _find_schemas(catalog: CatalogView, schemas: Sequence[str], metric: str) -> Sequence[str]:
+    if _warn_of_closed_tables(catalog, schemas, () if schemas else [LabelMatcher(NAME_LABEL, "=", metric)]):
+        return ()  # A plan for any name would have other warnings.
     chosen = schemas
     if not schemas:
         stored = [name for table in _STORED for name in list_readable(catalog, (), table)]
@@ -255,13 +268,18 @@ def check_may_read(catalog: CatalogView, schemas: Sequence[str]) -> None:
         raise MissingPrivilege(f"Missing 'DQL' privilege on {place} for user '{access.user}'")
 
 
-def list_readable(catalog: CatalogView, schemas: Sequence[str], table: str) -> list[RelationName]:
-    """Return the relations with the name of an agent's table that the user may read, in the schemas or its default."""
+def list_readable(
+    catalog: CatalogView, schemas: Sequence[str], table: str, *, are_closed: bool = False
+) -> list[RelationName]:
+    """Return the relations with the name of an agent's table that the user may read, in the schemas or its default.
+
+    With ``are_closed``, return those that are closed or blocked for reads instead of the others.
+    """
     return [
         RelationName(schema, table)
         for schema in schemas or (_DEFAULT_SCHEMAS[table],)
         if catalog.access.may("DQL", schema, table) and (found := catalog.find((schema, table))) is not None
-        if not (isinstance(found, TableDefinition) and is_read_protected(found))
+        if (isinstance(found, TableDefinition) and is_read_protected(found)) == are_closed
     ]
 
 

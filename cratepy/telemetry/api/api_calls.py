@@ -24,7 +24,7 @@ from cratepy.protocols.decoding.batches import table_name
 from cratepy.protocols.promql.parameters import Parameters, invalid_parameter
 from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.sql.analyze.catalog import CatalogView
-from cratepy.sql.promql.sources import Columns, check_may_read, list_readable
+from cratepy.sql.promql.sources import Columns, check_may_read, describe_closed, list_readable
 from cratepy.statements.session.compiling import run_compiler
 from cratepy.telemetry.api.formats.replies import ListReply, compress
 from cratepy.telemetry.decoders.compression import decompress
@@ -168,6 +168,7 @@ class ApiCall:
     async def find_tables(self, table: str) -> list[tuple[RelationName, Columns]]:
         """Return the name and the columns of each relation that is named like an agent's table and may be read."""
         check_may_read(self.catalog, self.schemas)
+        self.annotations += map(describe_closed, list_readable(self.catalog, self.schemas, table, are_closed=True))
         names = list_readable(self.catalog, self.schemas, table)
         return [(name, await describe_relation(self.session, name)) for name in names]
 

@@ -43,6 +43,7 @@ from cratepy.sql.analyze.expression.stored_expressions import (
     referenced_column_names,
     rename_column_in_sql,
 )
+from cratepy.sql.analyze.series_changes import warn_of_changed_labels
 from cratepy.sql.analyze.similar_names import unknown_column
 from cratepy.sql.parse import statement_tree
 from cratepy.types.data_types import DataType
@@ -63,11 +64,13 @@ def change_table(
         case "drop":
             changed = _drop_columns(node, table)
             if keys := [path for path in node.paths if len(path) > 1 and _path_exists(table, path)]:
+                context.notices += warn_of_changed_labels(table, [path[0] for path in keys])
                 return drop_keys(context, table, changed, keys)
         case "rename_column":
             old, new = node.paths
             _check_rename(table, old, new)
             if len(old) > 1:
+                context.notices += warn_of_changed_labels(table, old[:1])
                 return rename_key(context, table, old, new[-1])
             changed = _rename_column(table, old[0], new[0])
         case "drop_constraint":

@@ -32,6 +32,7 @@ from cratepy.sql.analyze.query.applies import filter_with_applies, with_applies
 from cratepy.sql.analyze.query.from_clause import RelationBuilder, cross_join_tables
 from cratepy.sql.analyze.query.scope import TableSource
 from cratepy.sql.analyze.query.selects import analyze_where, equals_one, row_number
+from cratepy.sql.analyze.series_changes import warn_of_changed_labels
 from cratepy.sql.analyzed_statements import SEQ_NO_USAGE, VERSION_USAGE, AnalyzedDelete, AnalyzedQuery, AnalyzedUpdate
 from cratepy.sql.parse import statement_tree
 
@@ -60,6 +61,9 @@ def analyze_update(
         if any(known.name == item.name for known in assignments):
             raise SQLParseError(f"Target expression repeated: {item.name}")
         assignments.append(item)
+    assigned = {item.name.partition("[")[0] for item in assignments}
+    if "series_id" not in assigned:
+        context.notices += warn_of_changed_labels(table, assigned)
     where = analyze_where(context, scope, node.where)
     returning = returning_items(context, node.returning, source)
     generated, checks = (

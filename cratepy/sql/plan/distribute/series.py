@@ -63,7 +63,14 @@ def distribute_series(evaluation: SeriesEvaluation, inputs: Sequence[Fragment], 
         spreads = tuple(
             replace(spread, partitions=None) if spread.selector in joining else spread for spread in spreads
         )
-    if not is_closed(AccessPath.SERIES_DIRECTORIES, builder.placement.paths):
+        spreads = tuple(
+            replace(spread, marks_histograms=not given.layout and len(given.fields) > 1)
+            for spread, given in zip(spreads, evaluation.inputs, strict=True)
+        )
+    if is_closed(AccessPath.SERIES_DIRECTORIES, builder.placement.paths):
+        # A query is repeated in this way if a series turns out to be on several nodes.
+        spreads = tuple(SeriesSpread(spread.selector, None) for spread in spreads)
+    else:
         # A node can thin the samples of a long range if it has all those of a series within a partition.
         spreads = tuple(replace(spread, takes_thinned=bool(spread.partitions)) for spread in spreads)
     columns = tuple(OutputColumn(builder.new_id(), name, kind) for name, kind in _PARTIAL_COLUMNS)
