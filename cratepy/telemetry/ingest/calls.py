@@ -430,6 +430,7 @@ class Call:
             given = [
                 batch.to_batch(range(len(batch.rows))) if isinstance(batch, TupleBatch) else batch for batch in given
             ]
+        self.load.forecast.warn_of_late_rows(self.session, given, outcome)
         batches = [batch for batch in given if isinstance(batch, TableBatch)]
         if len(batches) < len(given):
             tuples = [batch for batch in given if isinstance(batch, TupleBatch)]

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Final
+from urllib.parse import quote
 
 import trio
 
@@ -23,6 +25,7 @@ from cratepy.errors import (
     first_cause,
 )
 from cratepy.execution.ingest_counts import IngestCounts
+from cratepy.protocols.decoding.batches import Outcome, shorten
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.requests import BodyRefused, Request, explain_forgery, is_forged
 from cratepy.statements.session.session import Session
@@ -34,6 +37,9 @@ from cratepy.telemetry.ingest.counting import count_failure, count_rows
 from cratepy.telemetry.ingest.statuses import defuse_message, drops_when_denied, status_of
 
 _log = logging.getLogger(__name__)
+
+#: The warnings of a write that become headers. Proxies refuse a reply whose headers exceed a few kilobytes.
+WARNING_HEADERS_MAX: Final = 2
 
 #: The body of a request after decompression. InfluxDB allows 25 MB. An Arrow stream may be as large as any HTTP body.
 INGEST_BODY_BYTES_MAX: Final = 32 * limits.MIB
@@ -125,11 +131,22 @@ async def serve(
         raise
     if endpoint.protocol is not None and call.outcome is not None and call.outcome.is_complete:
         count_rows(counts, endpoint.protocol, call.outcome, call)
+        if call.outcome.warnings or call.outcome.retried_by_table:
+            reply = _add_warnings(reply, call.outcome)
         for refused in call.outcome.refusals.values():
             session.audit_refusal(f"{request.method} {request.path}", refused.error)
     if reply.is_broken:
         await trio.sleep(limits.INGEST_RETRY_AFTER_S)  # The sender reads no Retry-After, and would not wait.
     return reply
+
+
+def _add_warnings(reply: Reply, outcome: Outcome) -> Reply:
+    """Return the reply with headers for its first warnings, because many protocols have no other place for them."""
+    warnings = outcome.warnings[:WARNING_HEADERS_MAX]
+    if repeats := sum(outcome.retried_by_table.values()):
+        warnings.append(f"Records that repeat an earlier request were not stored again: {repeats}")
+    texts = (quote(shorten(warning), safe=" +,:;()", errors="replace") for warning in warnings)
+    return replace(reply, headers=reply.headers + "".join(f'warning: 299 - "{text}"\r\n' for text in texts))
 
 
 def turn_away(endpoint: Endpoint, request: Request, error: CrateError, counts: IngestCounts) -> Reply:

@@ -22,10 +22,12 @@ from cratepy.cluster.allocation.allocation import shard_counts
 from cratepy.cluster.allocation.deciders import Deciders
 from cratepy.errors import CrateError
 from cratepy.execution.writes.routing.attempts import has_enough_copies
+from cratepy.model.catalog.expiry import Boundary
 from cratepy.model.catalog.names import RelationName, check_relation_name
 from cratepy.model.catalog.schema import TableDefinition, allowed_columns, total_columns
 from cratepy.model.catalog.table_blocks import check_insert_need_not_wait
 from cratepy.model.cluster.partitions import tables_with_shards
+from cratepy.model.cluster.rollup_sources import find_expired
 from cratepy.model.cluster.schema_shards import count_schema_shards, find_shard_limit
 from cratepy.model.cluster.state import ClusterState, TableState
 from cratepy.model.cluster.table_changes import TableFindings, count_all_shards
@@ -34,6 +36,7 @@ from cratepy.protocols.decoding.batches import Batch, Outcome, TupleBatch
 from cratepy.protocols.decoding.decoded_rows import get_point_columns
 from cratepy.statements.session.session import Session
 from cratepy.support.records import dataclass
+from cratepy.telemetry.ingest.late_rows import LATE_ROWS, has_late_rows
 from cratepy.telemetry.ingest.statuses import is_fault_of_rows
 from cratepy.telemetry.ingest.tables import find_table
 from cratepy.types.fixed_width import view_numbers
@@ -57,6 +60,8 @@ class _TableRoom:
 
     #: True if a retry can repeat rows, because the table has no key or has a rollup.
     repeats_rows: bool
+    #: The time before which rows have expired into a rollup, if any have.
+    expired: Boundary | None
     #: True if some shard takes no writes, or some time is sealed for good.
     has_obstacle: bool
     #: The partitions and the columns that the table can still get.
@@ -97,6 +102,14 @@ class Forecast:
             or _may_lack_partition(room, batch, rows=rows, batches=len(batches))
             or (_may_lack_column(room, batch) and self.repeats_rows(session, batches, outcome))
         ]
+
+    def warn_of_late_rows(self, session: Session, batches: Sequence[Batch], outcome: Outcome) -> None:
+        """Add a warning if a rollup may have counted some of the rows. Call this after :meth:`find_doubtful`."""
+        for batch in batches if self._rollup_sources else ():
+            room = self._rooms.get((session.user, batch.table))
+            if room is not None and room.expired is not None and has_late_rows(batch, room.expired):
+                outcome.warnings.append(LATE_ROWS)
+                return
 
     def repeats_rows(self, session: Session, batches: Sequence[Batch], outcome: Outcome) -> bool:
         """Return True if a retry of the batches could repeat rows in one of their tables or its rollups."""
@@ -147,6 +160,7 @@ class Forecast:
 
         return _TableRoom(
             repeats_rows=not table.primary_key or table.name in self._rollup_sources,
+            expired=find_expired(state, table.name) if table.name in self._rollup_sources else None,
             has_obstacle=is_sealed or bool(obstacles),
             free_partitions=self._count_free_partitions(state, table, len(entries)),
             free_columns=allowed_columns(table) - total_columns(table.columns),

@@ -9,12 +9,11 @@ from __future__ import annotations
 import re
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
-from urllib.parse import quote
 
 from cratepy import limits
 from cratepy.errors import BadRequest, MissingPrivilege, NotJoined
 from cratepy.model.catalog.roles import Access
-from cratepy.protocols.decoding.batches import Batch, Outcome, shorten, table_name
+from cratepy.protocols.decoding.batches import Batch, Outcome, table_name
 from cratepy.protocols.http.requests import BodyRefused, Refusal
 from cratepy.telemetry.ingest.calls import Call
 from cratepy.telemetry.ingest.endpoint import Endpoint, Reply, describe_as_text
@@ -62,9 +61,8 @@ async def _write(call: Call) -> Reply:
         headers += f"x-prometheus-remote-write-{table}-written: {written.get(table, 0)}\r\n"
     # Prometheus keeps the first of the samples with one time too, and its senders expect no error.
     is_refused = outcome.refused > outcome.repeated
-    for warning in ([outcome.describe("sample")] if outcome.refused and not is_refused else outcome.warnings)[:1]:
-        text = quote(shorten(warning), safe=" +,:;()", errors="replace")
-        headers += f'warning: 299 - "{text}"\r\n'
+    if outcome.refused and not is_refused:
+        outcome.warnings.insert(0, outcome.describe("sample"))
     if is_refused:
         return replace(describe_as_text(call.request, 400, BadRequest(outcome.describe("sample"))), headers=headers)
     return Reply(204, headers=headers)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import aclosing
 from typing import Any, Final, Literal
 
 from msgspec.structs import replace
@@ -46,6 +47,7 @@ from cratepy.shards.primary.primary_routing import wait_until_opened
 from cratepy.sql.analyze.query.rollups import describe_rollup
 from cratepy.sql.plan.rollups.definition import COUNT_ALL, Rollup, StoredValue, canonical_key
 from cratepy.sql.plan.rollups.group_parts import list_unmergeable, may_leave_out_parts
+from cratepy.sql.plan.rollups.split_groups import find_splitting_times
 from cratepy.statements.session.session import SessionServices
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import TypeKind
@@ -176,22 +178,46 @@ class IncrementalRefresh:
 
     async def note_incomplete_groups(self, progress: RollupProgress, changed: Spans) -> RollupProgress:
         """Return an unpublished progress that notes the changed buckets with parts that cannot be merged."""
-        if not changed or not progress.has_expired_rows or not may_leave_out_parts(rollup := self._describe()):
+        if not changed or not progress.has_expired_rows:
             return progress
-        parameters: list[Any] = []
-        counted = _describe_rows(ObsoleteRows(0, progress.generation, changed, "all"), parameters)
-        for rows in progress.list_obsolete_rows(progress.aborted):
-            counted += f" AND ({_describe_rows(rows, parameters)}) IS NOT TRUE"
+        rollup = self._describe()
+        splitting = find_splitting_times(rollup, rollup.groups.aggregates)
+        late = await self._find_late_buckets(rollup, intersect(changed, splitting))
+        found: Spans = ()
+        if splitting and (noted := unite((*late, *intersect(changed, progress.incomplete)))):
+            # The late rows may have expired since, so a bucket stays noted until its owner deletes it.
+            counted, parameters = _describe_counted(progress, noted)
+            found += await self._find_buckets(f"{MAINTAINED_SQL} WHERE {counted} AND {EXPIRED_COLUMN}", parameters)
+        if may_leave_out_parts(rollup):
+            found += await self._find_unmerged_buckets(rollup, progress, changed)
+        return replace(progress, incomplete=cover((*subtract(progress.incomplete, changed), *found)))
+
+    async def _find_late_buckets(self, rollup: Rollup, times: Spans) -> Spans:
+        """Return buckets that contain the rows which the table at the bottom has within the extent of these times."""
+        lowest = rollup.levels[0]
+        table = self._cluster.state.current(lowest.groups.scan.table_uuid)
+        if not times or table is None or lowest.progress.skipped is not None:
+            return ()
+        time = quoted_name(lowest.bucketing.column.name)
+        text, bounds = f"SELECT min({time}), max({time}) FROM {MAINTAINED_SQL} WHERE {time} < $1", [times[-1][1]]
+        if times[0][0] > EARLIEST:
+            text, bounds = f"{text} AND {time} >= $2", [*bounds, times[0][0]]
+        async with aclosing(MaintenanceSession(self._services, table.definition, table.definition.uuid)) as session:
+            ((first, last),) = await session.fetch(text, bounds)
+        return () if first is None else to_buckets((level.bucketing for level in rollup.levels), [between(first, last)])
+
+    async def _find_unmerged_buckets(self, rollup: Rollup, progress: RollupProgress, changed: Spans) -> Spans:
+        """Return buckets that contain the changed groups with several parts and no current whole row."""
+        counted, parameters = _describe_counted(progress, changed)
         keys = ", ".join(map(_describe_key, rollup.stored_keys.values()))
         whole = WHOLE_COLUMN if rollup.table.column(WHOLE_COLUMN) else "NULL::bigint"
         count = rollup.stored_aggregates[canonical_key(COUNT_ALL)].column_name
-        found = await self._find_buckets(
+        return await self._find_buckets(
             f"(SELECT {BUCKET_COLUMN} FROM {MAINTAINED_SQL} WHERE {counted} GROUP BY {keys} "
             f"HAVING count(*) - count({whole}) > 1 AND (count({count}) + count({whole}) < count(*) "
             f"OR sum({count}) IS DISTINCT FROM max({whole}))) AS split_groups",
             parameters,
         )
-        return replace(progress, incomplete=cover((*subtract(progress.incomplete, changed), *found)))
 
     def _find_start(self) -> int:
         """Return the start of the view, which is earlier than before if its retention period has been lengthened."""
@@ -377,6 +403,15 @@ def _describe_key(key: StoredValue) -> str:
     while kind.element is not None:
         kind, brackets = kind.element, f"{brackets}[]"
     return f"{key.column_name}::object{brackets}" if kind.kind == TypeKind.OBJECT else key.column_name
+
+
+def _describe_counted(progress: RollupProgress, buckets: Spans) -> tuple[str, list[Any]]:
+    """Return the SQL condition for the rows that count in some buckets, and its parameters."""
+    parameters: list[Any] = []
+    counted = _describe_rows(ObsoleteRows(0, progress.generation, buckets, "all"), parameters)
+    for rows in progress.list_obsolete_rows(progress.aborted):
+        counted += f" AND ({_describe_rows(rows, parameters)}) IS NOT TRUE"
+    return counted, parameters
 
 
 def _describe_rows(rows: ObsoleteRows, parameters: list[Any]) -> str:

@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from http.client import HTTPException
 from pathlib import Path
+from urllib.request import Request, urlopen
 
 import pytest
 
@@ -76,6 +77,18 @@ def test_concurrent_and_later_attempts_on_all_nodes_store_a_request_once(cluster
         assert send(cluster.nodes[1], protocol, schema, lines, is_zipped=True)[0] < 300
     stored = {line: count for line, count in count_lines(first, schema).items() if line.startswith(f"{protocol} ")}
     assert stored == Counter(line for _, line in many + few + coarse * 3)
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_the_reply_says_that_records_were_taken_for_repeats(cluster: Cluster, protocol: str) -> None:
+    (path, content_type, encode), node = PROTOCOLS[protocol], cluster.nodes[0]
+    url, body = (
+        f"http://{node.host}:{node.http_port}{path}?schema=retried",
+        encode([(FINE_NS, f"warned {protocol}")] * 2),
+    )
+    for expected in (None, '299 - "Records that repeat an earlier request were not stored again: 2"'):
+        with urlopen(Request(url, body, {"Content-Type": content_type})) as reply:
+            assert reply.headers["warning"] == expected
 
 
 def test_a_request_over_grpc_is_recognized_there_and_over_http(cluster: Cluster) -> None:

@@ -13,6 +13,7 @@ import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from datetime import timedelta
+from urllib.request import urlopen
 
 import psycopg
 import pytest
@@ -221,6 +222,54 @@ def test_a_late_row_does_not_cost_a_group_the_values_that_cannot_be_merged(db, p
     assert read("SELECT delta(counter) FROM daily") == ([(110,)], True)
     db.run("DELETE FROM hourly", "DELETE FROM daily")
     assert read(days) == ([(55, 2)], False)
+
+
+def test_a_late_row_of_a_removed_group_warns_of_the_values_that_it_spoils_above(db):
+    def read(column):
+        db.notices.clear()
+        rows = db.run(f"SELECT {column} FROM yearly WHERE year < '2021-01-01'")
+        return rows, any("count a group of the view below twice" in notice for notice in db.notices)
+
+    def wait_for_handover():
+        db.wait(
+            f"SELECT sum(num_docs) FROM sys.shards WHERE (schema_name, table_name) = ('{db.schema}', 'hourly')", [(1,)]
+        )
+
+    db.fill()
+    db.run(
+        f"CREATE MATERIALIZED VIEW yearly {ONE_SHARD} AS SELECT date_trunc('year', hour) AS year, count(*) AS hours, "
+        "max(total) AS peak, sum(n) AS n, max(most) AS most FROM hourly GROUP BY 1",
+        set_period("hourly", "60 days", "hour"),
+    )
+    wait_for_handover()
+    db.run("REFRESH MATERIALIZED VIEW yearly")
+    assert read("hours, peak") == ([(2, 4)], False)
+    db.insert(("2020-01-01 00:30", "a", 2))
+    db.run("REFRESH TABLE readings")
+    for step in (lambda: None, db.expire, wait_for_handover):
+        step()
+        assert (read("hours"), read("peak")) == (([(3,)], True), ([(4,)], True))
+        assert read("n, most") == ([(4, 4)], False)
+    db.run("DELETE FROM yearly WHERE year < '2021-01-01'")
+    assert read("hours") == ([], False)
+
+
+@pytest.mark.parametrize("count", [1, 3000])
+def test_an_agent_is_warned_of_rows_that_a_rollup_may_have_counted(db, count):
+    def send(time):
+        lines = "".join(f"cpu,host=h{number} v=1 {time}\n" for number in range(count))
+        with urlopen(f"http://{db.node.host}:{db.node.http_port}/write?db={db.schema}", lines.encode()) as reply:
+            return reply.headers["warning"]
+
+    assert send(10**18) is None
+    db.run(
+        f"CREATE MATERIALIZED VIEW daily {ONE_SHARD} AS SELECT date_trunc('day', time), count(*) FROM cpu GROUP BY 1",
+        set_period("cpu", "30 days", "time"),
+    )
+    db.wait("SELECT count(*) FROM cpu", [(0,)])
+    assert "count twice" in send(10**18)
+    assert send("") is None
+    db.run("DROP TABLE cpu CASCADE")
 
 
 def test_a_refused_change_of_history_changes_nothing(db):

@@ -79,6 +79,7 @@ from cratepy.sql.plan.rollups.definition import (
 )
 from cratepy.sql.plan.rollups.group_parts import GroupParts
 from cratepy.sql.plan.rollups.matching import GroupInputs, Match, match_rollup
+from cratepy.sql.plan.rollups.split_groups import find_splitting_times
 from cratepy.sql.plan.rollups.stored_rows import StoredRows, build_counted_condition
 from cratepy.sql.plan.rollups.system_columns import compute_system_columns, has_system_columns
 from cratepy.sql.plan.rules.barriers import add_barrier, has_barrier, has_leaking_filter, without_barriers
@@ -255,8 +256,9 @@ class _Rewriter:
             usable_from = progress.start if progress.start > progress.kept_from else NULL_TIME
             wanted = _list_times_from(progress.kept_from)
             self.reads[-1] = replace(read, reader=reader, wanted=wanted, usable_from=usable_from)
-        if parts is not None and parts.may_leave_out and rollup.progress.has_expired_rows:
-            self.reads[-1] = replace(self.reads[-1], warning=self._describe_warning(rollup))
+        splitting = find_splitting_times(rollup, [item for item in rollup.groups.aggregates if item.id in used])
+        if splitting or (parts is not None and parts.may_leave_out and rollup.progress.has_expired_rows):
+            self.reads[-1] = replace(self.reads[-1], warning=self._describe_warning(rollup, splitting))
         if blocked is not None:
             text = f"A materialized view shows the rows of its last refresh, because its source is {blocked}"
             self.reads[-1] = replace(self.reads[-1], warning=ReadWarning(text=text, is_due=True, expired_times=()))
@@ -278,8 +280,8 @@ class _Rewriter:
                 return "closed" if source.is_closed else "blocked for reads"
         return None
 
-    def _describe_warning(self, rollup: Rollup) -> ReadWarning:
-        """Return the warning for a read of values that cannot be merged."""
+    def _describe_warning(self, rollup: Rollup, splitting: Spans) -> ReadWarning:
+        """Return the warning for a read of values that cannot be merged, or that rows at ``splitting`` times spoil."""
         name, progress = rollup.table.name, rollup.progress
         view = f"materialized view '{name}'" if self._catalog.access.sees(name.schema, name.name) else "a view"
         text = (
@@ -288,6 +290,9 @@ class _Rewriter:
         )
         end = rollup.expired_end
         times = () if end is None or progress.skipped is not None else unite([(EARLIEST, end)])
+        if splitting:
+            text += ", or count a group of the view below twice"
+            times = splitting if rollup.levels[0].progress.skipped is None else ()
         return ReadWarning(text=text, is_due=bool(progress.incomplete), expired_times=times)
 
     def _exclude_skipped(self, rollup: Rollup) -> list[Expression]:
