@@ -21,10 +21,11 @@ from cratepy.model.cluster.partitions import full_definition
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan import plans
 from cratepy.model.plan.plans import CompiledStatement, StatementContext
-from cratepy.model.settings.session_settings import DUMP
+from cratepy.model.settings.session_settings import DUMP, RESTORE
 from cratepy.shards.lifecycle.refresh import refresh_interval_ms
 from cratepy.statements.logins import admit_by_secret
-from cratepy.statements.session.dumps import plan_refresh
+from cratepy.statements.session.dump_omissions import warn_of_omissions
+from cratepy.statements.session.dumps import creates_view, describe_default_owner, plan_refresh
 
 if TYPE_CHECKING:
     from cratepy.statements.session.session import Session
@@ -86,6 +87,9 @@ def settle(
     plan = compiled.plan
     if session.temporary_relations is not None and isinstance(plan, plans.CommandPlan | plans.CreateTableAsPlan):
         session.temporary_relations.record(plan.command, session.services.cluster.state)
+    if session.settings.dump_mode == RESTORE and not session.has_warned_of_dump and creates_view(plan):
+        session.has_warned_of_dump = True
+        context.warnings[describe_default_owner(session.user)] = None
     if bound.changes_settings_elsewhere:
         context.warnings[f"set_config has no effect for the rows of other nodes. {_SET_CONFIG_ADVICE}"] = None
     elif bound.changes_settings and not context.written_settings:
@@ -93,6 +97,14 @@ def settle(
     for name, (value, is_local) in context.written_settings.items():
         if warning := session.change_setting(name, value, is_local=is_local):
             context.warnings[warning] = None
+        if name == "search_path" and not value and not session.has_warned_of_dump and _is_pg_dump(session):
+            # This is pg_dump's first statement. It prints the warnings of later ones only with --verbose.
+            session.has_warned_of_dump = True
+            context.warnings.update(dict.fromkeys(warn_of_omissions(session.services.cluster.state, session.user)))
+
+
+def _is_pg_dump(session: Session) -> bool:
+    return session.settings.show("application_name") == "pg_dump"
 
 
 def _check_credentials(session: Session, compiled: CompiledStatement) -> None:
@@ -141,7 +153,7 @@ async def _prepare(
 ) -> str | None:
     """Refresh what the statement has to see, and hold back retention if it belongs to a dump.
 
-    Return a warning if a query has to do without its refresh.
+    Return a warning if a query has to do without its refresh, or if a dump has not been told what it leaves out.
     """
     warning = None
     if session.settings.dump_mode == DUMP and (refresh := plan_refresh(compiled)):
@@ -153,6 +165,9 @@ async def _prepare(
         warning = await session.prepare_as_job(compiled.text, show)
         for refreshed, uuid in unseen if warning is None else ():
             refreshed.add(uuid)
+    if session.settings.dump_mode == DUMP and not session.has_warned_of_dump and warning is None:
+        session.has_warned_of_dump = True
+        warning = next(iter(warn_of_omissions(session.services.cluster.state, session.user)), None)
     if type(compiled.plan) is not plans.TransactionPlan and (dumps := session.get_dump_holds()) is not None:
         await dumps.begin_statement(session, compiled.plan)
     return warning

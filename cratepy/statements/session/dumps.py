@@ -6,7 +6,8 @@ from msgspec.structs import replace
 
 from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.dump_hints import NO_OWNERS
-from cratepy.model.plan.plans import CompiledStatement, RefreshPlan
+from cratepy.model.cluster.commands import CreateView
+from cratepy.model.plan.plans import CommandPlan, CompiledStatement, CreateMaterializedViewPlan, Plan, RefreshPlan
 from cratepy.model.plan.scanned_tables import find_scanned_tables
 
 
@@ -25,3 +26,15 @@ def warn_of_losses(notices: tuple[str, ...]) -> tuple[str, ...]:
     The notice about owners stays one. It would come for every object, and hide the others.
     """
     return tuple(notice if notice == NO_OWNERS else WarningText(notice) for notice in notices)
+
+
+def creates_view(plan: Plan) -> bool:
+    """Return True for CREATE VIEW and CREATE MATERIALIZED VIEW."""
+    if isinstance(plan, CommandPlan):
+        return isinstance(plan.command, CreateView)
+    return isinstance(plan, CreateMaterializedViewPlan)
+
+
+def describe_default_owner(user: str) -> str:
+    """Return the warning for the first view of a restore. The node cannot know yet whether OWNER TO will follow."""
+    return f"If the restore sets no owners, as with --no-owner, its views read whatever '{user}' may read"

@@ -369,6 +369,8 @@ class Session:
         self.is_in_script = False
         #: True after SET LOCAL or SET ROLE, until the end of the block or request decides what remains of them.
         self.has_pending_settings = False
+        #: True once a dump has been told what it leaves out, or a restore who owns its views.
+        self.has_warned_of_dump = False
         self._reported: dict[str, str] = {}
         self._reported_version = -1
         self._view_version = -1
