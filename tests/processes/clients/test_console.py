@@ -641,6 +641,20 @@ def test_pages_list_each_record_once_while_others_arrive_with_the_same_times(pag
     node.sql("DROP TABLE paged")
 
 
+@pytest.mark.parametrize(("column", "warnings"), [("random()", 1), ("1", 0)])
+def test_a_page_of_a_view_warns_if_its_values_have_changed(page, node, column, warnings):
+    node.sql(
+        "CREATE VIEW changing AS SELECT '2026-01-01T00:01:00Z'::timestamptz AS ts, 'line ' || n AS message, "
+        f"{column} AS extra FROM generate_series(1, 150) AS numbers (n)"
+    )
+    explore(page, node, schema="doc", table="changing")
+    expect(locate_lines(page)).to_have_count(100)
+    with page.expect_response(lambda response: "bool_and" in (response.request.post_data or "")):
+        turn_page(page, "Show older records")
+    expect(page.get_by_text("may be skipped or repeated")).to_have_count(warnings)
+    node.sql("DROP VIEW changing")
+
+
 def test_a_word_is_found_in_any_field_and_its_line_says_where(page, node, create_events):
     create_events(
         "message TEXT, o OBJECT",

@@ -24,6 +24,9 @@ const keepBeyond = (keys, beyond, place) =>
       ]
     : [];
 
+const hashValues = (source) =>
+  `md5({${source.columns.map((name, index) => `c${index} = ${quoteName(name)}`).join(", ")}}::text)`;
+
 /** A table's records with equal times are in the order of their arrival at a shard. */
 function tablePageQuery(source, items, { order, beyond }, place, limit) {
   const keys = ["_seq_no", "_id"];
@@ -47,7 +50,7 @@ function viewPageQuery(source, items, { order, beyond, farthest }, place, limit)
     `(SELECT ${place ? `coalesce(${farthest}(t), ${quoteText(place[0])})` : `${farthest}(t)`} FROM (SELECT ${time} AS t`,
     `${orderBy([1], order, limit)}) AS times)`,
   );
-  const hash = `md5({${source.columns.map((name, index) => `c${index} = ${quoteName(name)}`).join(", ")}}::text)`;
+  const hash = hashValues(source);
   const keys = [`c${source.columns.indexOf(source.time)}`, "hash", "number"];
   const { stmt, args } = withRows(
     { ...source, conditions: [...keep(`${beyond}=`), `${last.stmt} ${beyond}= ${time}`] },
@@ -65,6 +68,18 @@ export function pageQuery(source, isAscending, place, limit) {
     source.text && isSearched(source) ? `highlight(${quoteName(source.text)}, ${LINE_CHARS_MAX})` : "NULL::text";
   const items = [...source.columns.map((name) => quoteName(name)), marked];
   return (source.isStored ? tablePageQuery : viewPageQuery)(source, items, direct(isAscending), place, limit);
+}
+
+/**
+ * Returns the query of whether a place among a view's records with one time is lost, because none has its hash any
+ * more. That is so if the view has a column such as `now()`.
+ */
+export function lostPlaceQuery(source, [time, hash]) {
+  return withRows(
+    { ...source, conditions: [`${quoteName(source.time)} = ${quoteText(time)}`] },
+    `SELECT bool_and(${hashValues(source)} <> ${quoteText(hash)})`,
+    "",
+  );
 }
 
 /** Returns the query of the first records in a source's order, with their columns only. */

@@ -1,14 +1,17 @@
 // Reads one page of a log's records, and shows the buttons that lead to the other pages.
 import { useMemo } from "preact/hooks";
+import { Warnings } from "../components.jsx";
 import { formatNumber } from "../format.js";
 import { FIRST_PAGE, readCount, readPlaceIn } from "./address.js";
 import { readRecords } from "./fields.js";
-import { pageQuery, readPlace } from "./page-queries.js";
+import { lostPlaceQuery, pageQuery, readPlace } from "./page-queries.js";
 import { useResult } from "./results.jsx";
 
 const PAGE_SIZES = [100, 200, 500, 1000];
 /** With a higher limit, the server would no longer try the newest partitions first. */
 const ROWS_MAX = 1000;
+const LOST_PLACE =
+  "The values of this view have changed, so records at the edge of this page may be skipped or repeated.";
 
 /** Returns the page that the URL names: the first, or the records that are listed `after` or `before` a place. */
 export function usePage(source, query, round) {
@@ -17,6 +20,7 @@ export function usePage(source, query, round) {
   const [place, isBackward] = [before ?? readPlaceIn(query, "after"), Boolean(before)];
   const statement = pageQuery(source, source.isOldestFirst != isBackward, place, Math.min(size + 1, ROWS_MAX));
   const found = useResult(statement, round, { ...source, size, place, isBackward });
+  const lost = useResult(place && !source.isStored ? lostPlaceQuery(source, place) : undefined, round);
   const page = useMemo(() => {
     if (!found.result) return { records: [] };
     const { rows, isTruncated } = found.result;
@@ -30,7 +34,7 @@ export function usePage(source, query, round) {
       ? { records: records.reverse(), hasPrevious: hasMore, hasNext: hasPassed }
       : { records, hasPrevious: hasPassed, hasNext: hasMore };
   }, [found.result]);
-  return { ...found, ...page, statement, size, isFirst: !place };
+  return { ...found, ...page, statement, size, isFirst: !place, isPlaceLost: lost.result?.rows[0][0] };
 }
 
 /** Shows the buttons above a page's records, which lead back, and those below, which lead on. */
@@ -55,6 +59,7 @@ export function Pages({ page, source, isLive, change, children }) {
           {isLive && <span class="quiet">Live is paused on this page.</span>}
         </div>
       )}
+      {page.isPlaceLost && <Warnings warnings={[LOST_PLACE]} />}
       {children}
       {(page.hasNext || page.hasPrevious || page.records.length > PAGE_SIZES[0]) && (
         <div class="bar">
