@@ -21,6 +21,7 @@ from cratepy.execution.bound_statement import StatementKind, bind_statement
 from cratepy.execution.commands.statements import classify_plan
 from cratepy.execution.distributed.inline_phases import InlinePhases
 from cratepy.execution.distributed.phases import to_client_error
+from cratepy.execution.doubtful_reads import DoubtfulReads
 from cratepy.execution.jobs import Job, JobRegistry
 from cratepy.execution.pending_jobs import Answer, CountInlineRows, OnAnswer, PendingJob, Unanswered
 from cratepy.execution.results import Result
@@ -62,6 +63,7 @@ class FastPath:
         clock: Clock,
         key_reads: KeyReads,
         searches: InlineSearches,
+        doubts: DoubtfulReads,
         phases: InlinePhases,
         writes: WriteService,
         admission: WriteAdmission,
@@ -73,6 +75,7 @@ class FastPath:
         self._clock = clock
         self._key_reads = key_reads
         self._searches = searches
+        self._doubts = doubts
         self._phases = phases
         self._writes = writes
         self._admission = admission
@@ -98,6 +101,8 @@ class FastPath:
         """
         plan = compiled.plan
         if type(plan) is QueryPlan:
+            if self._doubts.list_warnings(plan):
+                return Unanswered.NEEDS_TASK  # Only a task sends warnings.
             rows = self.answer_inline(plan, context, inline_rows)
             if rows is not None:
                 return rows

@@ -36,6 +36,7 @@ from cratepy.execution.distributed.query_context import QueryRegistry
 from cratepy.execution.distributed.query_stream import OnEnd
 from cratepy.execution.distributed.resumption import ResumableQuery
 from cratepy.execution.distributed.unroutable import unroutable_error
+from cratepy.execution.doubtful_reads import DoubtfulReads
 from cratepy.execution.engine.engine import Engine
 from cratepy.execution.external.files.local_copy import LocalCopy
 from cratepy.execution.external.service import ExternalData
@@ -190,12 +191,14 @@ class ExecutionService:
             show_everywhere=shards.replicator.wait_visible_on_replicas,
             clock=clock,
         )
+        self._doubts = DoubtfulReads(cluster)
         self._fast_path = FastPath(
             cluster=cluster,
             jobs=self._jobs,
             clock=clock,
             key_reads=key_reads,
             searches=InlineSearches(SearchableCopies(cluster=cluster, store=store), node_id=cluster.node_id),
+            doubts=self._doubts,
             phases=self._queries.inline,
             writes=self._writes,
             admission=self._admission,
@@ -283,6 +286,7 @@ class ExecutionService:
         """
         if compiled.literals:
             context = context.with_parameters(compiled.literals)
+        self._warn_of_doubts(compiled.plan, context)
         rows = await self._fast_path.answer_in_turn(compiled.plan, context)
         if isinstance(rows, list):
             return Result(columns=compiled.columns, rows=rows)
@@ -293,12 +297,17 @@ class ExecutionService:
             return self._copy_in_background(replace(compiled, plan=replace(compiled.plan, waits=True)), context)
         job = self._jobs.start(context, classification=classify_plan(compiled.plan), timeout_s=timeout_s)
         result = await self._run_job(job, compiled, context, partial(self._dispatch, job, context))
+        self._warn_of_doubts(compiled.plan, context)  # The statement may have waited for a shard to be opened.
         result.late_warnings = job.list_file_warnings
         if isinstance(compiled.plan, QueryPlan):
             result.late_warnings = lambda: (*job.list_file_warnings(), *context.warnings)
         else:
             self._jobs.finish(job, error=None, rowcount=result.rowcount)
         return result
+
+    def _warn_of_doubts(self, plan: Plan, context: StatementContext) -> None:
+        for warning in self._doubts.list_warnings(plan):
+            context.warnings[warning] = None
 
     def _copy_in_background(self, compiled: CompiledStatement, context: StatementContext) -> Result:
         """Start a COPY as a background job and return immediately.

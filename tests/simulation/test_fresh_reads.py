@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from cratepy.errors import CopiesBehind, CrateError, NoMaster, ShardUnavailable
+from cratepy.execution.doubtful_reads import CUT_OFF
 from cratepy.execution.multi_step import collect_rows
 from cratepy.execution.writes.write_service import WriteService
 from cratepy.statements.session.session import Session
@@ -156,7 +157,9 @@ def test_a_node_without_a_master_scans_for_a_key_and_warns(delay_s: float) -> No
         isolate(node.world, node.name)
         await trio.sleep(delay_s)
         with trio.fail_after(15):
-            rows, (warning,) = await run(open_session(node), "SELECT count(*) FROM t WHERE id IN (1, 2, 3, 4, 5, 6, 7)")
+            rows, warnings = await run(open_session(node), "SELECT count(*) FROM t WHERE id IN (1, 2, 3, 4, 5, 6, 7)")
+        warnings.remove(CUT_OFF)
+        (warning,) = warnings
         assert rows == [(7,)]
         assert "may lack the latest writes" in warning
 

@@ -51,6 +51,8 @@ _INITIAL: Final = "created together with the primary of term {}"
 #: The reason of a primary that has been compared with the previous one, and of the copies that it has replaced.
 NEWEST: Final = "it has the latest operations"
 _OUTDATED: Final = "another copy has later operations"
+#: The reason that a started primary has until a replica starts, if it may be from an older image of its disk.
+UNCOMPARED: Final = "it was opened while all other in-sync copies were away, and may lack their latest writes"
 _DISPLACED: Final = "its node is needed for the primary"
 #: After this many failures on one node, a replica is recreated from scratch, on another node if possible.
 SAME_NODE_ATTEMPTS: Final = 2
@@ -388,8 +390,10 @@ def start_copy(routing: ShardRouting, started: StartedCopy) -> ShardRouting:
             return routing  # The copy was marked stale since, and has missed writes.
         if copy.replaces:
             return _finish_relocation(routing, copy)
-        changed = replace(copy, state="started", reason="", failed_attempts=0)
+        changed = replace(copy, state="started", reason=UNCOMPARED if started.is_uncompared else "", failed_attempts=0)
         copies = (*routing.copies[:index], changed, *routing.copies[index + 1 :])
+        if not copy.is_primary and copies[0].reason == UNCOMPARED:
+            copies = (replace(copies[0], reason=""), *copies[1:])
         if copy.is_primary:
             # A copy that used up its attempts to become primary can now be rebuilt from this one.
             copies = tuple(

@@ -10,7 +10,7 @@ from typing import Any
 
 from cratepy.cluster.allocation.allocation import build_placement, shard_counts
 from cratepy.cluster.allocation.deciders import Deciders
-from cratepy.cluster.allocation.shard_copies import NODE_LEFT, Placement
+from cratepy.cluster.allocation.shard_copies import NODE_LEFT, UNCOMPARED, Placement
 from cratepy.execution.system.information_schema import entries_with_shards
 from cratepy.execution.system.view import Row, SystemView
 from cratepy.model.catalog.schema import TableDefinition
@@ -62,7 +62,7 @@ def _explain_assigned(state: ClusterState, routing: ShardRouting, copy: ShardCop
     """
     if copy.replaces:
         return "it takes the place of a copy on another node when it is complete", None
-    if copy.state != "started":
+    if copy.state != "started" or copy.reason == UNCOMPARED:
         return copy.reason or None, None
     if any(other.replaces == copy.allocation_id for other in routing.copies):
         return "it is moving to another node", None

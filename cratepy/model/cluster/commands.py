@@ -320,6 +320,8 @@ class StartedCopy(msgspec.Struct, frozen=True, kw_only=True):
     attempt: int | None = None
     #: True for a new primary without rows. Its node promises that writes will wait for the shard's initial replicas.
     is_empty: bool = False
+    #: True for a primary that has waited in vain for the other in-sync copies. An earlier master ignores this.
+    is_uncompared: bool = False
 
 
 class ShardsStarted(msgspec.Struct, frozen=True, tag_field="$", tag="shards_started"):

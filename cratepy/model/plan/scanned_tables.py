@@ -31,7 +31,7 @@ def find_scanned_tables(plan: Plan, *, has_key_reads: bool = False) -> Iterator[
     Pairs may repeat. With ``has_key_reads``, queries count in their form by key. A scan that has to take the place of a
     read by key refreshes its table by itself.
     """
-    pending = list(_list_queries(plan))
+    pending = list(list_queries(plan))
     while pending:
         query = pending.pop()
         pending += [subplan.plan for subplan in query.subplans]
@@ -43,7 +43,7 @@ def find_scanned_tables(plan: Plan, *, has_key_reads: bool = False) -> Iterator[
             yield from ((source.scanned_uuid, source.table_uuid) for phase in query.phases for source in phase.shards)
 
 
-def _list_queries(plan: Plan) -> Iterator[QueryPlan]:
+def list_queries(plan: Plan) -> Iterator[QueryPlan]:
     """Yield the queries that a statement runs."""
     match plan:
         case QueryPlan():
@@ -54,9 +54,9 @@ def _list_queries(plan: Plan) -> Iterator[QueryPlan]:
             yield query
         case MultiStepPlan():
             for step in plan.steps:
-                yield from _list_queries(step)
+                yield from list_queries(step)
         case CreateTableAsPlan():
-            yield from _list_queries(plan.insert)
+            yield from list_queries(plan.insert)
         case UpdatePlan() | DeletePlan():
             yield plan.find
         case DeclarePlan() | CopyToPlan() | SessionCallsPlan():

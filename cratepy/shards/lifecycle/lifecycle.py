@@ -76,6 +76,8 @@ class PrimaryGuard(Protocol):
 
     def needs_comparison(self, assignment: Assignment) -> bool: ...
 
+    def is_uncompared(self, allocation_id: str) -> bool: ...
+
     async def select_openable(self, assignments: Sequence[Assignment]) -> list[Assignment]: ...
 
 
@@ -427,6 +429,7 @@ class ShardLifecycle:
                             allocation_id=assignment.allocation_id,
                             primary_term=assignment.primary_term,
                             is_empty=self._is_new_and_empty(assignment),
+                            is_uncompared=self._guard.is_uncompared(assignment.allocation_id),
                         )
                         for assignment in wanted
                     )

@@ -131,6 +131,13 @@ class HistoryGuard:
             and self._cluster.state.all_nodes_have(Capability.COPY_HISTORIES)
         )
 
+    def is_uncompared(self, allocation_id: str) -> bool:
+        """Return True if a primary is about to start although the other in-sync copies have not answered."""
+        if allocation_id in self._trusted or allocation_id not in self._uncompared:
+            return False
+        _, is_only_in_sync = self._uncompared[allocation_id]
+        return not is_only_in_sync
+
     async def select_openable(self, assignments: Sequence[Assignment]) -> list[Assignment]:
         """Return the primaries that may be opened now or are no longer assigned. Ask again later for the others."""
         held: set[Assignment] = set()

@@ -1,0 +1,120 @@
+"""A query gets a warning if its node is cut off, a shard may be an old copy, or sys.shards may miss a primary."""
+
+from __future__ import annotations
+
+from unittest import mock
+
+import trio
+
+from cratepy.execution.doubtful_reads import CUT_OFF, MOVING_PRIMARY, OLD_COPY
+from cratepy.execution.pending_jobs import Unanswered
+from cratepy.shards.replication.replicator import Replicator
+from tests.crash.disk import KILLED
+from tests.simulation.nodes.node import Process
+from tests.simulation.nodes.scenarios import (
+    find_table,
+    isolate,
+    run_scenario,
+    wait_all_started,
+    wait_members,
+    wait_until,
+)
+from tests.simulation.nodes.world import World
+from tests.simulation.test_fresh_reads import open_session, run
+
+_SCANS = ("SELECT id FROM t", "SELECT count(*) FROM t", "SELECT (SELECT max(id) FROM t)")
+_BY_KEY = "SELECT id FROM t WHERE id = 1"
+
+
+async def _create_table(world: World, replicas: int) -> list[str]:
+    """Create a table with the row 1. Return the names of the nodes of its primary and its replicas, then the rest."""
+    node = world.living[0]
+    await node.sql(
+        f"CREATE TABLE t (id INT PRIMARY KEY) CLUSTERED INTO 1 SHARDS WITH (number_of_replicas = {replicas})"
+    )
+    await wait_all_started(world)
+    await node.sql("INSERT INTO t VALUES (1)")
+    await node.sql("REFRESH TABLE t")
+    holders = [node.cluster.state.nodes[copy.node_id].name for copy in find_table(node, "t").routing[0].copies]
+    return list(dict.fromkeys([*holders, *world.names]))
+
+
+async def _expect(node: Process, text: str, *warnings: str) -> None:
+    session = open_session(node)
+    assert await run(session, text) == ([(1,)], list(warnings)), text
+    if warnings:
+        assert session.start(await session.compile(text), (), print, lambda: 100) is Unanswered.NEEDS_TASK
+
+
+def test_a_node_that_is_cut_off_warns_until_it_is_back() -> None:
+    async def script(world: World) -> None:
+        node = world.processes[(await _create_table(world, 2))[0]]
+        isolate(world, node.name)
+        await wait_until(lambda: node.cluster.is_cut_off)
+        for text in _SCANS:
+            await _expect(node, text, CUT_OFF)
+        await _expect(node, "SELECT count(*) FROM sys.cluster")
+        world.cut({})
+        await wait_members(world, 3)
+        await wait_all_started(world)
+        await _expect(node, _SCANS[0])
+
+    run_scenario(script)
+
+
+def test_all_nodes_warn_of_a_copy_that_serves_without_a_comparison() -> None:
+    async def script(world: World) -> None:
+        primary, replica, other = await _create_table(world, 1)
+        image = world.processes[primary].disk.image().settled(KILLED, world.chance.stream("images"))
+        await world.living[0].sql("INSERT INTO t VALUES (2)")
+        await trio.sleep(1)
+        for name in world.names:
+            world.crash(name, is_power_cut=False)
+        world.images[primary] = image
+        world.start(primary)
+        world.start(other)
+        await wait_members(world, 2)
+        await wait_until(lambda: all(find_table(node, "t").routing[0].primary for node in world.living))
+        for node in world.living:
+            for text in (*_SCANS, _BY_KEY):
+                await _expect(node, text, OLD_COPY)
+            await _expect(node, "SELECT count(*) FROM sys.allocations WHERE explanation LIKE '%were away%'")
+        world.start(replica)
+        await wait_members(world, 3)
+        await wait_all_started(world)
+        await _expect(world.living[0], "SELECT id - 1 FROM t WHERE id = 2")
+
+    run_scenario(script)
+
+
+def test_the_warning_ends_when_the_absent_copy_has_the_same_rows() -> None:
+    async def script(world: World) -> None:
+        primary, replica, other = await _create_table(world, 1)
+        for name in world.names:
+            world.crash(name, is_power_cut=False)
+        world.start(primary)
+        world.start(other)
+        await wait_members(world, 2)
+        await wait_until(lambda: all(find_table(node, "t").routing[0].primary for node in world.living))
+        await _expect(world.living[0], _BY_KEY, OLD_COPY)
+        world.start(replica)
+        await wait_members(world, 3)
+        await wait_all_started(world)
+        await _expect(world.living[0], _BY_KEY)
+
+    run_scenario(script)
+
+
+def test_a_list_of_primaries_warns_while_one_moves() -> None:
+    primaries = """SELECT count(*) FROM sys.shards WHERE "primary" AND table_name = 't'"""
+
+    async def script(world: World) -> None:
+        source, target, _ = await _create_table(world, 0)
+        node = world.living[0]
+        await _expect(node, primaries)
+        with mock.patch.object(Replicator, "_report_started"):
+            await node.sql(f"ALTER TABLE t REROUTE MOVE SHARD 0 FROM '{source}' TO '{target}'")
+            await _expect(node, primaries, MOVING_PRIMARY)
+            await _expect(node, _SCANS[0])
+
+    run_scenario(script)
