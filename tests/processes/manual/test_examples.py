@@ -34,6 +34,7 @@ PAGES = [
     "docs/guides/geo.md",
     "docs/guides/vectors.md",
     "docs/operations/inspecting.md",
+    "docs/reference/promql.md",
 ]
 
 
