@@ -133,8 +133,9 @@ class ForeignDatabases:
         """
         async with self._connection(plan.server, user, f"Schema {plan.remote_schema}") as connection:
             rows = await self._loop.run(connection.fetch(_COLUMNS, plan.remote_schema))
+            is_crate = _is_crate(connection)
         found = {
-            table: tuple(Field(row[1], _local_type_for(*row[2:])) for row in table_rows)
+            table: tuple(Field(row[1], _local_type_for(*row[2:], is_crate=is_crate)) for row in table_rows)
             for table, table_rows in itertools.groupby(rows, lambda row: row[0])
         }
         missing = set(plan.tables) - found.keys() if plan.is_limited else ()
@@ -270,7 +271,14 @@ def _decode_rows(
 
 
 def _local_type_for(
-    name: str, udt_name: str, precision: int | None, scale: int | None, second_digits: int | None, length: int | None
+    name: str,
+    udt_name: str,
+    precision: int | None,
+    scale: int | None,
+    second_digits: int | None,
+    length: int | None,
+    *,
+    is_crate: bool,
 ) -> DataType:
     """Return the local type for a column as described by the information_schema of PostgreSQL or CrateDB.
 
@@ -280,12 +288,15 @@ def _local_type_for(
         return TEXT  # The text of this array separates its elements with semicolons.
     if name == "ARRAY" or name.endswith("_array"):
         element_name = udt_name[1:] if name == "ARRAY" else name.removesuffix("_array")
-        element = _local_type_for(element_name, "", None, None, None, None)
+        element = _local_type_for(element_name, "", None, None, None, None, is_crate=is_crate)
         return TEXT if element.named else JSON if element.element else array_of(element)
     if name in ("object", "geo_shape", "float_vector"):
         return array_of(REAL) if name == "float_vector" else object_of((), "ignored")
-    if name == "numeric" and precision and 0 <= (scale or 0) <= precision <= DECIMAL128_DIGITS_MAX:
-        return numeric(precision, scale or 0)
+    # CrateDB reports no scale, even for NUMERIC(10,2). A NUMERIC without a precision keeps all digits.
+    if name == "numeric" and precision and scale is not None and 0 <= scale <= precision <= DECIMAL128_DIGITS_MAX:
+        return numeric(precision, scale)
+    if name == "bit" and length and is_crate:  # CrateDB cannot cast a bit string to text.
+        return DataType(TypeKind.BIT, length=length)
     if name == "character" and length:
         return DataType(TypeKind.CHARACTER, length=length)
     if name == "oid":
