@@ -11,12 +11,14 @@ COMPILED := $(VENV)/.compiled
 RARELY_IMPORTED := site-packages/(moto|mypyc?|pkg_resources|playwright/async_api|pygments|setuptools|snowballstemmer|.*/tests)/
 PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
 SPHINX := $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs
+# The oldest and the newest PostgreSQL that import-postgres supports.
+POSTGRES_VERSIONS := .drivers/postgresql-13/bin/initdb .drivers/postgresql-18/bin/initdb
 
 # Containers set this, and each of the tests' many processes would then compile the tests and the harness again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: programs nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-rest gate test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: imports programs nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-rest gate test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -72,7 +74,7 @@ nightly-debs:  ## install the Debian packages that make nightly needs (root; Deb
 		postgresql postgresql-client pgbouncer sqlsmith prometheus prometheus-alertmanager victoria-metrics \
 		default-jdk-headless maven $(if $(shell command -v npm),,npm)
 
-nightly-tools: drivers client-tools .drivers/kubernetes/bin/kube-apiserver  ## install its other tools into .drivers (needs nightly-debs, Go 1.26 and micromamba)
+nightly-tools: drivers client-tools $(POSTGRES_VERSIONS) .drivers/kubernetes/bin/kube-apiserver  ## install its other tools into .drivers (needs nightly-debs, Go 1.26 and micromamba)
 
 # Measuring slows everything down, so a test that fails here does not prevent the report.
 coverage: $(COMPILED)  ## the lines that the tests and their nodes run, as a report in build/coverage (ARGS=tests/storage)
@@ -137,6 +139,9 @@ netns: $(COMPILED)  ## real nodes in network namespaces, cut and paused (root; a
 
 packages: $(COMPILED)  ## installs from a wheel and from git; upgrades from earlier commits under load (needs the git history)
 	@$(BIN)/python -m pytest tests/packages/installs.py tests/packages/upgrades.py $(ARGS)
+
+imports: $(COMPILED) $(POSTGRES_VERSIONS)  ## import-postgres from the oldest and newest PostgreSQL, directly and pooled (needs micromamba and nightly-debs)
+	@$(BIN)/python -m pytest tests/imports/postgres_versions.py $(ARGS)
 
 kubernetes: $(STAMP) .drivers/kubernetes/bin/kube-apiserver  ## the manifests and the manual's commands against a real API server (needs micromamba and the git history)
 	@$(BIN)/python -m pytest tests/kubernetes/admission.py $(ARGS)
@@ -213,6 +218,10 @@ clients: $(COMPILED) client-tools  ## drivers, ORMs, migration tools, data frame
 	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs Kubernetes' API server." >&2; exit 1; }
 	@micromamba create --yes --quiet --prefix $(CURDIR)/.drivers/kubernetes --override-channels --channel conda-forge \
 		kubernetes-server=1.34 kubernetes-client=1.34 etcd
+
+.drivers/postgresql-%/bin/initdb:
+	@command -v micromamba >/dev/null || { echo "Install micromamba, which installs PostgreSQL $*." >&2; exit 1; }
+	@micromamba create --yes --quiet --prefix $(CURDIR)/.drivers/postgresql-$* --override-channels --channel conda-forge postgresql=$*
 
 .drivers/telegraf: $(wildcard tests/clients/agents/telegraf/*)
 	@cd tests/clients/agents/telegraf && go build -o $(CURDIR)/$@ .

@@ -11,6 +11,7 @@ import subprocess
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
+from pathlib import Path
 
 from harness.processes import free_ports
 
@@ -31,11 +32,12 @@ def is_postgres_installed() -> bool:
 
 
 @contextlib.contextmanager
-def postgres_server() -> Iterator[Postgres]:
-    """Run PostgreSQL from Debian's package with its data in a temporary directory, as the user postgres
-    if we are root.
+def postgres_server(programs: Path | None = None) -> Iterator[Postgres]:
+    """Run PostgreSQL with its data in a temporary directory, as the user postgres if we are root.
+
+    ``programs`` is the directory with its ``initdb``, by default that of Debian's package.
     """
-    found = sorted(glob.glob("/usr/lib/postgresql/*/bin"))
+    found = [str(programs)] if programs else sorted(glob.glob("/usr/lib/postgresql/*/bin"))
     if not found:
         raise SystemExit("PostgreSQL is needed for the comparison: apt-get install -y postgresql")
     binaries, (port,) = found[-1], free_ports(1)

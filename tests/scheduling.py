@@ -23,7 +23,17 @@ PROCESS_FOLDERS: Final = ("chaos", "clients", "postgres", "processes", "stress")
 #: ``make test`` has to take less than ten minutes on two cores. It has all tests of the first folders, none of the
 #: next ones, which start many nodes or install packages, and the quick tests of any other.
 CORE_FOLDERS: Final = ("chaos", "corpus", "crash", "programs")
-REST_FOLDERS: Final = ("background", "costs", "packages", "postgres", "privileges", "processes", "simulation", "stress")
+REST_FOLDERS: Final = (
+    "background",
+    "costs",
+    "imports",
+    "packages",
+    "postgres",
+    "privileges",
+    "processes",
+    "simulation",
+    "stress",
+)
 #: The reason for skipping a test after ``--seconds`` have passed.
 OUT_OF_TIME: Final = "the time of this run is over"
 

@@ -8,6 +8,7 @@ import pytest
 
 from cratepy.server.cli import main
 from cratepy.server.cli.commands.client import NodeClient
+from tests.imports.reports import read_lists
 
 RENTALS = (Path(__file__).parent / "dumps/rentals.sql").read_text()
 QUERIES = [
@@ -56,8 +57,7 @@ def session(connect, postgres_database):
 
 
 def _list_left_out(output):
-    lines = output.partition("Left out:\n")[2].splitlines()
-    return {line.strip().partition(":")[0] for line in lines if line.startswith("  ")}
+    return {line for heading, lines in read_lists(output).items() if heading.startswith("Left out") for line in lines}
 
 
 def _list_relations(session):
@@ -170,7 +170,7 @@ def test_composite_values_and_names_of_relations_are_copied(session, postgres_da
 def test_views_and_checks_that_would_change_their_meaning_are_listed(postgres_database, import_postgres, capsys):
     postgres_database.execute(
         """
-        CREATE TABLE prices (id int, low money, high money, CONSTRAINT ordered CHECK (low < high));
+        CREATE TABLE prices (id int, low pg_lsn, high pg_lsn, CONSTRAINT ordered CHECK (low < high));
         CREATE VIEW lowest AS SELECT min(low) FROM prices; CREATE VIEW ids AS SELECT id FROM ONLY prices;
         CREATE TABLE parent (id int); CREATE TABLE child () INHERITS (parent);
         CREATE VIEW own_rows AS SELECT id FROM ONLY parent

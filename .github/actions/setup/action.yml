@@ -15,5 +15,5 @@ runs:
     - shell: bash
       run: |
         sudo apt-get update -q
-        sudo apt-get install -qy postgresql postgresql-client strace iproute2 iptables
+        sudo apt-get install -qy postgresql postgresql-client pgbouncer strace iproute2 iptables
         make setup PYTHON=python

@@ -45,6 +45,8 @@ log = logging.getLogger("cratepy.node")
 
 #: The rows that ``cratepy import-postgres`` copies and compares at a time.
 POSTGRES_IMPORT_BATCH_ROWS: Final = 250_000
+#: The most rows that ``cratepy import-cratedb`` reads and inserts at a time.
+CRATEDB_IMPORT_BATCH_ROWS: Final = 20_000
 #: New containers that start a garbage collection. At Python's 700, the rows of each bulk request are traversed and
 #: promoted although they die with it.
 GC_YOUNG_OBJECTS: Final = 10_000
@@ -81,7 +83,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         from cratepy.server.cli.node_tools import run_tool
 
         return run_tool(parsed, SystemClock())
-    if parsed.command in ("config", "shell", "wait", "import-postgres", "import-prometheus", "rules"):
+    if parsed.command in ("config", "shell", "wait", "import-cratedb", "import-postgres", "import-prometheus", "rules"):
         try:
             status = _list_settings(parsed.word) if parsed.command == "config" else _run_client_command(parsed)
             sys.stdout.flush()
@@ -136,7 +138,7 @@ def _build_parser() -> argparse.ArgumentParser:
     history.add_argument("--end", metavar="TIME", help="default: now")
     history.add_argument("--match", default="{}", metavar="SELECTOR", help="copy only these series")
     history.add_argument("--schema", help="default: prometheus")
-    for client in (shell, wait, history, _add_postgres_parser(commands), _add_rules_parser(commands)):
+    for client in (shell, wait, history, *_add_import_parsers(commands), _add_rules_parser(commands)):
         client.add_argument("--url", default="http://127.0.0.1:4200", help="default: %(default)s")
         client.add_argument("--user", "-U", help="the password is taken from CRATEPY_PASSWORD; the shell asks for it")
     config = commands.add_parser("config", help="list the settings with their defaults and meanings")
@@ -146,30 +148,37 @@ def _build_parser() -> argparse.ArgumentParser:
     return parser
 
 
-def _add_postgres_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> argparse.ArgumentParser:
-    """Add the ``import-postgres`` subcommand to the argument parser, and return its parser."""
-    parser = commands.add_parser(
+def _add_import_parsers(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> list[argparse.ArgumentParser]:
+    """Add the subcommands ``import-cratedb`` and ``import-postgres``, and return their parsers."""
+    steps = "compare the rows, and list what was left out. Stop its writers first. Run the command again to resume it."
+    cratedb = commands.add_parser(
+        "import-cratedb",
+        help="copy a CrateDB cluster into a cluster",
+        description=f"Copy the tables, views, analyzers, functions and users of a CrateDB cluster, {steps}",
+    )
+    cratedb.add_argument("source", metavar="URL", help="such as http://user@host:4200; the password may be in CRATEPW")
+    postgres = commands.add_parser(
         "import-postgres",
         help="copy a PostgreSQL database into a cluster",
-        description="Copy the tables, sequences and views of a PostgreSQL database, compare the rows, and list what "
-        "was left out. Stop its writers first. Run the command again to resume it.",
+        description=f"Copy the tables, sequences and views of a PostgreSQL database, {steps}",
     )
-    parser.add_argument(
+    postgres.add_argument(
         "source", metavar="URL", help="such as postgresql://user@host/database; the password may be in PGPASSWORD"
     )
-    parser.add_argument("--schema", action="append", default=[], help="copy only this schema; may be repeated")
-    parser.add_argument(
-        "--exclude", action="append", default=[], metavar="PATTERN", help="such as 'public.old_*'; may be repeated"
-    )
-    parser.add_argument("--dry-run", action="store_true", help="list what would be left out, and copy nothing")
-    parser.add_argument(
-        "--batch-rows",
-        type=int,
-        default=POSTGRES_IMPORT_BATCH_ROWS,
-        metavar="N",
-        help="the rows that are copied and compared at a time (default: %(default)s)",
-    )
-    return parser
+    for parser, batch_rows in ((cratedb, CRATEDB_IMPORT_BATCH_ROWS), (postgres, POSTGRES_IMPORT_BATCH_ROWS)):
+        parser.add_argument("--schema", action="append", default=[], help="copy only this schema; may be repeated")
+        parser.add_argument(
+            "--exclude", action="append", default=[], metavar="PATTERN", help="such as 'shop.old_*'; may be repeated"
+        )
+        parser.add_argument("--dry-run", action="store_true", help="list what would be left out, and copy nothing")
+        parser.add_argument(
+            "--batch-rows",
+            type=int,
+            default=batch_rows,
+            metavar="N",
+            help="the rows that are copied at a time (default: %(default)s)",
+        )
+    return [cratedb, postgres]
 
 
 def _add_rules_parser(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> argparse.ArgumentParser:
@@ -235,9 +244,11 @@ def _run_client_command(parsed: argparse.Namespace) -> int:
             Shell(NodeClient(*login), is_json=parsed.json, is_expanded=parsed.expanded).run(parsed.script)
         elif parsed.command == "import-prometheus":
             _import_prometheus(parsed, password=login[2])
-        elif parsed.command == "import-postgres":
+        elif parsed.command in ("import-cratedb", "import-postgres"):
+            from cratepy.server.cli.commands.database_import.command import run_import
+
             with contextlib.closing(NodeClient(*login)) as client:
-                _import_postgres(parsed, client)
+                run_import(parsed, client)
         elif parsed.command == "rules":
             with contextlib.closing(NodeClient(*login, RULE_FILE_TIMEOUT_S)) as client:
                 _load_rules(parsed, client)
@@ -258,19 +269,6 @@ def _load_rules(parsed: argparse.Namespace, client: NodeClient) -> None:
     defaults = {name: value for name, value in options.items() if value is not None}
     source = RuleSource(parsed.paths, parsed.set, interval=parsed.interval)
     load_rules(client, source, schema=parsed.schema, defaults=defaults, replaces=parsed.replace, is_check=parsed.check)
-
-
-def _import_postgres(parsed: argparse.Namespace, client: NodeClient) -> None:
-    from cratepy.server.cli.commands.postgres_import.catalog import read_database
-    from cratepy.server.cli.commands.postgres_import.importing import import_database, print_plan
-    from cratepy.server.cli.commands.postgres_import.source import open_source
-
-    with open_source(parsed.source, password=os.environ.get("PGPASSWORD", "")) as source:
-        database = read_database(source, schemas=parsed.schema, excluded=parsed.exclude)
-        if parsed.dry_run:
-            print_plan(database)
-        else:
-            import_database(database, source, client, batch_rows=parsed.batch_rows)
 
 
 def _import_prometheus(parsed: argparse.Namespace, *, password: str) -> None:

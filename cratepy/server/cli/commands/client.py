@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import json
 import re
+from collections.abc import Callable
 from decimal import Decimal
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -34,16 +35,35 @@ class NodeClient:
             self._connection = Connection(f"{parts.scheme}://{parts.netloc.rpartition('@')[2]}", timeout_s=timeout_s)
         except (ValueError, http.client.InvalidURL) as error:
             raise RequestFailed("--url needs an address like http://127.0.0.1:4200") from error
+        #: The URL without credentials.
+        self.address = self._connection.url
+        self._timeout_s = timeout_s
 
     def close(self) -> None:
         """Close the connection, which also cancels a running statement."""
         self._connection.close()
 
+    def end_session(self) -> None:
+        """Close the connection, and forget the session's state, so that the next request starts a new session."""
+        self.close()
+        self._connection = Connection(self.address, timeout_s=self._timeout_s)
+
+    def is_cratepy(self) -> bool:
+        """Return False if the server is a CrateDB, which has no such setting."""
+        return bool(self.sql("SELECT current_setting('compatibility', true)")["rows"][0][0])
+
     def sql(self, text: str) -> Any:
         """Execute a statement and return the decoded JSON reply, with column types. Raise RequestFailed on error."""
         return self.request("/_sql?types&refresh", json.dumps({"stmt": text}).encode(), statement=text)
 
-    def request(self, path: str, body: bytes | None = None, *, statement: str = "") -> Any:
+    def request(
+        self,
+        path: str,
+        body: bytes | None = None,
+        *,
+        statement: str = "",
+        parse_float: Callable[[str], object] = Decimal,
+    ) -> Any:
         """Send a GET, or a POST if there is a body, and return the decoded JSON. Raise RequestFailed on error."""
         if self.user is not None:
             self._connection.log_in_as(self.user, self.password)
@@ -58,7 +78,7 @@ class NodeClient:
             failure = _LATE_FAILURE.fullmatch(text.rstrip().rpartition("\n")[2])
             raise RequestFailed(failure[1] if failure else "the result broke off before its last row")
         try:
-            answer = json.loads(text, parse_float=Decimal)
+            answer = json.loads(text, parse_float=parse_float)
         except ValueError as error:
             raise RequestFailed(text.strip(), reply.status) from error
         if reply.status != 200:

@@ -1,4 +1,4 @@
-"""Copies the rows of a table in batches, and compares each batch by a checksum.
+"""Copies the rows of a table in batches, and compares each batch and then the whole table by a checksum.
 
 Both databases compute the checksum from the texts of their own values. It does not use the foreign table, and so
 notices whatever that may have changed.
@@ -7,7 +7,6 @@ notices whatever that may have changed.
 from __future__ import annotations
 
 import contextlib
-import sys
 import threading
 from collections.abc import Iterator, Sequence
 from typing import Final
@@ -15,9 +14,11 @@ from typing import Final
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.server.cli.commands.client import NodeClient, RequestFailed
-from cratepy.server.cli.commands.postgres_import.catalog import Column, Table, quote_relation
-from cratepy.server.cli.commands.postgres_import.source import Source
-from cratepy.server.monitoring.logs import escape_unprintable
+from cratepy.server.cli.commands.database_import.names import quote_relation
+from cratepy.server.cli.commands.database_import.postgres.catalog import Column, Table
+from cratepy.server.cli.commands.database_import.postgres.source import Source
+from cratepy.server.cli.commands.database_import.reporting import report
+from cratepy.server.cli.commands.database_import.target import RowsDiffer
 
 #: How often the progress of a long batch is reported.
 POSTGRES_IMPORT_PROGRESS_S: Final = 10.0
@@ -28,15 +29,6 @@ _CHECKSUM: Final = (
 )
 #: A function of PostgreSQL takes 100 arguments, two of which separate the values.
 _ARGUMENTS_MAX: Final = 98
-
-
-class RowsDiffer(RequestFailed):
-    """A table does not have the same rows in both databases."""
-
-
-def report(line: str) -> None:
-    """Print a line of progress."""
-    print(escape_unprintable(line), file=sys.stderr)
 
 
 class TableRows:
@@ -65,7 +57,7 @@ class TableRows:
             total += expected[0]
             if expected[0]:
                 report(f"{self._table.name}: {total:,} rows {'were there already' if found == expected else 'copied'}")
-        return total
+        return self.compare()  # This finds the rows that no batch has, and those that have changed since.
 
     def compare(self) -> int:
         """Return the number of rows, or raise RowsDiffer."""
@@ -99,7 +91,7 @@ class TableRows:
                 for column in self._table.columns
                 if self._sum_source(condition, [column]) != self._sum_target(condition, [column])
             ]
-            raise RowsDiffer(f"the values of {', '.join(names) or 'some rows'} differ from PostgreSQL's")
+            raise RowsDiffer(f"the values of {', '.join(names) or 'some rows'} differ from PostgreSQL's", names)
 
     def _sum_source(self, condition: str, columns: Sequence[Column]) -> tuple[int, str | None]:
         row = _join_texts([f'{_format_value(column, is_source=True)} COLLATE "C"' for column in columns])
@@ -145,6 +137,8 @@ def _format_value(column: Column, *, is_source: bool) -> str:
     name = quoted_name(column.name)
     if column.type.base == "inet" and is_source:
         return f"abbrev({name})"  # A cast appends /32.
+    if column.type.base == "money" and is_source:
+        return f"{name}::numeric::text"
     if column.type.base == "bit":
         return f"ARRAY[{name}]::text"  # cratepy has no cast from a bit string to text.
     if column.type.sql == "numeric":

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
-from cratepy.server.cli.commands.postgres_import.source import Source
+from cratepy.server.cli.commands.database_import.postgres.source import Source
 from cratepy.support.records import dataclass
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX
 
@@ -71,7 +71,7 @@ class TypeMapper:
         self._mapped: dict[tuple[int, int], ColumnType] = {}
         #: What follows ``CREATE TYPE name AS``, by name. A type comes after those that it uses.
         self.definitions: dict[str, str] = {}
-        #: The type that replaces each domain, by the name that PostgreSQL prints.
+        #: The type that replaces each domain and ``money``, by the name that PostgreSQL prints.
         self.domains: dict[str, str] = {}
 
     def map(self, oid: int, modifier: int) -> ColumnType:
@@ -79,6 +79,15 @@ class TypeMapper:
             (row,) = self._source.fetch(_TYPE, oid, modifier)
             self._mapped[oid, modifier] = self._map_row(row, modifier)
         return self._mapped[oid, modifier]
+
+    def map_column(self, oid: int, modifier: int) -> ColumnType:
+        """Map the type of a whole column. Only there can PostgreSQL be asked for the amount of a ``money``."""
+        mapped = self.map(oid, modifier)
+        if mapped.base != "money":
+            return mapped
+        ((scale,),) = self._source.fetch("SELECT scale(0::money::numeric)")
+        self.domains["money"] = f"numeric(19,{scale})"
+        return replace(mapped, sql=self.domains["money"], is_substitute=False)
 
     def _map_row(self, row: Any, modifier: int) -> ColumnType:
         base = row["typname"]

@@ -15,27 +15,39 @@ from cratepy import limits
 from cratepy.outbound.database_client import DatabaseAddress, connect
 from cratepy.server.cli.commands.client import RequestFailed
 
+POSTGRES_VERSION_MIN: Final = 13
+#: Each query has a transaction with these settings, because a pool may give the session to the application afterwards.
 #: The empty search path makes PostgreSQL qualify every name that it prints. Without row security, reading a table
 #: fails if a policy would hide some of its rows.
-_SETTINGS: Final = """
-    SET search_path = ''; SET row_security = off; SET default_transaction_read_only = on; SET statement_timeout = 0;
-    SET IntervalStyle = postgres; SET extra_float_digits = 3; SET bytea_output = hex;
-    SET standard_conforming_strings = on
+_BEGIN: Final = """
+    BEGIN READ ONLY; SET LOCAL search_path = ''; SET LOCAL row_security = off; SET LOCAL statement_timeout = 0;
+    SET LOCAL IntervalStyle = postgres; SET LOCAL extra_float_digits = 3; SET LOCAL bytea_output = hex;
+    SET LOCAL standard_conforming_strings = on; SET LOCAL TimeZone = 'UTC'
 """
 
 
 class Source:
-    """A session in PostgreSQL. Its methods raise RequestFailed."""
+    """A session in PostgreSQL, in which nothing outlasts a query. Its methods raise RequestFailed."""
 
     def __init__(self, address: DatabaseAddress, runner: asyncio.Runner) -> None:
         self.address = address
         self._runner = runner
-        self._connection = self._run(connect(address, lambda host: [host], timeout_s=limits.REMOTE_TIMEOUT_S))
-        self._run(self._connection.execute(_SETTINGS))
+        self._connection = self._run(
+            connect(address, lambda host: [host], timeout_s=limits.REMOTE_TIMEOUT_S, is_in_utc=False)
+        )
+        self.major_version: int = self._connection.get_server_version().major
 
     def fetch(self, sql: str, *parameters: object) -> list[Any]:
         """Return the rows of a query, whose values can be read by position or by name."""
-        return list(self._run(self._connection.fetch(sql, *parameters)))
+        return list(self._run(self._fetch(sql, parameters)))
+
+    async def _fetch(self, sql: str, parameters: tuple[object, ...]) -> Any:
+        try:
+            await self._connection.execute(_BEGIN)
+            return await self._connection.fetch(sql, *parameters)
+        finally:
+            if not self._connection.is_closed():
+                await self._connection.execute("ROLLBACK", timeout=limits.REMOTE_TIMEOUT_S)
 
     def close(self) -> None:
         with contextlib.suppress(RequestFailed):
@@ -53,6 +65,10 @@ class Source:
 def open_source(url: str, *, password: str) -> Iterator[Source]:
     """Connect to the database. ``password`` is used if the URL has none."""
     with asyncio.Runner() as runner, contextlib.closing(Source(_parse_url(url, password), runner)) as source:
+        if source.major_version < POSTGRES_VERSION_MIN:
+            raise RequestFailed(
+                f"the import needs PostgreSQL {POSTGRES_VERSION_MIN} or later, not {source.major_version}"
+            )
         yield source
 
 

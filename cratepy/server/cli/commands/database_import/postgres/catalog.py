@@ -1,6 +1,6 @@
 """Reads the definitions of a PostgreSQL database, in the form in which cratepy will create them.
 
-``read_database`` queries PostgreSQL's catalogs and returns a ``Database``, which the module ``importing`` creates. A
+``read_database`` queries PostgreSQL's catalogs and returns a ``Database``, which the module ``move`` creates. A
 domain becomes its base type with checks, and a partitioned table becomes one table. A type that cratepy lacks gets text
 as a *substitute*. Such losses are listed in ``Database.omissions``, for the user to read.
 """
@@ -10,16 +10,17 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence, Set
 from dataclasses import field, replace
-from fnmatch import fnmatchcase
 from itertools import pairwise
 from typing import Any, Final
 
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.server.cli.commands.client import RequestFailed
-from cratepy.server.cli.commands.postgres_import.column_types import ColumnType, TypeMapper
-from cratepy.server.cli.commands.postgres_import.omissions import list_omissions
-from cratepy.server.cli.commands.postgres_import.source import Source
+from cratepy.server.cli.commands.database_import.names import find_invalid_name, is_excluded, quote_relation
+from cratepy.server.cli.commands.database_import.postgres.column_types import ColumnType, TypeMapper
+from cratepy.server.cli.commands.database_import.postgres.omissions import list_omissions
+from cratepy.server.cli.commands.database_import.postgres.source import Source
+from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
 from cratepy.support.records import dataclass
 
 #: The schemas of extensions are left out. TimescaleDB has its chunks there, which are read through their hypertables.
@@ -35,14 +36,19 @@ _USER_TYPES: Final = """
 _RELATIONS: Final = """
     SELECT c.oid, nspname, relname, relkind::text, relispopulated, obj_description(c.oid, 'pg_class') AS comment,
         nullif(pg_partition_root(c.oid)::oid, c.oid) AS root, pg_get_viewdef(c.oid) AS query,
-        ARRAY(SELECT inhrelid FROM pg_inherits WHERE inhparent = c.oid AND relkind = 'r') AS children
+        ARRAY(SELECT inhrelid FROM pg_inherits WHERE inhparent = c.oid AND relkind = 'r') AS children,
+        ARRAY(SELECT option_name FROM pg_options_to_table(reloptions)
+            WHERE CASE WHEN option_name LIKE 'security%' THEN option_value::bool END) AS switches
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
     WHERE nspname = ANY ($1::text[]) AND relkind IN ('r', 'p', 'v', 'm', 'S', 'f')
     AND (c.tableoid, c.oid) NOT IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'e') ORDER BY 2, 3
 """
 #: ``index_rank`` is 2 for the first column of a unique B-tree index (access method 403), and 1 for that of another.
+#: From PostgreSQL 18 on, a column with ``attnotnull`` has NULLs if its constraint is NOT VALID.
 _COLUMNS: Final = """
-    SELECT attname, atttypid, atttypmod, attnotnull, attidentity::text, attgenerated <> '' AS is_generated,
+    SELECT attname, atttypid, atttypmod, attidentity::text, attgenerated <> '' AS is_generated,
+        attnotnull AND NOT EXISTS (SELECT FROM pg_constraint
+            WHERE conrelid = attrelid AND contype = 'n' AND conkey[1] = attnum AND NOT convalidated) AS attnotnull,
         format_type(atttypid, atttypmod) AS type_name, pg_get_expr(adbin, adrelid) AS expression,
         col_description(attrelid, attnum) AS comment,
         pg_get_serial_sequence(attrelid::regclass::text, attname)::regclass::oid AS sequence_oid,
@@ -54,7 +60,8 @@ _COLUMNS: Final = """
     WHERE attrelid = $1 AND attnum > 0 AND NOT attisdropped ORDER BY attnum
 """
 _CONSTRAINTS: Final = """
-    SELECT conname, pg_get_expr(conbin, conrelid) FROM pg_constraint WHERE conrelid = $1 AND contype = $2::text::"char"
+    SELECT conname, pg_get_expr(conbin, conrelid) FROM pg_constraint c
+    WHERE conrelid = $1 AND contype = $2::text::"char" AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'
     ORDER BY 1
 """
 _SEQUENCE: Final = """
@@ -78,10 +85,19 @@ _READERS: Final = """
     WHERE refclassid = 'pg_class'::regclass AND refobjid = $1 AND attname = ANY ($2::text[])
     AND (rulename = '_RETURN' OR contype = 'c')
 """
+#: The functions of PostgreSQL and of its extensions that return a new UUID, under the names that it prints.
+_UUID_FUNCTIONS: Final = """
+    SELECT oid::regprocedure::text, proname ~ '4$|random' AS is_random FROM pg_proc
+    WHERE proname ~ '^(gen_random_uuid|uuid_generate_v(1|1mc|4|7)|uuidv[47])$' AND pronargs = 0
+    AND (pronamespace = 'pg_catalog'::regnamespace
+        OR (tableoid, oid) IN (SELECT classid, objid FROM pg_depend WHERE deptype = 'e'))
+"""
 _PARENTS: Final = "SELECT DISTINCT inhparent::regclass::text FROM pg_inherits"
 _IDENTITIES: Final = {"a": "GENERATED ALWAYS AS IDENTITY", "d": "GENERATED BY DEFAULT AS IDENTITY"}
 #: The types whose ranges a foreign table passes on to PostgreSQL's indexes.
 _BATCHED_TYPES: Final = ("int2", "int4", "int8", "uuid", "date", "timestamp", "timestamptz")
+#: The types of PostgreSQL that cratepy has, but not in a primary key.
+_INVALID_KEYS: Final = ("jsonb", "interval")
 #: Matches a string or a qualified name in the SQL that PostgreSQL prints, with the ``::`` of a cast.
 _TOKEN: Final = re.compile(r"""'[^']*'|(?:::)?(?:"[^"]*"|[\w$.])+""")
 
@@ -98,6 +114,7 @@ class Counter:
     is_called: bool
     #: Its ``nextval`` call as PostgreSQL prints it in a default, or None if several objects use the sequence.
     only_use: str | None
+    kind: str = "sequence"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -122,6 +139,7 @@ class Table:
     comment: str | None
     #: An indexed column without NULLs, by whose ranges the rows are copied.
     batched_by: Column | None
+    kind: str = "table"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -130,6 +148,7 @@ class View:
     #: ``view`` or ``materialized view``.
     kind: str
     query: str
+    is_barrier: bool
     comment: str | None
 
 
@@ -142,11 +161,9 @@ class Database:
     counters: dict[int, Counter] = field(default_factory=dict)
     tables: list[Table] = field(default_factory=list)
     views: list[View] = field(default_factory=list)
-    omissions: list[str] = field(default_factory=list)
-
-
-def quote_relation(name: RelationName) -> str:
-    return quoted_name(name.schema, name.name)
+    omissions: list[Omission] = field(default_factory=list)
+    #: The tables that cratepy cannot create, with the reasons.
+    failures: dict[RelationName, str] = field(default_factory=dict)
 
 
 def read_database(source: Source, *, schemas: Sequence[str], excluded: Sequence[str]) -> Database:
@@ -165,6 +182,7 @@ class _CatalogReader:
         self._source = source
         self._types = TypeMapper(source)
         self._database = Database(types=self._types.definitions)
+        self._uuid_functions = {call.removesuffix("()"): is_random for call, is_random in source.fetch(_UUID_FUNCTIONS)}
 
     def read(self, schemas: Sequence[str], excluded: Sequence[str]) -> Database:
         database = self._database
@@ -175,20 +193,30 @@ class _CatalogReader:
         database.counters = {oid: self._read_counter(row) for oid, row in rows.items() if row["relkind"] == "S"}
         parents = {name for (name,) in self._source.fetch(_PARENTS)}
         for row in rows.values():
-            if row["relkind"] in ("v", "m"):
+            if "security_invoker" in row["switches"]:
+                self._omit(
+                    f"view {row['nspname']}.{row['relname']}: it is a security_invoker, "
+                    "and here it would give its readers the privileges of its owner"
+                )
+            elif row["relkind"] in ("v", "m"):
                 self._add_view(self._read_view(row), parents)
             elif row["relkind"] in ("r", "p") and row["root"] not in rows:
                 has_children = any(child in rows for child in row["children"])
                 table = self._read_table(row, has_children=has_children)
-                database.tables.append(table)
-                database.omissions += self._list_changed_readers(table, row["oid"], chosen_oids=rows.keys())
+                if table.name not in database.failures:
+                    database.tables.append(table)
+                for line in self._list_changed_readers(table, row["oid"], chosen_oids=rows.keys()):
+                    self._omit(line)
         return database
+
+    def _omit(self, text: str) -> None:
+        self._database.omissions.append(Omission(Consequence.ANSWERS, text))
 
     def _add_view(self, view: View, parents: Set[str]) -> None:
         """Add a view, unless it reads ``ONLY parent``, which here has the rows of its child tables too."""
         for keyword, name in pairwise(_TOKEN.findall(view.query)):
             if keyword == "ONLY" and name in parents:
-                self._database.omissions.append(f"{view.kind} {view.name}: it reads {name} without its child tables")
+                self._omit(f"{view.kind} {view.name}: it reads {name} without its child tables")
                 return
         self._database.views.append(view)
 
@@ -204,12 +232,7 @@ class _CatalogReader:
     def _choose_relations(self, schemas: Sequence[str], excluded: Sequence[str]) -> list[Any]:
         """Return the relations that are not excluded. A partition goes with its table."""
         rows = self._source.fetch(_RELATIONS, schemas)
-        matching = {
-            row["oid"]
-            for row in rows
-            for pattern in excluded
-            if fnmatchcase(f"{row['nspname']}.{row['relname']}", pattern) or fnmatchcase(row["relname"], pattern)
-        }
+        matching = {row["oid"] for row in rows if is_excluded(RelationName(row["nspname"], row["relname"]), excluded)}
         return [row for row in rows if row["oid"] not in matching and row["root"] not in matching]
 
     def _read_counter(self, relation: Any) -> Counter:
@@ -226,11 +249,12 @@ class _CatalogReader:
         )
 
     def _read_view(self, row: Any) -> View:
-        query = self._replace_domains(row["query"].rstrip(";"))
+        query = self._translate(row["query"].rstrip(";"))
         return View(
             name=RelationName(row["nspname"], row["relname"]),
             kind="view" if row["relkind"] == "v" else "materialized view",
             query=query if row["relispopulated"] else f"{query} WITH NO DATA",
+            is_barrier="security_barrier" in row["switches"],
             comment=row["comment"],
         )
 
@@ -240,8 +264,11 @@ class _CatalogReader:
         columns = tuple(self._fit_to_values(name, [self._read_column(name, row) for row in rows]))
         key = self._read_key(name, relation["oid"], rows)
         if key and has_children:
-            self._database.omissions.append(f"primary key of {name}: the rows of its child tables may repeat it")
+            self._omit(f"primary key of {name}: the rows of its child tables may repeat it")
             key = None
+        key_columns = [column for column, row in zip(columns, rows, strict=True) if key and row["key"]]
+        if reason := self._find_obstacle(name, columns, key_columns):
+            self._database.failures[name] = reason
         ranks = {
             column: row["index_rank"]
             for column, row in zip(columns, rows, strict=True)
@@ -257,6 +284,15 @@ class _CatalogReader:
             batched_by=max(ranks, key=ranks.__getitem__, default=None),
         )
 
+    def _find_obstacle(self, table: RelationName, columns: Sequence[Column], key: Sequence[Column]) -> str | None:
+        """Return the reason if cratepy cannot create the table."""
+        for column in key:
+            sql = column.type.sql
+            is_composite = self._types.definitions.get(sql, "").startswith("(")
+            if sql in _INVALID_KEYS or sql.endswith("[]") or is_composite:
+                return f"a primary key cannot have the type {sql} of its column {column.name}"
+        return find_invalid_name(table, [column.name for column in columns]) if columns else "it has no columns"
+
     def _read_key(self, table: RelationName, oid: int, columns: Sequence[Any]) -> str | None:
         parts = sorted((column["key"], column["attname"]) for column in columns if column["key"])
         if not parts:
@@ -271,15 +307,19 @@ class _CatalogReader:
             for number, check in enumerate(column.type.checks, 1):
                 name = f"{table.name}_{column.name}_domain_{number}"
                 checks[name] = _replace_tokens(check, {"VALUE": quoted_name(column.name)})
-        return {name: self._replace_domains(check) for name, check in checks.items()}
+        return {name: self._translate(check) for name, check in checks.items()}
 
     def _read_column(self, table: RelationName, row: Any) -> Column:
-        column_type = self._types.map(row["atttypid"], row["atttypmod"])
-        if column_type.is_substitute:
-            self._database.omissions.append(
-                f"type {row['type_name']} of {table}.{row['attname']}: it becomes {column_type.sql}"
-            )
-        expression = self._replace_domains(row["expression"] or column_type.default or "") or None
+        column_type = self._types.map_column(row["atttypid"], row["atttypmod"])
+        subject = f"{table}.{row['attname']}"
+        if column_type.is_substitute or column_type.base == "money":
+            advice = ", in which case matters. Compare it with lower()" if column_type.base.endswith('"citext"') else ""
+            self._omit(f"type {row['type_name']} of {subject}: it becomes {column_type.sql}{advice}")
+        written = row["expression"] or column_type.default or ""
+        for token in _TOKEN.findall(written):
+            if self._uuid_functions.get(token) is False:
+                self._omit(f"{token}() in the default of {subject}: new UUIDs are random, and have no time in them")
+        expression = self._translate(written) or None
         identity = self._take_identity(table, row)
         return Column(
             name=row["attname"],
@@ -326,14 +366,19 @@ class _CatalogReader:
         for column in columns:
             if example := examples.get(column.name):
                 omission = f"type {column.type.sql} of {table}.{column.name}: it becomes text, to keep {example}"
-                self._database.omissions.append(omission)
+                self._omit(omission)
                 yield replace(column, type=column.type.as_text())
             else:
                 yield column
 
-    def _replace_domains(self, sql: str) -> str:
+    def _translate(self, sql: str) -> str:
+        """Replace the domains and the functions for UUIDs in PostgreSQL's SQL."""
+        sql = _replace_tokens(sql, dict.fromkeys(self._uuid_functions, "gen_random_uuid"), followed_by="()")
         return _replace_tokens(sql, {f"::{name}": f"::{base}" for name, base in self._types.domains.items()})
 
 
-def _replace_tokens(sql: str, replacements: Mapping[str, str]) -> str:
-    return _TOKEN.sub(lambda token: replacements.get(token[0], token[0]), sql)
+def _replace_tokens(sql: str, replacements: Mapping[str, str], *, followed_by: str = "") -> str:
+    return _TOKEN.sub(
+        lambda token: replacements.get(token[0], token[0]) if sql.startswith(followed_by, token.end()) else token[0],
+        sql,
+    )

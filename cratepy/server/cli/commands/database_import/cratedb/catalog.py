@@ -1,0 +1,175 @@
+"""Reads the definitions of a CrateDB cluster. ``read_cluster`` returns what the module ``move`` creates."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import field
+from typing import Any, Final
+
+from cratepy.model.catalog.names import BLOB_SCHEMA, DEFAULT_SCHEMA, SYSTEM_SCHEMAS, RelationName, quoted_name
+from cratepy.server.cli.commands.client import RequestFailed
+from cratepy.server.cli.commands.database_import.cratedb.definitions import Clause, Definition, parse_definition
+from cratepy.server.cli.commands.database_import.cratedb.literals import format_options, format_value
+from cratepy.server.cli.commands.database_import.cratedb.roles import Roles, read_roles
+from cratepy.server.cli.commands.database_import.cratedb.routines import format_analyzers, format_function
+from cratepy.server.cli.commands.database_import.cratedb.source import CrateSource
+from cratepy.server.cli.commands.database_import.names import find_invalid_name, is_excluded
+from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
+from cratepy.server.cli.commands.database_import.target import TableFailed
+from cratepy.support.records import dataclass
+
+#: Matches a name without a schema where the text of a view may have a table.
+_BARE_NAME: Final = re.compile(r'(?:FROM|JOIN|,)[\s(]*"?([^"\s.,()]+)"?(?=[\s,)]|$)', re.IGNORECASE)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Table:
+    name: RelationName
+    definition: Definition
+    partitioned_by: Sequence[str]
+    #: ``PARTITION (…) SET (…)`` for each partition whose replicas or blocks are not the table's.
+    partition_changes: Sequence[str]
+    #: True if the table or one of its partitions has a block.
+    is_read_only: bool
+    #: The text that stands for each clause which the import has changed or left out.
+    replacements: Mapping[Clause, str] = field(default_factory=dict)
+    kind: str = "table"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class View:
+    name: RelationName
+    query: str
+    owner: str | None
+    search_path: Sequence[str]
+    kind: str = "view"
+
+
+@dataclass(slots=True)
+class Cluster:
+    """What is to be created, what is left out, and the tables that cannot be read."""
+
+    #: The statements that create analyzers and functions, by ``name`` and by ``schema.name(types)``.
+    analyzers: dict[str, str] = field(default_factory=dict)
+    functions: dict[str, str] = field(default_factory=dict)
+    tables: list[Table] = field(default_factory=list)
+    views: list[View] = field(default_factory=list)
+    roles: Roles = field(default_factory=Roles)
+    omissions: list[Omission] = field(default_factory=list)
+    failures: dict[RelationName, str] = field(default_factory=dict)
+
+    def omit(self, consequence: Consequence, text: str) -> None:
+        self.omissions.append(Omission(consequence, text))
+
+
+def read_cluster(source: CrateSource, *, schemas: Sequence[str], excluded: Sequence[str]) -> Cluster:
+    """Read these schemas, or all, without the relations that match a pattern of ``excluded``."""
+    relations = {
+        _name_of(row): row
+        for row in source.read_catalog("information_schema.tables")
+        if row["table_schema"] == BLOB_SCHEMA or row["table_schema"] not in SYSTEM_SCHEMAS
+    }
+    routines = source.read_routines()
+    functions = [row for row in routines if row["routine_type"] == "FUNCTION"]
+    known = {name.schema for name in relations} | {row["routine_schema"] for row in functions}
+    if unknown := set(schemas) - known:
+        raise RequestFailed(f"CrateDB at {source.address} shows no schema {min(unknown)}")
+    chosen_schemas = set(schemas) or known
+    chosen = {name for name in relations if name.schema in chosen_schemas and not is_excluded(name, excluded)}
+    cluster = Cluster(analyzers=format_analyzers(routines))
+    for row in functions:
+        if row["routine_schema"] in chosen_schemas:
+            cluster.functions[f"{row['routine_schema']}.{row['specific_name']}"] = format_function(row)
+    _add_tables(cluster, source, {name: relations[name] for name in sorted(chosen)})
+    for row in source.read_catalog("information_schema.views", chosen_schemas):
+        if _name_of(row) in chosen:
+            _add_view(cluster, row, relations)
+    try:
+        cluster.roles = read_roles(source, schemas=schemas, excluded=excluded)
+    except TableFailed as error:
+        cluster.omit(Consequence.ANSWERS, f"users, roles and privileges: {error}")
+    cluster.omissions += cluster.roles.list_omissions()
+    return cluster
+
+
+def _add_tables(cluster: Cluster, source: CrateSource, relations: Mapping[RelationName, Any]) -> None:
+    partitions: dict[RelationName, list[Any]] = {}
+    for row in source.read_catalog("information_schema.table_partitions", {name.schema for name in relations}):
+        partitions.setdefault(_name_of(row), []).append(row)
+    for name, row in relations.items():
+        if name.schema == BLOB_SCHEMA:
+            cluster.failures[name] = "it is a blob table, whose blobs have to be uploaded again"
+        elif row["table_type"] == "BASE TABLE":
+            try:
+                cluster.tables.append(_read_table(source, row, partitions.get(name, ())))
+            except TableFailed as error:
+                cluster.failures[name] = str(error)
+            if any(part["number_of_shards"] != row["number_of_shards"] for part in partitions.get(name, ())):
+                cluster.omit(Consequence.HARMLESS, f"shards of {name}: all partitions get the table's number")
+        elif row["table_type"] != "VIEW":
+            cluster.omit(Consequence.ANSWERS, f"{row['table_type'].lower()} table {name}")
+    if any("PRIMARY KEY" not in table.definition.text for table in cluster.tables):
+        cluster.omit(Consequence.ANSWERS, "_id: the rows of a table without a primary key get new ones")
+
+
+def _read_table(source: CrateSource, row: Any, partitions: Sequence[Any]) -> Table:
+    name = _name_of(row)
+    if any(part["closed"] for part in (row, *partitions)):
+        # Both queries and count(*) skip a closed partition, so no comparison would miss its rows.
+        raise TableFailed("it is closed, or has a closed partition. Open it with ALTER TABLE … OPEN")
+    try:
+        definition = parse_definition(source.read_definition(name))
+    except (ValueError, RecursionError) as error:
+        raise TableFailed(f"the result of SHOW CREATE TABLE has an unknown form: {error}") from error
+    if reason := find_invalid_name(name, definition.column_names):
+        raise TableFailed(reason)
+    changes = []
+    for partition in partitions:
+        if own := dict(sorted(_list_settings(partition).items() - _list_settings(row).items())):
+            values = ", ".join(
+                f"{_quote_path(path)} = {format_value(value)}" for path, value in partition["values"].items()
+            )
+            changes.append(f"PARTITION ({values}) SET ({format_options(own)})")
+    return Table(
+        name=name,
+        definition=definition,
+        partitioned_by=row["partitioned_by"] or (),
+        partition_changes=changes,
+        is_read_only=any(True in _list_settings(part).values() for part in (row, *partitions)),
+    )
+
+
+def _list_settings(row: Any) -> dict[str, Any]:
+    """Return the number of replicas and the blocks of a table or partition."""
+    blocks = (row["settings"] or {}).get("blocks") or {}
+    return {
+        "number_of_replicas": row["number_of_replicas"],
+        **{f"blocks.{name}": bool(is_set) for name, is_set in blocks.items()},
+    }
+
+
+def _quote_path(path: str) -> str:
+    column, bracket, keys = path.partition("['")
+    return (column if column.startswith('"') else quoted_name(column)) + bracket + keys
+
+
+def _add_view(cluster: Cluster, row: Any, relations: Collection[RelationName]) -> None:
+    """Add a view. CrateDB does not show the search path that it was created with, so doubtful names are listed."""
+    name = _name_of(row)
+    bare_names = set(_BARE_NAME.findall(row["view_definition"]))
+    candidates = sorted(other for other in relations if other.name in bare_names and other != name)
+    path = list(dict.fromkeys([name.schema, DEFAULT_SCHEMA, *(other.schema for other in candidates)]))
+    for bare_name in sorted(bare_names):
+        if len(schemas := [schema for schema in path if RelationName(schema, bare_name) in candidates]) > 1:
+            cluster.omit(
+                Consequence.ANSWERS,
+                f"search path of view {name}: it looks for {bare_name} in {', then '.join(schemas)}",
+            )
+    if name.name in bare_names:  # The view cannot have meant itself.
+        path.append(path.pop(0))
+    cluster.views.append(View(name=name, query=row["view_definition"], owner=row["owner"], search_path=path))
+
+
+def _name_of(row: Any) -> RelationName:
+    return RelationName(row["table_schema"], row["table_name"])

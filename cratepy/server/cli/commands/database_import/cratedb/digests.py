@@ -1,0 +1,90 @@
+"""Computes a hash of a row's JSON that is the same exactly if CrateDB and cratepy return the same values.
+
+The order of keys and the spelling of numbers do not count: ``{"a": 10.50, "b": 1}`` equals ``{"b": 1.0, "a": 10.5}``.
+"""
+
+from __future__ import annotations
+
+import decimal
+import hashlib
+import struct
+from collections.abc import Callable, Sequence
+from decimal import Decimal
+from typing import Any, Final
+
+import msgspec
+
+from cratepy.model.catalog.full_text import subcolumn_path
+from cratepy.server.cli.commands.database_import.cratedb.catalog import Table
+from cratepy.server.cli.commands.database_import.cratedb.definitions import Kind
+from cratepy.server.cli.commands.database_import.cratedb.scanning import Page
+from cratepy.server.cli.commands.database_import.target import RowsDiffer
+
+_EXACT: Final = decimal.Context(prec=decimal.MAX_PREC)
+_encode_sorted: Final = msgspec.json.Encoder(order="sorted").encode
+
+
+def _spell_number(number: msgspec.Raw) -> msgspec.Raw:
+    return msgspec.Raw(format(Decimal(bytes(number).decode()).normalize(_EXACT), "f").encode())
+
+
+#: Two texts can stand for the same float, such as 4.9E-324 and 5.0E-324.
+_FLOATS: Final[dict[str, Callable[[float], object]]] = {
+    "DOUBLE": lambda number: number,
+    **dict.fromkeys(("REAL", "FLOAT_VECTOR"), lambda number: struct.unpack("f", struct.pack("f", number))[0]),
+}
+
+
+class RowDigests:
+    """Prepares and hashes the rows of one table, from either database."""
+
+    def __init__(self, table: Table) -> None:
+        definition = table.definition
+        self.columns = definition.column_names
+        self._paths = [(name,) for name in self.columns]
+        self._types = dict(definition.columns)
+        filled = {clause.subject for clause in definition.clauses if clause.kind == Kind.DEFAULT}
+        filled.update(table.partitioned_by)
+        self._filled_keys = [path for path in self._types if len(path) > 1 and subcolumn_path(*path) in filled]
+
+    def prepare_rows(self, page: Page) -> list[list[Any]]:
+        """Return the rows with the table's columns. An absent key becomes NULL if it would otherwise get a default."""
+        if different := {*page.columns} - {"_id"} ^ {*self.columns}:
+            raise RowsDiffer(f"only one of the tables has the column {min(different)}")
+        positions = [page.columns.index(name) for name in self.columns]
+        rows = [[row[position] for position in positions] for row in page.rows]
+        for column, *keys in self._filled_keys:
+            position = self.columns.index(column)
+            _fill_key([row[position] for row in rows], keys)
+        return rows
+
+    def hash_row(self, row: Sequence[Any]) -> int:
+        return _hash(list(map(self._normalize, row, self._paths)))
+
+    def hash_values(self, row: Sequence[Any]) -> list[int]:
+        return list(map(_hash, map(self._normalize, row, self._paths)))
+
+    def _normalize(self, value: Any, path: tuple[str, ...]) -> Any:
+        kind = type(value)
+        if kind is dict:
+            return {key: self._normalize(inner, (*path, key)) for key, inner in value.items()}
+        if kind is list:
+            return [self._normalize(inner, path) for inner in value]
+        declared = self._types.get(path)
+        if declared in _FLOATS and kind in (msgspec.Raw, int):
+            return _FLOATS[declared](float(value if kind is int else bytes(value)))
+        if declared == "BIT" and kind is str:
+            return value.strip("B'")
+        return _spell_number(value) if kind is msgspec.Raw else value
+
+
+def _fill_key(value: Any, keys: Sequence[str]) -> None:
+    if isinstance(value, list):
+        for element in value:
+            _fill_key(element, keys)
+    elif isinstance(value, dict) and keys:
+        _fill_key(value.setdefault(keys[0], None), keys[1:])
+
+
+def _hash(value: Any) -> int:
+    return int.from_bytes(hashlib.blake2b(_encode_sorted(value), digest_size=8).digest())

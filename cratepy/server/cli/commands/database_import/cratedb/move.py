@@ -1,0 +1,124 @@
+"""Creates the analyzers, functions, tables, views and roles of a CrateDB cluster, as the steps of an import."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final
+
+from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.server.cli.commands.client import RequestFailed
+from cratepy.server.cli.commands.database_import.cratedb.catalog import Cluster, Table, View
+from cratepy.server.cli.commands.database_import.cratedb.definitions import Kind, parse_definition
+from cratepy.server.cli.commands.database_import.cratedb.relaxing import describe_omission, relax_table
+from cratepy.server.cli.commands.database_import.cratedb.roles import create_roles, grant_privileges
+from cratepy.server.cli.commands.database_import.cratedb.rows import TableRows
+from cratepy.server.cli.commands.database_import.cratedb.source import CrateSource
+from cratepy.server.cli.commands.database_import.names import make_digest, quote_relation
+from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
+from cratepy.server.cli.commands.database_import.target import Target
+
+#: These ask for nodes of the old cluster, without which a new partition would get no shards.
+_NODE_FILTERS: Final = ("routing.allocation.require.", "routing.allocation.include.")
+#: The source's definition has these, but a table that existed before the import may not.
+_COMPARED_KINDS: Final = (Kind.DEFAULT, Kind.GENERATED, Kind.NOT_NULL, Kind.CHECK)
+
+
+class CrateMove:
+    """Implements ``importing.Move`` for CrateDB."""
+
+    def __init__(self, cluster: Cluster, source: CrateSource, target: Target, *, batch_rows: int) -> None:
+        self.source_id = source.address
+        self.tables: Sequence[Table] = cluster.tables
+        self.views: Sequence[View] = cluster.views
+        self.failures: Mapping[RelationName, str] = cluster.failures
+        self._cluster = cluster
+        self._source = source
+        self._target = target
+        self._batch_rows = batch_rows
+
+    @contextlib.contextmanager
+    def prepare(self) -> Iterator[None]:
+        cluster, target = self._cluster, self._target
+        existing = target.run(
+            "SELECT lower(routine_type), coalesce(routine_schema || '.' || specific_name, routine_name) "
+            "FROM information_schema.routines WHERE routine_definition IS NOT NULL"
+        )
+        for kind, statements in (("analyzer", cluster.analyzers), ("function", cluster.functions)):
+            for name, statement in statements.items():
+                if [kind, name] not in existing:
+                    target.attempt(statement, Consequence.ANSWERS, f"{kind} {name}")
+        create_roles(cluster.roles, target)
+        yield
+        missing = {*self.failures, *(table.name for table in self.tables)} - target.relations
+        # A view on another view can be created only if the owner of that one may read its tables.
+        later = {(view.name.schema, view.name.name) for view in self.views if view.name not in target.relations}
+        grant_privileges([each for each in cluster.roles.privileges if each.name not in later], target, missing=missing)
+
+    def format_definition(self, table: Table) -> str:
+        return table.definition.format(table.replacements)
+
+    def copy_rows(self, table: Table, temporary: RelationName) -> int:
+        return TableRows(table, self._source, self._target, copy=temporary, batch_rows=self._batch_rows).copy()
+
+    def relax(self, table: Table, error: RequestFailed) -> tuple[Table, list[Omission]] | None:
+        return relax_table(table, error, self._target)
+
+    def complete_table(self, table: Table, temporary: RelationName) -> None:
+        """Rename the table, and then give it the late settings, because a block could forbid the renaming."""
+        target = self._target
+        target.run(f"ALTER TABLE {quote_relation(temporary)} RENAME TO {quoted_name(table.name.name)}")
+        alter = f"ALTER TABLE {quote_relation(table.name)}"
+        settings = table.definition.late_settings
+        for name in sorted(settings, reverse=True):  # The blocks come last, and read_only after write.
+            subject = f"setting {name} on {table.name}"
+            if name.startswith(_NODE_FILTERS):
+                target.omit(Consequence.HARMLESS, f"{subject}: it names nodes of the old cluster")
+            else:
+                target.attempt(f"{alter} SET ({quoted_name(name)} = {settings[name]})", _judge_setting(name), subject)
+        for change in table.partition_changes:
+            target.attempt(f"{alter} {change}", Consequence.ANSWERS, f"settings of {table.name} {change}")
+
+    def compare_table(self, table: Table) -> int:
+        count = TableRows(table, self._source, self._target, copy=table.name, batch_rows=self._batch_rows).compare()
+        ((statement,),) = self._target.run(f"SHOW CREATE TABLE {quote_relation(table.name)}")
+        existing = parse_definition(statement)
+        present = {(clause.kind, clause.subject) for clause in existing.clauses}
+        for clause in table.definition.clauses:
+            if clause.kind in _COMPARED_KINDS and (clause.kind, clause.subject) not in present:
+                self._target.omissions.append(describe_omission(table, clause, "the existing table lacks it"))
+        for name in table.definition.late_settings.keys() - existing.late_settings.keys():
+            self._target.omit(_judge_setting(name), f"setting {name} on {table.name}: the existing table lacks it")
+        return count
+
+    def create_view(self, view: View) -> str | None:
+        """Create a view under a temporary name, so that it never has its own with the importer's privileges."""
+        target = self._target
+        temporary = quoted_name(view.name.schema, f"importing_view_{make_digest(self.source_id, view.name.name)}")
+        target.run(f"SET search_path = {', '.join(map(quoted_name, view.search_path))}")
+        try:
+            reason = target.find_refusal(f"CREATE OR REPLACE VIEW {temporary} AS {view.query}")
+            reason = reason or self._hand_over(temporary, view.owner)
+            reason = reason or target.find_refusal(f"ALTER VIEW {temporary} RENAME TO {quoted_name(view.name.name)}")
+        finally:
+            target.run(f"DROP VIEW IF EXISTS {temporary}")
+        if reason is None:
+            name = (view.name.schema, view.name.name)
+            grant_privileges([each for each in self._cluster.roles.privileges if each.name == name], target)
+        return reason
+
+    def _hand_over(self, view: str, owner: str | None) -> str | None:
+        """Give a view its owner, or return why that fails. The importer may keep a view of the superuser."""
+        if owner is None or owner in ("crate", self._target.client.user):
+            return None
+        try:
+            self._target.run(f"ALTER VIEW {view} OWNER TO {quoted_name(owner)}")
+        except RequestFailed as error:
+            if not error.status:
+                raise
+            return f"it cannot get its owner {owner}: {error}"
+        return None
+
+
+def _judge_setting(name: str) -> Consequence:
+    return Consequence.ANSWERS if name.startswith("blocks.") else Consequence.HARMLESS

@@ -1,0 +1,106 @@
+"""Reads CrateDB's users, roles and privileges, and creates them in cratepy. CrateDB shows no passwords."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Any, NamedTuple
+
+from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.server.cli.commands.database_import.cratedb.literals import format_options
+from cratepy.server.cli.commands.database_import.cratedb.source import CrateSource
+from cratepy.server.cli.commands.database_import.names import is_excluded
+from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
+from cratepy.server.cli.commands.database_import.target import Target
+from cratepy.support.records import dataclass
+
+
+class Privilege(NamedTuple):
+    #: ``DENY`` or ``GRANT``, which is also the order in which they are applied.
+    state: str
+    type: str
+    #: ``CLUSTER``, ``SCHEMA``, ``TABLE`` or ``VIEW``, and the none, one or two parts of its name.
+    scope: str
+    name: tuple[str, ...]
+    grantee: str
+
+    def format(self) -> str:
+        on = f" ON {self.scope} {quoted_name(*self.name)}" if self.name else ""
+        return f"{self.state} {self.type}{on} TO {quoted_name(self.grantee)}"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Roles:
+    """The rows of ``sys.users`` without the superuser, those of ``sys.roles``, and the privileges."""
+
+    users: Sequence[Any] = ()
+    roles: Sequence[Any] = ()
+    privileges: Sequence[Privilege] = ()
+
+    def list_omissions(self) -> list[Omission]:
+        return [
+            Omission(Consequence.ANSWERS, f"password of user {user['name']}: set it with ALTER USER")
+            for user in self.users
+            if user["password"]
+        ]
+
+
+def read_roles(source: CrateSource, *, schemas: Sequence[str], excluded: Sequence[str]) -> Roles:
+    """Read all users and roles, with their privileges on the cluster and on what the import copies."""
+    privileges = []
+    for row in source.read_catalog("sys.privileges"):
+        name = tuple(row["ident"].split(".", 1)) if row["ident"] else ()
+        is_chosen = not name or not schemas or name[0] in schemas
+        if len(name) == 2:
+            is_chosen = is_chosen and not is_excluded(RelationName(*name), excluded)
+        elif row["state"] == "DENY":
+            is_chosen = True  # It limits a grant on the cluster.
+        if is_chosen:
+            privileges.append(Privilege(row["state"], row["type"], row["class"], name, row["grantee"]))
+    return Roles(
+        users=[row for row in source.read_catalog("sys.users") if not row["superuser"]],
+        roles=source.read_catalog("sys.roles"),
+        privileges=sorted(privileges),
+    )
+
+
+def create_roles(roles: Roles, target: Target) -> None:
+    """Create the missing users and roles, and give them their settings and memberships."""
+    if not roles.users and not roles.roles:
+        return
+    existing = {name for (name,) in target.run("SELECT name FROM sys.users UNION ALL SELECT name FROM sys.roles")}
+    for kind, rows in (("role", roles.roles), ("user", roles.users)):
+        for row in rows:
+            name, subject = quoted_name(row["name"]), f"{kind} {row['name']}"
+            if row["name"] not in existing:
+                jwt = {key: value for key, value in (row.get("jwt") or {}).items() if value is not None}
+                options = f" WITH ({format_options({'jwt': jwt})})" if jwt else ""
+                target.attempt(f"CREATE {kind} {name}{options}", Consequence.ANSWERS, subject)
+            for setting, value in (row.get("session_settings") or {}).items():
+                alter = f"ALTER USER {name} SET ({format_options({setting: value})})"
+                target.attempt(alter, Consequence.ANSWERS, f"setting {setting} of {subject}")
+    for row in (*roles.roles, *roles.users):
+        for granted in row["granted_roles"] or ():
+            grant = f"GRANT {quoted_name(granted['role'])} TO {quoted_name(row['name'])}"
+            target.attempt(grant, Consequence.ANSWERS, grant)
+
+
+def grant_privileges(privileges: Sequence[Privilege], target: Target, *, missing: Collection[RelationName] = ()) -> None:
+    """Apply the privileges. ``missing`` has the tables that the import could not complete.
+
+    Such a table cannot get its DENY, and its rows may lie under a temporary name. Grants that would open it therefore
+    wait for the next run.
+    """
+    unprotected = [
+        denial
+        for denial in privileges
+        if denial.state == "DENY" and denial.scope == "TABLE" and RelationName(*denial.name) in missing
+    ]
+    for privilege in privileges:
+        statement = privilege.format()
+        opened = [
+            other for other in unprotected if other.type == privilege.type and privilege.name in ((), other.name[:1])
+        ]
+        if privilege.state == "GRANT" and opened:
+            target.omit(Consequence.ANSWERS, f"{statement}: it waits for {opened[0].format()}, whose table has failed")
+        else:
+            target.attempt(statement, Consequence.ANSWERS, statement)

@@ -1,0 +1,55 @@
+"""Turns the rows of CrateDB's ``information_schema.routines`` into CREATE ANALYZER and CREATE FUNCTION."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.server.cli.commands.database_import.cratedb.literals import format_options
+
+#: The key of each kind of component in an analyzer's JSON, with its routine type and its clause.
+_COMPONENTS: Final = (
+    ("tokenizer", "TOKENIZER", "TOKENIZER {}"),
+    ("filter", "TOKEN_FILTER", "TOKEN_FILTERS ({})"),
+    ("char_filter", "CHAR_FILTER", "CHAR_FILTERS ({})"),
+)
+
+
+def format_analyzers(routines: Sequence[Mapping[str, Any]]) -> dict[str, str]:
+    """Return the statement for each custom analyzer. CrateDB lists its custom components in rows of their own."""
+    known = {
+        (row["routine_type"], row["routine_name"]): json.loads(row["routine_definition"])
+        for row in routines
+        if row["routine_type"] != "FUNCTION"
+    }
+    return {name: _format_analyzer(name, known) for kind, name in known if kind == "ANALYZER"}
+
+
+def _format_analyzer(name: str, known: Mapping[tuple[str, str], Mapping[str, Any]]) -> str:
+    settings = dict(known["ANALYZER", name])
+    base = settings.pop("type", "custom")
+    elements = []
+    for key, kind, clause in _COMPONENTS:
+        if names := settings.pop(key, None):
+            components = [
+                quoted_name(part) + (f" WITH ({format_options(known[kind, part])})" if known.get((kind, part)) else "")
+                for part in ([names] if isinstance(names, str) else names)
+            ]
+            elements.append(clause.format(", ".join(components)))
+    if settings:
+        elements.append(format_options(settings))
+    extends = "" if base == "custom" else f" EXTENDS {quoted_name(base)}"
+    return f"CREATE ANALYZER {quoted_name(name)}{extends} WITH ({', '.join(elements)})"
+
+
+def format_function(row: Mapping[str, Any]) -> str:
+    """Return the statement for a function, whose ``specific_name`` is like ``area(integer, real_array)``."""
+    arguments = row["specific_name"][len(row["routine_name"]) :]
+    signature = f"{arguments} RETURNS {row['data_type']}".replace("_array", "[]")
+    return (
+        f"CREATE FUNCTION {quoted_name(row['routine_schema'], row['routine_name'])}{signature} "
+        f"LANGUAGE {quote_literal(row['routine_body'])} AS {quote_literal(row['routine_definition'])}"
+    )

@@ -1,0 +1,170 @@
+"""Copies the rows of a table from CrateDB, and compares the whole table by a count and a checksum.
+
+The checksum is the sum of the rows' hashes, so it does not depend on their order. A resumed copy reads the source
+again, and skips a row as often as the target has its hash. That needs no key, and keeps rows that are duplicates.
+"""
+
+from __future__ import annotations
+
+import array
+import contextlib
+from collections.abc import Generator, Iterable
+from typing import Any, Final, TypeAlias
+
+import msgspec
+import numpy as np
+
+from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.server.cli.commands.client import NodeClient, RequestFailed
+from cratepy.server.cli.commands.database_import.cratedb.catalog import Table
+from cratepy.server.cli.commands.database_import.cratedb.digests import RowDigests
+from cratepy.server.cli.commands.database_import.cratedb.scanning import CRATEDB_IMPORT_PAGE_BYTES, scan
+from cratepy.server.cli.commands.database_import.cratedb.source import CrateSource
+from cratepy.server.cli.commands.database_import.names import quote_relation
+from cratepy.server.cli.commands.database_import.reporting import report
+from cratepy.server.cli.commands.database_import.target import RowsDiffer, TableFailed, Target
+
+#: Resuming takes 12 bytes of memory for each row that is there already. A larger table is copied from its start.
+CRATEDB_IMPORT_RESUMED_ROWS_MAX: Final = 200_000_000
+
+_Batch: TypeAlias = list[list[Any]]
+
+
+class TableRows:
+    """The rows of one table in CrateDB, and in its copy with the name ``copy``."""
+
+    def __init__(
+        self, table: Table, source: CrateSource, target: Target, *, copy: RelationName, batch_rows: int
+    ) -> None:
+        self._table = table
+        self._source = source
+        self._target = target
+        self._copy = quote_relation(copy)
+        self._batch_rows = batch_rows
+        self._digests = RowDigests(table)
+        self._positions = source.read_positions(table.name)
+        self._count = source.count_rows(table.name, is_read_only=table.is_read_only)
+
+    def copy(self) -> int:
+        """Copy the rows that the target lacks, and return the number of all. Raise RowsDiffer or TableFailed."""
+        ((present,),) = self._target.run(f"SELECT count(*) FROM {self._copy}")
+        if 0 < present <= CRATEDB_IMPORT_RESUMED_ROWS_MAX:
+            report(f"{self._table.name}: {present:,} rows were there already")
+            hashes = (self._digests.hash_row(row) for rows in self._read_target() for row in rows)
+            checksum = self._copy_missing(_Multiset(hashes))
+            if self._sum(self._read_target()) == (self._count, checksum):
+                return self._count
+            report(f"{self._table.name}: some of those rows are no longer CrateDB's, so all are copied again")
+        if present:
+            self._target.run(f"DELETE FROM {self._copy}")
+        return self._require(self._copy_missing(_Multiset(())))
+
+    def compare(self) -> int:
+        """Return the number of rows. Raise RowsDiffer or TableFailed."""
+        return self._require(self._sum(self._read_source("read"))[1])
+
+    def _copy_missing(self, present: _Multiset) -> int:
+        """Insert the source's rows whose hashes are not present, and return the source's checksum."""
+        checksum = 0
+        with contextlib.closing(self._read_source("copied")) as batches:
+            for rows in batches:
+                hashes = [self._digests.hash_row(row) for row in rows]
+                checksum += sum(hashes)
+                self._insert([row for row, digest in zip(rows, hashes, strict=True) if not present.take(digest)])
+        return checksum
+
+    def _insert(self, rows: _Batch) -> None:
+        """Insert rows with all their columns, so that a NULL does not become a default.
+
+        A duplicate key is skipped. It belongs to a row that has changed since the last run, which the checksum finds.
+        """
+        if not rows:
+            return
+        names = self._digests.columns
+        statement = (
+            f"INSERT INTO {self._copy} ({', '.join(map(quoted_name, names))}) VALUES ({', '.join('?' * len(names))}) "
+            "ON CONFLICT DO NOTHING"
+        )
+        body = msgspec.json.encode({"stmt": statement, "bulk_args": rows})
+        if len(body) > 2 * CRATEDB_IMPORT_PAGE_BYTES and len(rows) > 1:
+            self._insert(rows[: len(rows) // 2])
+            self._insert(rows[len(rows) // 2 :])
+            return
+        for result in self._target.client.request("/_sql", body)["results"]:
+            if error := result.get("error"):
+                raise RequestFailed(error["message"], error["code"] // 10)
+
+    def _require(self, checksum: int) -> int:
+        """Return the number of rows if the target has the source's count and checksum, or else raise RowsDiffer."""
+        count, found = self._sum(self._read_target())
+        if count != self._count:
+            raise RowsDiffer(f"{count:,} rows stand for {self._count:,} of CrateDB")
+        if found != checksum:
+            sums = self._sum_columns(self._read_source("read")), self._sum_columns(self._read_target())
+            names = [name for name, left, right in zip(self._digests.columns, *sums, strict=True) if left != right]
+            raise RowsDiffer(f"the values of {', '.join(names) or 'some rows'} differ from CrateDB's", names)
+        return count
+
+    def _sum(self, batches: Iterable[_Batch]) -> tuple[int, int]:
+        count = checksum = 0
+        for rows in batches:
+            count += len(rows)
+            checksum += sum(map(self._digests.hash_row, rows))
+        return count, checksum
+
+    def _sum_columns(self, batches: Iterable[_Batch]) -> list[int]:
+        sums = [0] * len(self._digests.columns)
+        for rows in batches:
+            sums = [sum(hashes) for hashes in zip(sums, *map(self._digests.hash_values, rows), strict=True)]
+        return sums
+
+    def _read_source(self, verb: str) -> Generator[_Batch, None, None]:
+        """Yield all rows of the source. Raise TableFailed if they are not as many as it counts, or have changed."""
+        table, total = self._table, 0
+        has_points = any(column.type == "GEO_POINT" and len(column.path) == 1 for column in table.definition.columns)
+        pages = self._source.read_rows(
+            table.name, count=self._count, has_points=has_points, batch_rows=self._batch_rows
+        )
+        with contextlib.closing(pages):
+            for page in pages:
+                total += len(page.rows)
+                if total > self._count:
+                    break
+                yield self._digests.prepare_rows(page)
+                report(f"{table.name}: {total:,} of {self._count:,} rows {verb}")
+        count = self._source.count_rows(table.name, is_read_only=table.is_read_only)
+        if count != self._count or self._source.read_positions(table.name) != self._positions:
+            raise TableFailed("it has changed in CrateDB while it was read. Stop its writers")
+        if total != count:
+            raise TableFailed(f"CrateDB counts {count:,} rows, but has returned {total:,}")
+
+    def _read_target(self) -> Generator[_Batch, None, None]:
+        """Yield all rows of the copy. The cursor has a session of its own, which ends if the scan is abandoned."""
+        self._target.run(f"REFRESH TABLE {self._copy}")
+        login, total = self._target.client, 0
+        with contextlib.closing(NodeClient(login.url, login.user, login.password)) as client:
+            client.sql("SET statement_timeout = 0")
+            for page in scan(client, f"SELECT * FROM {self._copy}", batch_rows=self._batch_rows):
+                yield self._digests.prepare_rows(page)
+                total += len(page.rows)
+                report(f"{self._table.name}: {total:,} of {self._count:,} rows read back")
+
+
+class _Multiset:
+    """Hashes that can each be taken as often as they were given."""
+
+    def __init__(self, hashes: Iterable[int]) -> None:
+        self._hashes = np.frombuffer(array.array("Q", hashes), np.uint64)
+        self._hashes.sort()
+        #: How often a hash was taken, at the position of its first occurrence.
+        self._taken = np.zeros(len(self._hashes) + 1, np.uint32)
+
+    def take(self, digest: int) -> bool:
+        if not len(self._hashes):
+            return False
+        first = int(self._hashes.searchsorted(np.uint64(digest)))
+        position = first + int(self._taken[first])
+        if position == len(self._hashes) or int(self._hashes[position]) != digest:
+            return False
+        self._taken[first] += 1
+        return True

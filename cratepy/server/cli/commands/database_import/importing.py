@@ -1,0 +1,161 @@
+"""Runs the steps of an import that are the same for every source. Start at ``import_database``.
+
+The table ``orders`` is created and filled as ``importing_…``. It is renamed to ``orders`` only when all its rows equal
+the source's. So an interrupted import needs no record of its progress, and a table that has its final name is only
+compared, never written to.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from typing import Protocol, TypeVar
+
+from cratepy.model.catalog.names import RelationName
+from cratepy.server.cli.commands.client import RequestFailed
+from cratepy.server.cli.commands.database_import.names import make_digest, quote_relation
+from cratepy.server.cli.commands.database_import.reporting import (
+    Consequence,
+    Omission,
+    print_list,
+    print_omissions,
+    report,
+)
+from cratepy.server.cli.commands.database_import.target import RowsDiffer, TableFailed, Target, is_refusal
+
+
+class Relation(Protocol):
+    @property
+    def name(self) -> RelationName: ...
+
+    @property
+    def kind(self) -> str:
+        """The word for the relation in lists, such as ``table``."""
+
+
+Table = TypeVar("Table", bound=Relation)
+View = TypeVar("View", bound=Relation)
+
+
+class Move(Protocol[Table, View]):
+    """The steps of an import that depend on its source. Each can be repeated after an interruption."""
+
+    #: Tells the temporary tables of this source from those of others.
+    source_id: str
+    tables: Sequence[Table]
+    views: Sequence[View]
+    #: The other tables, with the reasons why they cannot be copied.
+    failures: Mapping[RelationName, str]
+
+    def prepare(self) -> AbstractContextManager[None]:
+        """Create what the tables need, let the block import them, and then do what has to precede the views."""
+
+    def format_definition(self, table: Table) -> str:
+        """Return what follows the name in CREATE TABLE."""
+
+    def copy_rows(self, table: Table, temporary: RelationName) -> int:
+        """Copy the missing rows, compare the whole table, and return its number of rows. Raise RowsDiffer."""
+
+    def relax(self, table: Table, error: RequestFailed) -> tuple[Table, list[Omission]] | None:
+        """Return the table without the rule that has caused a refusal, or None if no remaining rule explains it."""
+
+    def complete_table(self, table: Table, temporary: RelationName) -> None:
+        """Add what a table gets after its rows, and give it its final name."""
+
+    def compare_table(self, table: Table) -> int:
+        """Compare a table that exists already, list what its definition lacks, and return its number of rows."""
+
+    def create_view(self, view: View) -> str | None:
+        """Create a view, or return the reason why cratepy refuses it."""
+
+
+def print_plan(
+    relations: Iterable[Relation], omissions: Collection[Omission], failures: Mapping[RelationName, str]
+) -> None:
+    """Print what an import would copy and leave out."""
+    print_list("To copy", [f"{relation.kind} {relation.name}" for relation in relations])
+    print_omissions(omissions)
+    _print_failures("Will fail", failures)
+    print("Nothing was copied. The import also lists each view, default and check whose SQL cratepy refuses.")
+
+
+def import_database(move: Move[Table, View], target: Target) -> None:
+    """Import what is still missing, and print what was left out. Raise RequestFailed unless all tables are equal."""
+    failures = dict(move.failures)
+    counts = []
+    try:
+        with move.prepare():
+            for number, table in enumerate(move.tables, 1):
+                report(f"{table.name}: table {number} of {len(move.tables)}")
+                try:
+                    exists = table.name in target.relations
+                    counts.append(_compare_table(move, table) if exists else _import_table(move, target, table))
+                except RequestFailed as error:
+                    if not is_refusal(error):
+                        raise
+                    failures[table.name] = str(error)
+        _create_views(move, target)
+    except (RequestFailed, KeyboardInterrupt):
+        report("The import is not complete. Run the same command again to resume it.")
+        raise
+    print_omissions(target.omissions)
+    _print_failures("Failed", failures)
+    print(f"Equal in both databases: {len(counts):,} tables with {sum(counts):,} rows")
+    if failures:
+        raise RequestFailed(f"{len(failures):,} of the tables failed. Correct them, or skip them with --exclude")
+
+
+def _compare_table(move: Move[Table, View], table: Table) -> int:
+    try:
+        return move.compare_table(table)
+    except RequestFailed as error:
+        if isinstance(error, TableFailed) or not is_refusal(error):
+            raise
+        raise RowsDiffer(f"it exists already and was not changed, but {error}. Drop it to copy it again") from error
+
+
+def _import_table(move: Move[Table, View], target: Target, table: Table) -> int:
+    """Create, fill and complete a table, and return its number of rows.
+
+    Each further attempt gives up one of the table's rules, so their number bounds the loop. Earlier attempts are kept
+    until the end, because a resumed import goes through them again.
+    """
+    prefix = f"importing_{make_digest(move.source_id, table.name.name)}_"
+    omissions: list[Omission] = []
+    while True:
+        definition = move.format_definition(table)
+        temporary = RelationName(table.name.schema, prefix + make_digest(definition))
+        try:
+            target.run(f"CREATE TABLE IF NOT EXISTS {quote_relation(temporary)} {definition}")
+            target.relations.add(temporary)
+            count = move.copy_rows(table, temporary)
+            break
+        except RequestFailed as error:
+            if isinstance(error, TableFailed) or not is_refusal(error) or not (relaxed := move.relax(table, error)):
+                raise
+            table, omitted = relaxed
+            omissions += omitted
+            report(f"{table.name}: starting again with another definition, because of: {error}")
+    for name in sorted(target.relations - {temporary}):
+        if name.schema == temporary.schema and name.name.startswith(prefix):
+            target.run(f"DROP TABLE IF EXISTS {quote_relation(name)}")
+    move.complete_table(table, temporary)
+    target.relations.add(table.name)
+    target.omissions += omissions
+    return count
+
+
+def _create_views(move: Move[Table, View], target: Target) -> None:
+    """Create the views in rounds, because one may read another, until a round adds none."""
+    pending = [view for view in move.views if view.name not in target.relations]
+    while pending:
+        refusals = [(view, reason) for view in pending if (reason := move.create_view(view))]
+        if len(refusals) == len(pending):
+            for view, reason in refusals:
+                target.omit(Consequence.ANSWERS, f"{view.kind} {view.name}: {reason}")
+            return
+        pending = [view for view, _ in refusals]
+
+
+def _print_failures(heading: str, failures: Mapping[RelationName, str]) -> None:
+    print_list(heading, [f"table {name}: {reason}" for name, reason in failures.items()])

@@ -1,0 +1,78 @@
+"""Runs statements in the cluster that an import writes to, and tells refusals from outages.
+
+A refusal is caused by a definition or by rows, so the import goes on without them. Any other error ends it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from http import HTTPStatus
+from typing import Any
+
+from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.server.cli.commands.client import NodeClient, RequestFailed
+from cratepy.server.cli.commands.database_import.names import make_digest
+from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
+
+
+class TableFailed(RequestFailed):
+    """A table cannot be copied, whatever definition it gets."""
+
+
+class RowsDiffer(RequestFailed):
+    """A table does not have the same rows in both databases. ``columns`` has those that are known to differ."""
+
+    def __init__(self, message: str, columns: Sequence[str] = ()) -> None:
+        super().__init__(message)
+        self.columns = columns
+
+
+class Target:
+    """A session in the cluster, with the relations that it has and the omissions of this run."""
+
+    def __init__(self, client: NodeClient, *, compatibility: str) -> None:
+        self.client = client
+        self.omissions: list[Omission] = []
+        for setting in (f"compatibility = {compatibility}", "TIME ZONE 'UTC'", "statement_timeout = 0"):
+            self.run(f"SET {setting}")
+        listed = self.run("SELECT table_schema, table_name FROM information_schema.tables")
+        self.relations = {RelationName(*row) for row in listed}
+
+    def run(self, statement: str) -> list[Any]:
+        """Run a statement and return its rows."""
+        return list(self.client.sql(statement)["rows"])
+
+    def omit(self, consequence: Consequence, text: str) -> None:
+        self.omissions.append(Omission(consequence, text))
+
+    def attempt(self, statement: str, consequence: Consequence, subject: str) -> bool:
+        """Run a statement and return True, or list its subject as left out if cratepy refuses it."""
+        reason = self.find_refusal(statement)
+        if reason is not None:
+            self.omit(consequence, f"{subject}: {reason}")
+        return reason is None
+
+    def test_definition(self, table: RelationName, definition: str) -> str | None:
+        """Return the reason if cratepy refuses to create a table with this definition. It keeps no such table."""
+        trial = quoted_name(table.schema, f"importing_trial_{make_digest(table.name)}")
+        try:
+            return self.find_refusal(f"CREATE TABLE IF NOT EXISTS {trial} {definition}")
+        finally:
+            self.run(f"DROP TABLE IF EXISTS {trial}")
+
+    def find_refusal(self, statement: str) -> str | None:
+        """Run a statement, and return the reason if cratepy refuses it."""
+        try:
+            self.run(statement)
+        except RequestFailed as error:
+            if not is_refusal(error):
+                raise
+            return str(error)
+        return None
+
+
+def is_refusal(error: RequestFailed) -> bool:
+    """Return True if the definition or the rows are the cause, and not an outage or a missing privilege."""
+    statuses = (HTTPStatus.BAD_REQUEST, HTTPStatus.NOT_FOUND, HTTPStatus.CONFLICT)
+    # The status is taken from the error's code, of which a few have a fifth digit.
+    return isinstance(error, TableFailed | RowsDiffer) or int(str(error.status)[:3]) in statuses

@@ -1,0 +1,78 @@
+"""Repeats the tests of ``import-postgres`` with the oldest and newest PostgreSQL, directly and through PgBouncer.
+
+``make imports`` installs those versions and runs this file. Under root, the user postgres has to be able to reach them.
+"""
+
+import contextlib
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from cratepy.server.cli import main
+from harness.pgbouncer import pgbouncer
+from harness.postgres import postgres_server
+from tests.imports import test_generated_moves, test_postgres_source
+from tests.imports.reports import ANSWERS, HARMLESS, read_lists
+from tests.postgres import test_import_command
+
+OLDEST, NEWEST = 13, 18
+
+session = test_import_command.session
+store = test_postgres_source.store
+test_rentals = test_import_command.test_a_database_moves_in_by_one_command_and_the_application_goes_on
+test_store = test_postgres_source.test_the_application_works_and_omissions_are_ordered_by_consequence
+test_pool = test_postgres_source.test_the_next_client_of_a_pool_finds_its_connection_unchanged
+test_random = test_generated_moves.test_random_tables_arrive_with_every_value_although_the_import_is_interrupted
+
+
+@pytest.fixture(scope="module", params=[OLDEST, NEWEST])
+def shared_postgres(request):
+    with postgres_server(Path(__file__).parents[2] / f".drivers/postgresql-{request.param}/bin") as server:
+        yield server
+
+
+@pytest.fixture(params=["direct", "pooled"])
+def import_postgres(request, cluster, postgres_database):
+    info, target = postgres_database.info, f"--url=127.0.0.1:{cluster.nodes[0].http_port}"
+    pool = pgbouncer(info.port, ["postgres"], mode="transaction", pool_size=2)
+    with pool if request.param == "pooled" else contextlib.nullcontext(info.port) as port:
+        server = f"postgresql://postgres:hush@127.0.0.1:{port}"
+        yield lambda *options, database=info.dbname: main(["import-postgres", f"{server}/{database}", target, *options])
+
+
+@pytest.fixture
+def move(connect, postgres_database, import_postgres):
+    target = connect(options="-c compatibility=postgres")
+    return test_generated_moves.Move(postgres_database, target, import_postgres, is_cratedb=False)
+
+
+@pytest.mark.parametrize("shared_postgres", [NEWEST], indirect=True)
+def test_the_constraints_of_the_newest_version_lose_no_row(
+    store, shared_postgres, postgres_database, import_postgres, capsys
+):
+    name = f"{postgres_database.info.dbname}_icu"
+    postgres_database.execute(
+        f"CREATE DATABASE {name} TEMPLATE template0 ENCODING 'UTF8' LOCALE 'C' LOCALE_PROVIDER icu ICU_LOCALE 'de'"
+    )
+    with psycopg.connect(shared_postgres.dsn, dbname=name, autocommit=True) as source:
+        source.execute(
+            """
+            CREATE SCHEMA store; CREATE TABLE store.visits (day int, CONSTRAINT early CHECK (day < 50) NOT ENFORCED,
+                id uuid NOT NULL DEFAULT uuidv7(), next int GENERATED ALWAYS AS (day + 1) VIRTUAL);
+            INSERT INTO store.visits SELECT nullif(n % 25, 0) FROM generate_series(1, 100) n;
+            CREATE INDEX by_day ON store.visits (day);
+            ALTER TABLE store.visits ADD CONSTRAINT known NOT NULL day NOT VALID;
+            CREATE TABLE store.stays (room int4range, days daterange, PRIMARY KEY (room, days WITHOUT OVERLAPS))
+            """
+        )
+    assert import_postgres("--batch-rows=30", database=name) == 0
+    lists = read_lists(capsys.readouterr().out)
+    assert lists[ANSWERS] > {
+        "NOT NULL constraint known on store.visits",
+        "WITHOUT OVERLAPS of stays_pkey on store.stays",
+        "collation de of the database",
+    }
+    assert "check early on store.visits" in lists[HARMLESS]
+    assert store.execute("SELECT count(*), count(day) FROM store.visits").fetchall() == [(100, 96)]
+    assert store.execute("INSERT INTO store.visits (day) VALUES (60) RETURNING next").fetchall() == [(61,)]

@@ -1,0 +1,61 @@
+"""Tests ``cratepy import-cratedb`` for what the recording lacks, with a cratepy node as its source."""
+
+import psycopg
+import pytest
+
+from tests.imports.reports import ANSWERS, read_lists
+
+SOURCE = """
+CREATE ANALYZER shouted (TOKENIZER whitespace, TOKEN_FILTERS (lowercase, few WITH (type = 'stop', stopwords = ['oh'])));
+CREATE FUNCTION shop.head(integer[]) RETURNS integer LANGUAGE javascript AS 'function head(a) { return a[0] }';
+CREATE TABLE shop.notes (id text PRIMARY KEY, body text INDEX USING FULLTEXT WITH (analyzer = 'shouted'));
+INSERT INTO shop.notes VALUES ('', 'Oh HELLO'), ('b', 'bye');
+ALTER TABLE shop.notes SET ("blocks.read_only" = true);
+CREATE TABLE shop.days ("Day" int, n int) CLUSTERED INTO 1 SHARDS PARTITIONED BY ("Day");
+INSERT INTO shop.days VALUES (1, 1), (2, 2);
+ALTER TABLE shop.days PARTITION ("Day" = 1) SET ("blocks.write" = true);
+CREATE USER clerk; ALTER USER clerk SET (search_path = 'shop', statement_timeout = '1m');
+GRANT DQL ON SCHEMA shop TO clerk; DENY DQL ON TABLE shop.days TO clerk;
+CREATE VIEW shop.peek AS SELECT n FROM days; ALTER VIEW shop.peek OWNER TO clerk;
+CREATE VIEW shop.ids AS SELECT id FROM notes; ALTER VIEW shop.ids OWNER TO clerk;
+CREATE VIEW shop.a_view_of_it AS SELECT * FROM shop.ids
+"""
+
+
+def test_analyzers_functions_blocks_and_the_owners_of_views_are_kept(source_node, connect, import_cratedb, capsys):
+    with psycopg.connect(source_node.dsn, autocommit=True, dbname="shop") as source:
+        source.execute(SOURCE)
+    for _ in range(2):
+        assert import_cratedb(source_node.http_port, "--schema=shop") == 0
+        output = capsys.readouterr().out
+        assert read_lists(output) == {ANSWERS: {"_id"}}, output
+    clerk = connect()
+    clerk.execute("SET SESSION AUTHORIZATION clerk")
+    assert clerk.execute("SELECT id, shop.head([7]) FROM shop.notes WHERE MATCH(body, 'hello')").fetchall() == [("", 7)]
+    assert clerk.execute("SELECT id FROM shop.notes WHERE MATCH(body, 'oh')").fetchall() == []
+    with pytest.raises(psycopg.Error, match="days"):
+        clerk.execute("SELECT * FROM shop.peek")
+    session = connect()
+    query = "SELECT session_settings FROM sys.users WHERE name = 'clerk'"
+    assert session.execute(query).fetchone()[0] == source_node.sql(query)["rows"][0][0]
+    session.execute("INSERT INTO shop.days VALUES (2, 3)")
+    for blocked in ("shop.days VALUES (1, 3)", "shop.notes VALUES ('c', '')"):
+        with pytest.raises(psycopg.Error, match=r"allow INSERT|block"):
+            session.execute(f"INSERT INTO {blocked}")
+
+    assert import_cratedb(source_node.http_port, "--schema=shop") == 1
+    assert "days: it exists already and was not changed, but 3 rows stand for 2" in capsys.readouterr().out
+
+
+def test_a_foreign_schema_keeps_cents_and_bits(source_node, connect):
+    """Like CrateDB for every numeric, the node reports no scale for NUMERIC(10), whose column is then replaced."""
+    source_node.sql("CREATE TABLE till.bills (amount numeric(10), flags bit(4))")
+    session = connect()
+    address = f"host '127.0.0.1', port '{source_node.psql_port}'"
+    session.execute(f"CREATE SERVER till FOREIGN DATA WRAPPER postgres_fdw OPTIONS ({address})")
+    session.execute("IMPORT FOREIGN SCHEMA till FROM SERVER till INTO till")
+    source_node.sql("ALTER TABLE till.bills ALTER amount TYPE numeric(10, 2)")
+    source_node.sql("INSERT INTO till.bills VALUES (10.50, B'0110')")
+    source_node.sql("REFRESH TABLE till.bills")
+    assert session.execute("SELECT * FROM till.bills").fetchall() == [(10.5, "0110")]
+    session.execute("DROP SERVER till CASCADE")
