@@ -150,13 +150,13 @@ def test_a_query_that_is_incremental_only_with_integers_gets_a_notice_and_a_chec
     assert find_inexact(db).endswith(f"Affected: {db.schema}.large.")
 
 
-def test_generated_columns_and_checks_keep_fractions_except_in_the_keys_of_rows(db):
+def test_generated_columns_and_checks_keep_fractions_also_in_the_keys_of_rows(db):
     db.run(
         "CREATE TABLE hooks (p OBJECT(IGNORED), x AS p['a'] + 1, y DOUBLE PRECISION AS p['a'] / 2, "
         f"z INT AS p['a'] * 2, part INT AS p['a'] * 2, CHECK (p['a'] * 2 < 15)) PARTITIONED BY (part) {ONE_SHARD}"
     )
     rows = db.run("INSERT INTO hooks (p) VALUES ({a = 1.5}), ({a = 7}) RETURNING x::double precision, y, z, part")
-    assert rows == [(2.5, 0.75, 3, 2), (8, 3, 14, 14)]
+    assert rows == [(2.5, 0.75, 3, 3), (8, 3, 14, 14)]
     with pytest.raises(psycopg.errors.CheckViolation):
         db.run("INSERT INTO hooks (p) VALUES ({a = 7.5})")
 

@@ -105,7 +105,7 @@ def needs_text_key(context: Context, name: str, kind: DataType) -> bool:
     return True
 
 
-def build_untyped_object(context: Context, arguments: tuple[Expression, ...]) -> Expression:
+def build_untyped_object(context: Context, arguments: tuple[Expression, ...]) -> Call:
     """Build the call of ``json_build_object``, whose result does not tell the types of its keys."""
     names = [name.value for name in arguments[::2] if isinstance(name, Literal) and name.value is not None]
     if 2 * len(names) == len(arguments):
