@@ -32,6 +32,7 @@ from cratepy.functions.scalar import (
     bitwise,
     comparison_keys,
     conditional,
+    element_casts,
     enums_and_composites,
     ip_addresses,
     objects,
@@ -39,7 +40,7 @@ from cratepy.functions.scalar import (
     output,
     ranges,
 )
-from cratepy.functions.scalar.arrays import building, comparisons, dimensions, element_casts, reductions, searching
+from cratepy.functions.scalar.arrays import building, comparisons, dimensions, reductions, searching
 from cratepy.functions.scalar.binary import bit_strings, bytea, encodings, hashes
 from cratepy.functions.scalar.geo import functions
 from cratepy.functions.scalar.json import json_functions, json_records, json_texts, path_functions

@@ -10,7 +10,7 @@ import re
 import sys
 from typing import Final
 
-from cratepy.functions.scalar.arrays.element_casts import POSTGRES_ELEMENTS
+from cratepy.functions.scalar.element_casts import POSTGRES_ELEMENTS
 from cratepy.functions.scalar.time.digit_strings import SPELL_DIGITS
 from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context, Stored
