@@ -73,10 +73,12 @@ CONSTRUCTS: Final = {
     "date_part with a field that is not a constant": Capability.LEVEL_13_FUNCTIONS,
     "The analyzer {}": Capability.LOG_WORDS,
     "unnest of a key without a type": Capability.CRATEDB_QUERIES,
+    "A regular expression on a named index": Capability.THIRD_REVISION,
     "DISTINCT on a {}": Capability.CRATEDB_QUERIES,
     "A fuzzy MATCH on {}, which has no fulltext index,": Capability.FUZZY_VALUES,
     "Adding a key with a default, a constraint or a generation expression": Capability.KEY_RULES,
     "An index": Capability.SORTED_INDEXES,
+    "The name {} for gen_random_uuid": Capability.THIRD_REVISION,
 }
 #: The internal functions that calls and operators of older versions may resolve to.
 _INTERNAL_FUNCTIONS: Final = {

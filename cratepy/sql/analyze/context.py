@@ -7,7 +7,7 @@ gives ``$1`` a type. If another use was analyzed without it, the analyzer starts
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from cratepy.errors import SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
+from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.stored_compatibility import (
@@ -36,6 +37,7 @@ from cratepy.sql.session_view import SessionView
 from cratepy.sql.target import Name, Use
 from cratepy.types.data_types import MIXED_NUMBERS, UNDEFINED, DataType
 from cratepy.types.display_scales import Scales
+from cratepy.types.time_zones import TimeZone
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.query.scope import NameTrace, WithBinding
@@ -60,6 +62,15 @@ class Stored(IntEnum):
     TABLE_EXPRESSION = 2
     #: The stored columns of a rollup are also named after its expressions.
     MATERIALIZED_VIEW = 3
+
+
+def _warn_of_earlier_rules(stored: Stored, open_views: Sequence[RelationName]) -> WarningText:
+    subject = "A default, check or generated column of the table" if stored == Stored.TABLE_EXPRESSION else "The view"
+    name = f" '{open_views[-1]}'" if stored == Stored.VIEW and open_views else ""
+    return WarningText(
+        f"{subject}{name} follows the rules of an earlier version, so its results can differ from those of a query. "
+        "Create it again to correct that"
+    )
 
 
 class Semantics(Struct, frozen=True, kw_only=True):
@@ -168,6 +179,8 @@ class Context:
         #: identity, and the ids of columns.
         self.key_numbers: dict[int, Expression] = {}
         self.key_number_ids: set[int] = set()
+        #: By their identity, the expressions that copy from undeclared keys, with their operands before any cast.
+        self.copied_keys: dict[int, tuple[Expression, tuple[Expression, ...]]] = {}
         #: By their identity, the SELECTs that take no aggregates from their subqueries, because they cannot be grouped.
         self.ungrouped_selects: dict[int, Select] = {}
         #: The display scales of columns by their ids, and of converted constants by the identity of the expression,
@@ -202,10 +215,14 @@ class Context:
         self._ids = 0
         self._untyped = 0  # The uses of parameters that lack their final type.
 
+    def in_utc(self) -> AbstractContextManager[None]:
+        """Analyze expressions without the session's time zone, as generated columns and checks must be."""
+        return self.in_zone(None)
+
     @contextmanager
-    def in_utc(self) -> Iterator[None]:
-        """Analyze expressions without the session's time zone, as those of a table's definition must be."""
-        zone, self.zone = self.zone, None
+    def in_zone(self, other: TimeZone | None) -> Iterator[None]:
+        """Analyze expressions in a time zone, where None is UTC."""
+        zone, self.zone = self.zone, other
         try:
             yield
         finally:
@@ -252,14 +269,21 @@ class Context:
         """Return True if a rule that a revision has changed applies. Call this only where the rule makes a difference.
 
         With ``kept_from=Stored.TABLE_EXPRESSION``, for example, queries and views always follow the new rule. Generated
-        columns and materialized views do so only if they were stored with this revision or a later one.
+        columns and materialized views do so only if they were stored with this revision or a later one. Otherwise the
+        client gets a warning, once creating them again would help.
         """
         if self.semantics.stored < kept_from:
             return True
         if self.semantics.revision < revision:
+            if self.dump_mode == "off" and self.target.revision >= revision:
+                self.notices.append(_warn_of_earlier_rules(self.semantics.stored, self.open_views))
             return False
         self.needed_revision = max(self.needed_revision, revision)
         return True
+
+    def adopts_revision(self, revision: int) -> bool:
+        """Return True if a changed rule applies that all nodes must know, and that no earlier definition follows."""
+        return self.target.revision >= revision and self.follows_revised_rule(kept_from=Stored.VIEW, revision=revision)
 
     @contextmanager
     def with_exact_times(self, *, are_exact: bool) -> Iterator[None]:

@@ -45,6 +45,7 @@ from cratepy.sql.analyze.expression.casts import boolean_to_integer
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json, read_key_as_array, resolve_overload
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.hypothetical_sets import HYPOTHETICAL_SETS, rewrite_hypothetical_set
+from cratepy.sql.analyze.expression.inexact_values import warn_of_range_bounds
 from cratepy.sql.analyze.expression.json_calls import JSON_CALLS, order_json_options, rewrite_json_call
 from cratepy.sql.analyze.expression.key_numbers import (
     as_key_value,
@@ -59,7 +60,12 @@ from cratepy.sql.analyze.expression.operand_types import cast_shared_arguments
 from cratepy.sql.analyze.expression.ordered_types import can_order
 from cratepy.sql.analyze.expression.outer_values import move_to_outer_query
 from cratepy.sql.analyze.expression.outputs import numeric_as_text
-from cratepy.sql.analyze.expression.postgres_calls import adapt_aggregate, adapt_table_arguments, numerics_to_doubles
+from cratepy.sql.analyze.expression.postgres_calls import (
+    adapt_aggregate,
+    adapt_own_pattern,
+    adapt_table_arguments,
+    numerics_to_doubles,
+)
 from cratepy.sql.analyze.expression.postgres_casts import decimal_literal
 from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
 from cratepy.sql.analyze.expression.searching import analyze_search
@@ -112,6 +118,12 @@ _ADVISORY_LOCKS: Final = frozenset(
 )
 #: The types whose names PostgreSQL also has as functions that cast to them.
 _CAST_FUNCTIONS: Final = frozenset({"bool", "int2", "int4", "int8", "float4", "float8", "numeric", "text"})
+#: The names under which PostgreSQL's extensions uuid-ossp and pgcrypto offer ``gen_random_uuid``, in the schemas where
+#: they are usually installed.
+_RANDOM_UUID_ALIASES: Final = frozenset(
+    {"uuid_generate_v4", "uuidv4", "pg_catalog.uuidv4"}
+    | {f"{schema}.{name}" for schema in ("public", "extensions") for name in ("uuid_generate_v4", "gen_random_uuid")}
+)
 _SHAPE_TEXT: Final = re.compile(r"\s*(?:\{|LINE|POLY|MULTI|GEOM)", re.IGNORECASE)
 _ACCEPT_IGNORE_NULLS: Final = frozenset({"lag", "lead", "first_value", "last_value", "nth_value"})
 
@@ -132,6 +144,9 @@ def analyze_call(a: ExpressionAnalyzer, node: tree.Function) -> Expression:
     is_built_in = bool(node.within_group) or registry.hides_user_function(name)
     if not is_built_in and (overloads := a.context.catalog.functions(node.name)):
         return analyze_user_call(a, node, overloads)
+    if name in _RANDOM_UUID_ALIASES:
+        a.context.require_in_definition("The name {} for gen_random_uuid", name)
+        return a.analyze(msgspec.structs.replace(node, name=("gen_random_uuid",)))
     if reason := left_out.REASONS.get(name.removeprefix("pg_catalog.")):
         shown = a.format_node(node)
         raise FunctionLeftOut(f"Unknown function: {shown}. PostgreSQL's {node.name[-1]} is not supported. {reason}")
@@ -204,7 +219,7 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
     match bare_name, written:
         case "normalize", (subject, tree.Name((form,))) if form.upper() in NORMAL_FORMS:
             written = (subject, tree.StringLiteral(form))
-    arguments = [a.analyze(argument) for argument in written]
+    arguments = adapt_own_pattern(a.context, name, [a.analyze(argument) for argument in written])
     if bare_name in ("trim", "ltrim", "rtrim") and len(arguments) == 2:
         name = "btrim" if bare_name == "trim" else bare_name
     match bare_name, arguments:
@@ -223,6 +238,11 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
             if number.type.kind == TypeKind.NUMERIC:
                 parts = [numeric_as_text(a.context, number), Literal(".", TEXT), Literal(2, INTEGER)]
                 return a.call("length", [a.call("split_part", parts, node)], node)
+        case "parse_url", [_] if name.removeprefix("pg_catalog.") == bare_name and a.context.target.revision >= 3:
+            if a.context.follows_revised_rule(kept_from=Stored.VIEW, revision=3):
+                name = "_parse_url_with_nulls"
+        case "tsrange" | "tstzrange", _:
+            warn_of_range_bounds(a.context, arguments[:2])
         case "format", _ if a.context.is_postgres:
             name = "_postgres_format"
     if bare_name == "format" and arguments:
@@ -584,6 +604,7 @@ def analyze_table_arguments(a: ExpressionAnalyzer, name: str, node: tree.Functio
         arguments = arrays
     if name.removeprefix("pg_catalog.") == "generate_series":
         return adapt_series_arguments(a.context, arguments, lambda function, given: a.call(function, given, node))
+    arguments = adapt_own_pattern(a.context, name, arguments)
     return adapt_table_arguments(a.context, name, arguments) if a.context.is_postgres else arguments
 
 

@@ -17,7 +17,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from cratepy.errors import FunctionUnknown, SQLParseError, UnsupportedFeature
+from cratepy.errors import ColumnUnknown, FunctionUnknown, SQLParseError, UnsupportedFeature
 from cratepy.functions import registry
 from cratepy.model.plan.expressions import Call, Expression, Literal, Parameter, strip_casts
 from cratepy.model.plan.relations import Item, Relation
@@ -43,6 +43,7 @@ from cratepy.sql.analyze.expression.compound import (
 )
 from cratepy.sql.analyze.expression.kept_objects import align_compared_objects
 from cratepy.sql.analyze.expression.key_numbers import build_with_key_numbers, keep_key_fractions, orders_or_adds_keys
+from cratepy.sql.analyze.expression.key_types import build_untyped_object, merge_objects, write_objects_as_json
 from cratepy.sql.analyze.expression.literals import (
     analyze_bit_string,
     analyze_boolean,
@@ -66,6 +67,7 @@ from cratepy.sql.analyze.expression.operand_types import (
 )
 from cratepy.sql.analyze.expression.ordered_types import can_order
 from cratepy.sql.analyze.expression.periods import analyze_overlaps
+from cratepy.sql.analyze.expression.plain_indexes import list_indexed_columns
 from cratepy.sql.analyze.expression.postgres_calls import build_postgres_call, numerics_to_doubles
 from cratepy.sql.analyze.expression.real_comparisons import narrow_beside_reals
 from cratepy.sql.analyze.expression.row_comparisons import (
@@ -74,6 +76,13 @@ from cratepy.sql.analyze.expression.row_comparisons import (
     expand_row_between,
     expand_row_comparison,
     expand_row_in_list,
+)
+from cratepy.sql.analyze.expression.shape_calls import (
+    SHAPE_FUNCTIONS,
+    build_shape_equality,
+    expand_shape_list,
+    prepare_shape,
+    warn_of_shapes,
 )
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.sql.analyze.expression.subscripts import (
@@ -95,13 +104,13 @@ from cratepy.sql.analyze.query.scope import Scope
 from cratepy.sql.parse import tree
 from cratepy.sql.parse.tree import Node
 from cratepy.support.records import dataclass
-from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import (
     ANY_JSON,
     BOOLEAN,
     GEO_SHAPE,
     INTEGER,
     INTERVAL,
+    JSON_TEXT_KINDS,
     JSONB,
     NUMERIC,
     TEXT,
@@ -115,6 +124,8 @@ from cratepy.types.data_types import (
 
 #: Functions that treat the padding spaces of a ``character(n)`` as part of the string.
 _KEEPS_PADDING: Final = frozenset({"op_like", "op_ilike", "op_~", "op_~*", "_postgres_match", "octet_length"})
+#: Functions that write values of any type as text, without a cast.
+_WRITE_ANY_TYPE: Final = frozenset({"format", "_postgres_format", "array_to_string"})
 #: The beginnings of the names of functions and operators that read a string constant as a path, a document or an array.
 _JSON_FUNCTIONS: Final = ("op_#>", "op_#-", "op_?", "jsonb_", "json_object", "array_fill")
 #: The kind of a PendingApply that is no subquery. It makes its ``operand`` a column, to which a later subquery refers.
@@ -241,8 +252,14 @@ class ExpressionAnalyzer:
         )
         if chosen.function in registry.CATALOG_READERS:
             self.context.reads_catalog = True
-        if chosen.function in ("op_||", "concat") and all(argument.type.fields for argument in arguments):
-            return Call(chosen.function, tuple(arguments), common_type(*(argument.type for argument in arguments)))
+        if chosen.function in ("op_||", "concat") and chosen.result_type.kind == TypeKind.OBJECT:
+            return merge_objects(self.context, Call(chosen.function, cast, chosen.result_type), arguments)
+        if chosen.function in SHAPE_FUNCTIONS:
+            cast = tuple(prepare_shape(self.context, argument) for argument in cast)
+        if chosen.function == "_map":
+            return build_untyped_object(self.context, cast)
+        if chosen.result_type.kind in JSON_TEXT_KINDS or chosen.function in _WRITE_ANY_TYPE:
+            cast = tuple(write_objects_as_json(self.context, argument) for argument in cast)
         return Call(chosen.function, cast, chosen.result_type)
 
     def read_all_digits(self, arguments: list[Expression], wanted: Sequence[DataType]) -> list[Expression] | None:
@@ -313,7 +330,12 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
     if operator in _COMPARISONS and (rows := as_rows(*_expand_sides(a, node))) is not None:
         test = expand_row_comparison(a.context, operator, *rows)
         return analyze_row_test(a, test, rows, uses=2) if operator in _ORDERINGS else a.analyze(test)
-    left = a.analyze(node.left)
+    try:
+        left = a.analyze(node.left)
+    except ColumnUnknown:
+        if (on_index := _match_plain_index(a, node)) is None:
+            raise
+        return on_index
     if operator == "#" and left.type == JSONB and isinstance(node.right, tree.Unary) and node.right.operator == "-":
         a.context.require("The operator #- with a computed path")
         return a.call("op_#-", [left, a.analyze(node.right.operand)], node)  # The grammar has read ``# -path``.
@@ -337,6 +359,18 @@ def _analyze_binary(a: ExpressionAnalyzer, node: tree.Binary) -> Expression:
         if operator == "||":
             left, right = coerce_concat_operand(left, right), coerce_concat_operand(right, left)
     return a.call(f"op_{operator}", [left, right], node)
+
+
+def _match_plain_index(a: ExpressionAnalyzer, node: tree.Binary) -> Expression | None:
+    """Return the condition for ``index ~ pattern``, or None if the node is something else."""
+    # A definition that stores results has to show which columns it reads.
+    if node.operator not in ("~", "~*") or a.context.semantics.stored >= Stored.TABLE_EXPRESSION:
+        return None
+    if not isinstance(node.left, tree.Name) or not (columns := list_indexed_columns(a.scope, node.left)):
+        return None
+    a.context.require_in_definition("A regular expression on a named index")
+    # An index has no entry for NULL, so such a column does not count unless all are NULL.
+    return a.call("greatest", [a.analyze(replace(node, left=column)) for column in columns], node)
 
 
 def _expand_sides(a: ExpressionAnalyzer, node: tree.Binary | tree.IsDistinct) -> tuple[Node, Node]:
@@ -407,14 +441,8 @@ def compare(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expre
     if operator in _ORDERINGS and left.type.kind == TypeKind.ARRAY and not can_order(a.context, left.type):
         raise FunctionUnknown(f"Invalid arguments in: {a.format_node(node)}: {left.type.name} has no order")
     if operator in ("=", "<>") and left.type == right.type == GEO_SHAPE:
-        return negate_if(share_operands([left, right], _build_shape_equality, uses=2), operator == "<>")
+        return negate_if(build_shape_equality(left, right), operator == "<>")
     return a.call(f"op_{operator}", [left, right], node)
-
-
-def _build_shape_equality(shapes: Sequence[Expression]) -> Expression:
-    """Return the condition that two shapes cover the same points, however they are written."""
-    tests = (Call("within", tuple(order), BOOLEAN) for order in (shapes, shapes[::-1]))
-    return Call("op_and", tuple(tests), BOOLEAN)
 
 
 def _refuse_unordered(a: ExpressionAnalyzer, operator: str, left: Expression, right: Expression, node: Node) -> None:
@@ -478,6 +506,7 @@ def _analyze_is_distinct(a: ExpressionAnalyzer, node: tree.IsDistinct) -> Expres
             return build_balanced_tree("op_and" if node.is_negated else "op_or", tests)
     left, right = align_compared_objects(a.context, a.analyze(node.left), a.analyze(node.right))
     left, right = coerce_for_comparison(a.context, *align_with_time(a.context, left, right))
+    warn_of_shapes(a.context, left, "IS DISTINCT FROM")
     return negate_if(a.call("op_is_distinct_from", [left, right], node), node.is_negated)
 
 
@@ -513,7 +542,7 @@ def _analyze_in_items(a: ExpressionAnalyzer, node: tree.InItems) -> Expression:
     if isinstance(node.operand, tree.RowNode):
         test = expand_row_in_list(a.context, node.operand, node.items)
         return negate_if(analyze_row_test(a, test, (node.operand,), uses=len(node.items)), node.is_negated)
-    return negate_if(analyze_in_list(a, node), node.is_negated)
+    return negate_if(expand_shape_list(a.context, analyze_in_list(a, node)), node.is_negated)
 
 
 def _analyze_like(a: ExpressionAnalyzer, node: tree.Like) -> Expression:
@@ -566,6 +595,7 @@ def _analyze_quantified(a: ExpressionAnalyzer, node: tree.Quantified) -> Express
     left, right = align_with_time(a.context, *narrow_beside_reals(a.context, left, right))
     if node.quantifier == "any" and function.endswith("like") and _is_earlier_pattern(a.context, left):
         function += "_either"
+    warn_of_shapes(a.context, left, node.quantifier.upper())
     return a.call(function, [left, right], node)
 
 
