@@ -23,7 +23,7 @@ from cratepy.storage.chunks.encoding import Encoding
 from cratepy.storage.index.sorted_index import SortedIndex
 from cratepy.storage.index.specs import IndexSpec, make_spec
 from cratepy.storage.read.scanning import LiveBlock
-from cratepy.storage.read.segment_indexes import build_in_memory
+from cratepy.storage.read.segment_indexes import build_in_memory, is_requested
 from cratepy.storage.segment.stored_blocks import SegmentDamaged
 from cratepy.types.data_types import TypeKind
 
@@ -82,7 +82,9 @@ def request_postings(block: LiveBlock, source: str, *, matches: int) -> None:
         return
     comparisons: list[int] = indexes.get((*key, "comparisons"), lambda: ([0], _ENTRY_OVERHEAD_BYTES))
     comparisons[0] += 1
-    if comparisons[0] > (_COMPARISONS_PER_BUILD if _is_left_to_filter(block, source) else 1):
+    # The index of the whole segment would have to wait for this one, and would then replace it.
+    is_deferred = is_requested(block.live.segment, spec, block.cache) or _is_left_to_filter(block, source)
+    if comparisons[0] > (_COMPARISONS_PER_BUILD if is_deferred else 1):
         indexes.schedule_build(key, partial(_build, block, spec))
 
 

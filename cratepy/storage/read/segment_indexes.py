@@ -100,6 +100,11 @@ def request_index(
     indexes.schedule_build(key, build)
 
 
+def is_requested(segment: IndexedSegment, spec: IndexSpec, cache: ColumnCache) -> bool:
+    """Return True if scans have lately asked for an adaptive index of the whole segment."""
+    return cache.indexes.peek((segment.key, spec.signature, "demand")) is not None
+
+
 def stores_indexes(rows: int) -> bool:
     """Return True if a segment with so many rows gets a file for each index of its table."""
     return rows >= STORED_INDEX_ROWS_MIN
