@@ -49,23 +49,34 @@ def search_stored(request: ScanRequest, given: Blocks) -> Blocks | Declined | No
     if not block.layout.definition.sorted_indexes:
         return None
     plan, searches = request.remember(_list_stored_searches, block)
-    return _narrow(request, given, plan, searches) or _UNSELECTIVE if searches else None
+    if not searches:
+        return None
+    kept = _narrow(request, given, plan, searches)
+    return _UNSELECTIVE if kept is None or row_count(kept) == row_count(given.parts) else Selection(kept)
 
 
 def search_adaptive(request: ScanRequest, given: Blocks) -> Blocks | Declined | None:
     """Narrow the blocks of a shard by the indexes that this node has built in memory."""
-    # Where a condition is decided, another index has chosen the rows already.
-    whole = [] if given.decided else [rows.block for rows in given.parts if _is_whole(rows) and not rows.decided]
-    if not whole:
+    plan = find_lookup_plan(request.program, given.parts[0].block.layout)
+    if not plan.choices.matches or (given.decided and not plan.has_entities):
         return None
-    plan, searches = request.remember(_list_adaptive_searches, whole)
-    if (narrowed := _narrow(request, given, plan, searches) if searches else None) is not None:
-        plan.has_adaptive = not is_forced(request.context)
-    return narrowed or (_NO_INDEX if plan.choices.matches else None)
+    # Among events and samples, the rows that a directory or a filter has chosen need no other index.
+    blocks = [rows.block for rows in given.parts if _is_indexable(rows) and (plan.has_entities or _is_untouched(rows))]
+    if not blocks:
+        return None
+    plan, searches = request.remember(_list_adaptive_searches, blocks)
+    if not searches or (kept := _narrow(request, given, plan, searches)) is None:
+        return _NO_INDEX
+    plan.has_adaptive = not is_forced(request.context)
+    return Selection(kept) if row_count(kept) < row_count(given.parts) else _NO_INDEX
 
 
-def _is_whole(rows: BlockRows) -> bool:
-    return rows.positions is None and rows.block.time_slice is None and type(rows.block.live.segment) is not HeadSegment
+def _is_indexable(rows: BlockRows) -> bool:
+    return rows.block.time_slice is None and type(rows.block.live.segment) is not HeadSegment
+
+
+def _is_untouched(rows: BlockRows) -> bool:
+    return rows.positions is None and not rows.decided
 
 
 def _list_stored_searches(request: ScanRequest, block: LiveBlock) -> _Searches:
@@ -125,36 +136,42 @@ def _seems_selective(probe: Probe, block: LiveBlock) -> bool:
     return len(rows) <= matches_max
 
 
-def _narrow(request: ScanRequest, given: Blocks, plan: LookupPlan, searches: Sequence[Search]) -> Blocks | None:
-    """Narrow the blocks of each segment by the first search that finds few rows. Return None if no row is dropped."""
+def _narrow(
+    request: ScanRequest, given: Blocks, plan: LookupPlan, searches: Sequence[Search]
+) -> list[BlockRows] | None:
+    """Narrow the blocks of each segment by the first search that finds few rows. Return None if none does."""
     if not plan.fits(given.parts[0].block.layout):
         return None
     kept: list[BlockRows] = []
-    for _, group in groupby(given.parts, lambda rows: (rows.block.live.segment.key, _is_whole(rows))):
+    is_answered = False
+    for _, group in groupby(given.parts, lambda rows: (rows.block.live.segment.key, _is_indexable(rows))):
         blocks = list(group)
-        answers = (_search_segment(request, plan, search, blocks) for search in searches if _is_whole(blocks[0]))
+        answers = (_search_segment(request, plan, search, blocks) for search in searches if _is_indexable(blocks[0]))
         found = next((answer for answer in answers if answer is not None), None)
         if found is None:
             kept += blocks
             continue
-        starts = blocks[0].block.live.segment.starts
+        is_answered, starts = True, blocks[0].block.live.segment.starts
         cuts = found.searchsorted(starts).tolist()
         for rows in blocks:
             index = rows.block.index
             if cuts[index] < cuts[index + 1]:
                 positions = rows.block.live_positions(found[cuts[index] : cuts[index + 1]] - starts[index])
+                if rows.positions is not None:
+                    positions = np.intersect1d(rows.positions, positions, assume_unique=True)
                 if len(positions):
                     kept.append(rows if len(positions) == rows.row_count else rows.with_positions(positions))
-    return Selection(kept) if row_count(kept) < row_count(given.parts) else None
+    return kept if is_answered else None
 
 
 def _search_segment(
     request: ScanRequest, plan: LookupPlan, search: Search, blocks: Sequence[BlockRows]
 ) -> np.ndarray | None:
     """Return the ascending positions in the blocks' segment, or None if they are many or an index is missing."""
-    block, rows, at_once = blocks[0].block, row_count(blocks), is_forced(request.context)
+    block, at_once = blocks[0].block, is_forced(request.context)
+    stored_rows = sum([rows.block.stored.row_count for rows in blocks])
     segment, found = block.live.segment, []
-    rows_max = math.inf if at_once else max(rows, _SAMPLE_ROWS) // _SELECTIVE
+    rows_max = math.inf if at_once else max(stored_rows, _SAMPLE_ROWS) // _SELECTIVE
     for probe in search.probes:
         try:
             index = find_index(segment, probe.spec, block.layout, block.cache, at_once=at_once)
@@ -164,9 +181,8 @@ def _search_segment(
             if (positions := index.find(probe.lookup, rows_max)) is None:
                 return None
             found.append(positions)
-        elif probe.path is AccessPath.ADAPTIVE_INDEXES:
+        elif probe.path is AccessPath.ADAPTIVE_INDEXES and (plan.has_entities or _is_untouched(blocks[0])):
             is_filtered = not plan.has_entities and block.has_value_filter(probe.spec.parts[0].source)
-            scanned_rows = sum(rows.block.stored.row_count for rows in blocks)
-            scanned_rows //= _FILTERED_LOOKUPS_PER_SCAN if is_filtered else 1
+            scanned_rows = stored_rows // _FILTERED_LOOKUPS_PER_SCAN if is_filtered else stored_rows
             request_index(segment, probe.spec, block.layout, block.cache, scanned_rows=scanned_rows)
     return reduce(np.union1d, found) if len(found) == len(search.probes) else None

@@ -87,7 +87,7 @@ def look_up_rows(program: ScanProgram, shards: Sequence[Shard], context: Stateme
         return None
     paths = [path for path in (AccessPath.STORED_INDEXES, AccessPath.ADAPTIVE_INDEXES) if not is_closed(path, context)]
     segments = _list_segments(shards, plan) if paths else None
-    found = None if segments is None else _Lookup(program, plan, segments, paths, context).find_rows()
+    found = _Lookup(program, plan, segments, paths, context).find_rows() if segments else None
     if found is None:
         plan.has_adaptive = False
         return None
@@ -257,6 +257,8 @@ class _Lookup:
             if not missing:
                 return indexes
             is_in_use, is_complete = bool(indexes) or path is AccessPath.STORED_INDEXES, True
+            if not (is_in_use or requests_missing):
+                return None
             for number in missing:
                 view, live = self._segments[number]
                 segment, layout = live.segment, view.layout
@@ -271,7 +273,7 @@ class _Lookup:
                     request_index(segment, spec, layout, view.cache, scanned_rows=min(segment.rows, _ORDER_SCAN_ROWS))
         except SegmentDamaged as error:
             raise view.fail_as_corrupt(error) from error
-        return dict(sorted(indexes.items())) if is_complete else None
+        return dict(sorted(indexes.items())) if is_complete and is_in_use else None
 
     @cached_property
     def _ranges(self) -> Sequence[ColumnRange]:

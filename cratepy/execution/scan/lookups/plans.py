@@ -57,8 +57,8 @@ class LookupPlan:
         self.can_fetch = all(can_fetch(column.source) for column in program.plan.columns)
 
         # The rest only predicts what is worth trying. No result depends on it.
-        #: True if an adaptive index has served the latest execution.
-        self.has_adaptive = False
+        #: True if an adaptive index has served the latest execution, or may exist from other statements.
+        self.has_adaptive = self.has_entities and bool(self.choices.matches)
         #: The executions that will not read an index in order, because that has passed over too many rows.
         self.walks_skipped = 0
         #: The numbers of the indexes that a sample has found selective, and the executions until the next sample.

@@ -107,9 +107,6 @@ def _find_exact_domain(condition: _Condition, context: StatementContext) -> Doma
     domain = bounds.domains.get(column_id)
     if domain is None or bounds.is_exact:
         return domain
-    is_like = domain.prefix and isinstance(term, Term) and term.operator == "op_like"
-    return (
-        domain
-        if is_like and isinstance(term, Term) and evaluate_values(term, context) == [domain.prefix + "%"]
-        else None
-    )
+    if not (domain.prefix and isinstance(term, Term) and term.operator == "op_like"):
+        return None
+    return domain if evaluate_values(term, context) == [domain.prefix + "%"] else None
