@@ -42,7 +42,7 @@ _ADAPTIVE_LOOKUPS: Final = (
     "WHERE 't12' = ANY (tags)",
     "WHERE tags @> ['t12', 't13']",
     "WHERE sizes && [4, 5]",
-    "WHERE o['code'] = 'c9'",
+    "WHERE o['code'] = 'c10'",
     "WHERE token = md5('7')::uuid",
     "WHERE id IN (3, 90)",
     "WHERE id > 40 ORDER BY id, place LIMIT 3",
@@ -157,7 +157,7 @@ def test_repeated_lookups_get_indexes_that_outlast_changes(monkeypatch: pytest.M
         scanned = await look_up()
         for _ in range(3):
             await look_up()
-            await trio.sleep(1)
+            await trio.sleep(0.2)
         await node.sql("UPDATE t SET price = 1 WHERE id < 30")
         await node.sql("REFRESH TABLE t")
         monkeypatch.delattr(Shard, "blocks")

@@ -152,7 +152,7 @@ def _narrow(
             kept += blocks
             continue
         is_answered, starts = True, blocks[0].block.live.segment.starts
-        cuts = found.searchsorted(starts).tolist()
+        cuts = np.asarray(found.searchsorted(starts)).tolist()
         for rows in blocks:
             index = rows.block.index
             if cuts[index] < cuts[index + 1]:

@@ -134,7 +134,7 @@ class _Lookup:
 
     def find_rows(self) -> _Found | None:
         """Return the rows of the most selective search, or the first rows of an order if those are likely fewer."""
-        orders = () if is_closed(AccessPath.LEADING_ROWS, self._context) else self._plan.orders
+        orders = [] if is_closed(AccessPath.LEADING_ROWS, self._context) else self._plan.orders
         count = self._count_wanted(orders[0]) if orders else 0
         # Unless the ordered index serves all conditions, it may have to pass over most of the table.
         is_walk_short = count > 0 and orders[0].conditions == self._program.all_conditions
