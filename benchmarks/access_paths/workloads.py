@@ -244,11 +244,25 @@ WORKLOADS: Final[Mapping[AccessPath, Workload]] = {
             _draw_twelve_hours,
         ),
     ),
+    AccessPath.LOOKUP_JOINS: Workload(
+        "One of 200,000 rows with its partners among a million",
+        [EVENTS, USERS],
+        _prepared(
+            "SELECT name, amount FROM users JOIN events ON author = id WHERE code = $1",
+            lambda chance: [chance.randrange(200_000)],
+        ),
+    ),
+    AccessPath.EARLY_LIMITS: Workload(
+        "The last 25 of a million rows, with a left join",
+        [EVENTS, USERS],
+        _prepared("SELECT n, name FROM events LEFT JOIN users ON id = author ORDER BY n DESC LIMIT 25"),
+    ),
     AccessPath.JOIN_FILTERS: Workload(
         "A join of 200 rows with the groups of a million",
         [EVENTS, USERS],
         _prepared("""SELECT name, total FROM users
             JOIN (SELECT author, sum(amount) AS total FROM events GROUP BY 1) t ON author = id WHERE city = 7"""),
+        without=(AccessPath.LOOKUP_JOINS,),
     ),
     AccessPath.UNDECLARED_KEYS: Workload(
         "A join of a million rows with 200,000 on a unique column",

@@ -31,6 +31,10 @@ class LookupQueries:
         where = pick(("TRUE", "TRUE", self._few_rows(pick(aliases)), self._few_rows("a"), self._test(pick(aliases))))
         items = ", ".join(f"{value} AS c{number}" for number, value in enumerate(values))
         text = f"SELECT {items} FROM {tables} WHERE {where}"
+        if self.chance.random() < 0.12:
+            key, having = f"a.{pick(('id', 'id', 'num'))}", optional(f" HAVING count(*) > {pick((0, 1))}")
+            text = f"SELECT {key} AS c0, count({aliases[-1]}.id) AS c1 FROM {tables} WHERE {where} GROUP BY 1"
+            return f"{text}{pick(('', having))} ORDER BY {pick(('1', '1', '2, 1'))} LIMIT 3", ("integer", "bigint")
         if self.chance.random() < 0.6:
             first = pick(("a", "a", *aliases))
             order = [*pick(([], [f"{first}.num DESC"], [f"{first}.alt"])), f"{first}.id{pick(('', ' DESC'))}"]

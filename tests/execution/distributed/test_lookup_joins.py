@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Any, Final
+from unittest import mock
 
 import pytest
 import trio
@@ -10,11 +12,16 @@ import trio
 from cratepy.errors import CrateError
 from cratepy.execution.distributed import phases
 from cratepy.execution.distributed.queries import QueryRunner
+from cratepy.execution.engine.engine import Engine
 from cratepy.execution.multi_step import collect_rows
-from cratepy.model.plan.relations import Scan
+from cratepy.execution.scan import sources
+from cratepy.model.plan.relations import ALL_ROWS, Barrier, Scan
+from cratepy.sql.plan.lookups import joins
+from cratepy.sql.plan.lookups.tracing import list_join_links, list_sources
 from cratepy.statements.session.session import Session
 from tests.named_limits import limits
-from tests.simulation.nodes.scripts import run_script
+from tests.simulation.nodes.scripts import run_local_script, run_script
+from tests.sql.plan.building import Builder
 
 _TABLES: Final = {
     "customers": ("id int PRIMARY KEY, email text, token uuid", "n, 'e' || n, md5(n::text)::uuid", 1),
@@ -50,6 +57,7 @@ _PAGES: Final = (
         "orders",
         "SELECT o.id FROM customers c LEFT JOIN orders o ON customer = c.id ORDER BY c.id, o.id LIMIT 3 OFFSET 1",
     ),
+    ("orders", f"SELECT c.id, sum(total) FROM {_JOINED} GROUP BY 1 ORDER BY 1 LIMIT 3 OFFSET 1"),
     ("customers", f"SELECT o.id FROM {_JOINED} WHERE c.id % 3 <> 0 ORDER BY total LIMIT 4"),
 )
 _WRITES: Final = (
@@ -117,6 +125,9 @@ def test_the_rows_that_are_read_do_not_grow_with_the_tables(monkeypatch: pytest.
             counts.append(read | {"delete": sum(rows for _, rows in shop.read)})
         assert {text: rows for text, rows in counts[1].items() if rows > 16} == {}
         assert counts[0] == counts[1]
+        monkeypatch.delattr(QueryRunner, "_start_stream")
+        for text in (_CHAIN.format(7), *(text for _, text in _PAGES)):
+            assert await shop.run(text)
 
     run_script(script, nodes=nodes)
 
@@ -132,7 +143,7 @@ def test_the_real_number_of_keys_decides(monkeypatch: pytest.MonkeyPatch) -> Non
         assert "lookup_joins: taken" in await shop.explain(by_token)
         too_many = (
             by_prefix.format("e"),
-            "SELECT count(*) FROM orders o JOIN lines l ON l.order_id = o.id % 2 WHERE o.total * 0 = 0",
+            "SELECT count(*) FROM orders o JOIN lines l ON l.order_id = o.id % 2 WHERE nullif(total, total) IS NULL",
             f"SELECT o.id FROM {_JOINED} WHERE c.id / 2099 <> 0 ORDER BY total LIMIT 1",
             f"SELECT c.id, (SELECT count(*) {_OWN}) FROM customers c ORDER BY c.id LIMIT (SELECT NULL::int)",
         )
@@ -163,6 +174,28 @@ def test_lookups_see_what_the_plain_join_sees(monkeypatch: pytest.MonkeyPatch) -
     run_script(script)
 
 
+def test_keys_select_partitions_and_shards(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def script(node: Any) -> None:
+        shop = Shop(node, monkeypatch)
+        await shop.run("CREATE TABLE visits (day int, who int) PARTITIONED BY (day) CLUSTERED BY (who) INTO 2 SHARDS")
+        await shop.run("INSERT INTO visits SELECT n % 3, n FROM generate_series(1, 30) g (n)")
+        await shop.run("SET force_optimizations = on")
+        text = "SELECT who FROM (VALUES (1, 4)) v (day, who) JOIN visits USING (day, who)"
+        with mock.patch.object(sources, "_read_scan", wraps=sources._read_scan) as scan:
+            assert await shop.run(text) == [(4,)]
+        assert {len(call.args[1]) for call in scan.call_args_list} == {1}
+
+    run_script(script)
+
+
+def test_no_keys_come_from_below_a_barrier() -> None:
+    build = Builder()
+    hidden = build.equal_join(build.scan("ta"), build.scan("tb"), "ta.id", "tb.ta_id")
+    view = Barrier(hidden, ALL_ROWS)
+    (link,) = list_join_links(build.equal_join(view, build.scan("tc"), "tb.id", "tc.tb_id"), to_left=False)
+    assert [source.rows for source in list_sources(link)] == [view]
+
+
 def test_a_repeated_chain_needs_no_job_and_no_compilation(monkeypatch: pytest.MonkeyPatch) -> None:
     async def script(node: Any) -> None:
         shop = Shop(node, monkeypatch)
@@ -176,3 +209,22 @@ def test_a_repeated_chain_needs_no_job_and_no_compilation(monkeypatch: pytest.Mo
         assert await shop.run(_CHAIN.format(10)) == [(40,), (41,), (42,), (43,)]
 
     run_script(script)
+
+
+def test_correlated_subqueries_need_no_engine(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def script(node: Any) -> None:
+        shop = Shop(node, monkeypatch)
+        for name, (columns, values, factor) in _TABLES.items():
+            await shop.run(f"CREATE TABLE {name} ({columns}) CLUSTERED INTO 1 SHARDS")
+            await shop.run(f"INSERT INTO {name} SELECT {values} FROM generate_series(0, {10 * factor}) AS g (n)")
+        with pytest.raises(CrateError, match="more than 1 row"):
+            await shop.run(f"SELECT (SELECT o.id {_OWN}) FROM customers c WHERE email = 'e7'")
+        monkeypatch.delattr(Engine, "run_small")
+        assert await shop.run(_QUERIES[5]) == [(15,)]
+        assert await shop.run(
+            "SELECT (SELECT email FROM customers WHERE id = customer) FROM orders WHERE total = 9"
+        ) == [("e4",)]
+
+    # This node does not learn the sizes of its tables, and the setting would force the engine too.
+    monkeypatch.setattr(joins, "is_forced", lambda _: True)
+    run_local_script(script, tmp_path)

@@ -34,7 +34,8 @@ def session(cluster: Cluster) -> Iterator[Session]:
 
 
 def _run(session: Session, sql: str, closed: str) -> tuple[list[tuple[Any, ...]], str]:
-    """Return a query's rows and its profile."""
+    """Return a query's rows and its profile. A lookup join would spare the exchanges that are tested here."""
+    closed = ", ".join(filter(None, (closed, "lookup_joins")))
     session.execute(f"SET closed_access_paths = '{closed}'")
     return session.execute(sql).fetchall(), session.execute(f"EXPLAIN ANALYZE {sql}").fetchall()[-1][0]
 

@@ -177,7 +177,7 @@ def session(node):
 @pytest.mark.parametrize("sql", QUERIES)
 def test_all_access_paths_give_the_same_answer(session, duck, sql):
     wanted = duck.execute(sql).fetchall()
-    for closed in ("", "short_fragments", "short_fragments, row_selection", "whole_scans", "all"):
+    for closed in ("", "short_fragments", "short_fragments, row_selection, lookup_joins", "whole_scans", "all"):
         session.execute(f"SET closed_access_paths = '{closed}'")
         assert not difference(session.execute(sql).fetchall(), wanted, is_ordered="ORDER" in sql), closed
 
@@ -194,8 +194,9 @@ def test_all_access_paths_give_the_same_answer(session, duck, sql):
     ],
 )
 def test_an_access_path_reads_fewer_rows(session, path, sql):
+    session.execute("SET closed_access_paths = 'lookup_joins'")  # It would take the place of a join filter.
     assert any(figure(session, sql, "read") < ROWS / 20 for _ in polls(30))
-    session.execute(f"SET closed_access_paths = '{path}'")
+    session.execute(f"SET closed_access_paths = 'lookup_joins, {path}'")
     assert figure(session, sql, "read") > ROWS / 2
 
 

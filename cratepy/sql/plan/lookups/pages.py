@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 from cratepy.model.plan.expressions import Column, SortKey
 from cratepy.model.plan.relations import (
     ASOF,
+    Aggregation,
     Apply,
     Filter,
     Join,
@@ -45,6 +46,8 @@ class PageInput(NamedTuple):
     may_drop: bool = False
     may_repeat: bool = False
     is_joined: bool = False
+    #: True below a GROUP BY. Its groups stay whole only if ``order`` tells all rows apart.
+    is_grouped: bool = False
 
     def sort_rows(self) -> Relation:
         """Return the rows in their order."""
@@ -58,7 +61,8 @@ def list_page_inputs(limit: Limit, estimates: Estimates) -> Iterator[PageInput]:
         PageInput((0, 0), top.child, top.keys) if isinstance(top, Sort) else PageInput((0,), top, ())
     )
     while found is not None:
-        if found.is_joined:
+        ordered_ids = column_ids(*(key.expression for key in found.order))
+        if found.is_joined and (not found.is_grouped or _is_unique(found.rows, ordered_ids, estimates)):
             yield found
         found = _step_down(found, estimates)
 
@@ -67,9 +71,11 @@ def _step_down(above: PageInput, estimates: Estimates) -> PageInput | None:
     """Return the input of an operator that decides the order of its rows, if there is one."""
     indexes: tuple[int, ...] = (0,)
     match step := above.rows:
-        case Project():
-            values = {item.id: item.expression for item in step.items}
+        case Project(items=items) | Aggregation(keys=items) if items:
+            values = {item.id: item.expression for item in items}
             above = above._replace(order=map_keys(above.order, lambda key: substitute(key, values)))
+            if isinstance(step, Aggregation):
+                above = above._replace(is_grouped=True, may_repeat=True)
         case Filter():
             above = above._replace(may_drop=True)
         case Apply():

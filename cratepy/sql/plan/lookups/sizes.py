@@ -35,6 +35,10 @@ from cratepy.sql.plan.cost.estimates import Estimates
 LOOKUP_TABLE_ROWS_MIN: Final = 2_000
 #: Keys are not handed to a scan if they are more than this fraction of its column's distinct values.
 LOOKUP_SELECTIVITY_MAX: Final = 0.1
+#: More than a few keys are handed over only if they are expected to find at most this many rows. Otherwise the scan
+#: has to test every row, which a hash join does faster.
+LOOKUP_PARTNERS_MAX: Final = 8_192
+_FEW_KEYS: Final = 128
 #: The tables that get keys must have this many times the rows of those that are still read in full.
 LOOKUP_GAIN_MIN: Final = 5
 #: The assumed rows of a LIMIT whose count is known only when the statement runs, and of a search in a small table.
@@ -90,7 +94,9 @@ class Sizes:
         """Return the most values of a key that are worth handing to a scan."""
         if self._is_forced:
             return limits.LOOKUP_VALUES_MAX
-        return min(limits.LOOKUP_VALUES_MAX, int(self._count_values(scan, key) * LOOKUP_SELECTIVITY_MAX))
+        values, rows = self._count_values(scan, key), self._estimates.rows(scan) or 1
+        with_few_partners = values * LOOKUP_PARTNERS_MAX / rows
+        return int(min(limits.LOOKUP_VALUES_MAX, values * LOOKUP_SELECTIVITY_MAX, max(_FEW_KEYS, with_few_partners)))
 
     def is_selective(self, source: Relation, scan: Scan, key: Expression) -> bool:
         """Return True if the keys of a small input are likely to rule out most rows of a scan."""
