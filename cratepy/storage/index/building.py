@@ -99,7 +99,7 @@ def _sort(batches: Sequence[Entries]) -> Section:
 def _rank(values: pa.Array, *, is_whole_key: bool) -> _RankedPart:
     encoded = values.dictionary_encode() if values.type == pa.binary() else None
     numbers, is_valid = to_numpy(values if encoded is None else encoded.indices)
-    nulls = None if is_valid is None else (~is_valid).astype(np.int64)
+    nulls: np.ndarray | None = None if is_valid is None else (~is_valid).astype(np.int64)
     if values.null_count == len(values):
         return _RankedPart(nulls, np.zeros(len(values), np.int64))
     present = numbers if is_valid is None else numbers[is_valid]
