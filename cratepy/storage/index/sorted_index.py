@@ -6,7 +6,7 @@
     positions    1 3 5 0 4 2
 
 A key has several words (:mod:`cratepy.storage.index.keys`), and each has an array. A search narrows the keys by one
-array after the other. It uses :mod:`bisect` on memory views, which takes a microsecond and, unlike NumPy, does not hand
+array after the other. It uses ``bisect`` on memory views, which takes a microsecond and, unlike NumPy, does not hand
 the interpreter's lock to another thread.
 """
 

@@ -184,8 +184,8 @@ class ShardMerger:
         Return False if there is none, if too many merges are running, or if the disk lacks space for it. ``is_quiet``
         says that writing has stopped. Until the next write, all calls then also merge a few small segments, and convert
         the others. With nothing to merge, old runs are joined. After that, a call that allows large merges rewrites a
-        segment that lacks a vector index, or updates the sorted indexes of one.
-        Raises ShardFailed, DiskFull and SegmentBuildFailed.
+        segment that lacks a vector index, or updates the sorted indexes of one. Raises ShardFailed, DiskFull and
+        SegmentBuildFailed.
         """
         core = self._core
         with core.maintenance_lock:
