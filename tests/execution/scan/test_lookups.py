@@ -119,6 +119,37 @@ def test_indexes_find_what_a_scan_finds(tmp_path: Path, monkeypatch: pytest.Monk
     run_local_script(script, tmp_path)
 
 
+def test_an_index_compares_each_type_as_a_scan_does(tmp_path: Path) -> None:
+    samples = {
+        "char(3)": ("a", "a  ", "a!", "b"),
+        "varchar(9)": ("", "a", "abcdefgh", "abcdefghi", "é"),
+        "ip": ("9.0.0.1", "10.0.0.1", "::1"),
+        "real": ("0.1", "-0", "0", "Infinity", "NaN"),
+        "numeric": ("9", "10", "10.00", "-1e30"),
+        "boolean": ("true", "false"),
+        "date": ("1969-12-31", "2024-05-17"),
+        "timestamp(6)": ("2024-05-17 00:00:00.000001", "2024-05-17"),
+        "mood": ("sad", "fine", "happy"),
+        "jsonb": ("1", "1.0", '"a"', "null"),
+    }
+
+    async def script(node: LocalNode) -> None:
+        run, scan = connect(node), connect(node)
+        await scan("SET closed_access_paths = 'row_selection, leading_rows'")
+        await run("CREATE TYPE mood AS ENUM ('sad', 'fine', 'happy')")
+        for number, (kind, texts) in enumerate(samples.items()):
+            await run(f"CREATE TABLE t{number} (n int, v {kind}) CLUSTERED INTO 1 SHARDS")
+            await run(f"CREATE INDEX ON t{number} (v)")
+            await run(f"INSERT INTO t{number} VALUES (-1, NULL), {', '.join(map(repr, enumerate(texts)))}")
+            await run(f"REFRESH TABLE t{number}")
+            clauses = [f"WHERE v {operator} '{text}' ORDER BY n" for text in texts for operator in ("=", "<", ">=")]
+            for clause in (*clauses, "ORDER BY v, n LIMIT 1", "ORDER BY v DESC, n LIMIT 2"):
+                query = f"SELECT n, v FROM t{number} {clause}"
+                assert repr(await run(query)) == repr(await scan(query)), (kind, clause)
+
+    run_local_script(script, tmp_path)
+
+
 @pytest.mark.parametrize(("nodes", "rows"), [(1, 1_000), (1, 9_000), (3, 1_000), (3, 9_000)])
 def test_a_lookup_reads_only_its_rows(nodes: int, rows: int, monkeypatch: pytest.MonkeyPatch) -> None:
     async def script(node: Process, *_others: Process) -> None:

@@ -182,7 +182,8 @@ def _search_segment(
                 return None
             found.append(positions)
         elif probe.path is AccessPath.ADAPTIVE_INDEXES and (plan.has_entities or _is_untouched(blocks[0])):
-            is_filtered = not plan.has_entities and block.has_value_filter(probe.spec.parts[0].source)
+            is_list = probe.domains[0].values is not None  # A filter does not help with ranges.
+            is_filtered = is_list and not plan.has_entities and block.has_value_filter(probe.spec.parts[0].source)
             scanned_rows = stored_rows // _FILTERED_LOOKUPS_PER_SCAN if is_filtered else stored_rows
             request_index(segment, probe.spec, block.layout, block.cache, scanned_rows=scanned_rows)
     return reduce(np.union1d, found) if len(found) == len(search.probes) else None

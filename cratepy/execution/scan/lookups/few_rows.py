@@ -95,8 +95,9 @@ def look_up_rows(program: ScanProgram, shards: Sequence[Shard], context: Stateme
         leave_event_loop()
     rest = program.narrow(found.decided)
     columns = [fetch_column(found.rows, column.source) for column in rest.plan.columns]
+    blocks = len({id(row[0]) for row in found.rows}) if context.is_profiled else None
     for path in (*found.paths, AccessPath.ROW_SELECTION):
-        note_path(path, context, rows=found.examined)
+        note_path(path, context, rows=found.examined, blocks=blocks)
     rows = RowInput(rest.columns, list(zip(*columns, strict=True)))
     return rows.to_lazy_input(rest.plan if found.decided else None)
 

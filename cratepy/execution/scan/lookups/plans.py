@@ -8,9 +8,10 @@ from typing import Final, NamedTuple
 from cratepy.execution.scan.block_rows import check_layout
 from cratepy.execution.scan.programs import ScanProgram
 from cratepy.model.catalog.subcolumns import get_key_column
-from cratepy.model.plan.walk import column_ids
+from cratepy.model.plan.walk import column_ids, count_nodes
 from cratepy.model.settings.access_paths import AccessPath
 from cratepy.plan_analysis.index_conditions import IndexMatcher, find_order, list_keys
+from cratepy.resources.work_budget import spend_bytes
 from cratepy.storage.index.keys import Form
 from cratepy.storage.index.specs import IndexSpec, list_declared, make_spec
 from cratepy.storage.read.fetching import can_fetch
@@ -21,6 +22,8 @@ from cratepy.types.data_types import DataType
 ADAPTIVE_COLUMNS_MAX: Final = 16
 #: What one execution has found out about the data is assumed for this many more.
 VERDICT_EXECUTIONS: Final = 15
+#: The rough time in nanoseconds for matching a node of a condition with an index.
+_MATCHED_NODE_NS: Final = 2_000
 
 
 class OfferedIndex(NamedTuple):
@@ -42,6 +45,7 @@ class LookupPlan:
         #: served by the bounds of blocks, by filters and by directories.
         self.has_entities = bool(key) and not any(column.type.is_timestamp for column in key)
         self.indexes = _list_indexes(program, layout, [column.source for column in key] if self.has_entities else [])
+        spend_bytes(_MATCHED_NODE_NS * len(self.indexes) * sum(map(count_nodes, program.conditions)))
         matcher = IndexMatcher(program.plan, [index.spec.parts for index in self.indexes])
         self.choices = matcher.match_filter()
         self.orders = [
