@@ -248,7 +248,7 @@ WORKLOADS: Final[Mapping[AccessPath, Workload]] = {
         "One of 200,000 rows with its partners among a million",
         [EVENTS, USERS],
         _prepared(
-            "SELECT name, amount FROM users JOIN events ON author = id WHERE code = $1",
+            "SELECT name, amount FROM users JOIN events ON author = id WHERE code = %s",
             lambda chance: [chance.randrange(200_000)],
         ),
     ),
