@@ -255,7 +255,7 @@ def test_a_view_with_sums_of_floats_equals_itself_within_a_statement(session, ta
 def test_a_column_with_index_off_gets_no_column_index(session):
     session.execute("SET force_optimizations = on")
     # Only an index applies a condition that bounds a column without being equivalent to those bounds.
-    sql = "EXPLAIN ANALYZE SELECT * FROM facts WHERE ({0} = 44 AND x > 0) OR ({0} = 45 AND x <= 0)"
+    sql = "EXPLAIN ANALYZE SELECT * FROM facts WHERE ({0} = 44 AND abs(x) > 0) OR ({0} = 45 AND abs(x) <= 0)"
     for column, expected in (("k", "taken"), ("hidden", "declined because no condition is a plain comparison")):
         notes = re.findall("^Path row_selection: (.*)", session.execute(sql.format(column)).fetchall()[-1][0], re.M)
         assert notes[0].startswith(expected)
