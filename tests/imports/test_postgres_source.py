@@ -21,7 +21,9 @@ CREATE TABLE store.items (
     total int GENERATED ALWAYS AS (n * 5) STORED,
     words tsvector GENERATED ALWAYS AS (to_tsvector('simple', n::text)) STORED
 );
-CREATE INDEX by_n ON store.items (n);
+CREATE INDEX by_n ON store.items (n DESC) WHERE n > 0;
+CREATE UNIQUE INDEX by_token ON store.items (token);
+CREATE INDEX by_words ON store.items USING gin (to_tsvector('simple', n::text));
 INSERT INTO store.items (n, price) VALUES (1, 9), (2, 1000.50);
 CREATE VIEW store.guarded WITH (security_barrier) AS SELECT n FROM store.items WHERE n > 1
 """
@@ -66,10 +68,17 @@ def test_the_application_works_and_omissions_are_ordered_by_consequence(
     assert lists[ANSWERS] > {
         "time zone Asia/Tokyo",
         "search path store",
+        "unique index store.by_token on store.items",
         "tools.uuid_generate_v1mc() in the default of store.items.batch",
     }
     assert ("view store.mine" in lists[ANSWERS]) == has_invokers
-    assert lists[HARMLESS] == {"index store.by_n on store.items"}
+    assert lists[HARMLESS] == {"index store.by_words on store.items"}
+    assert store.execute(
+        "SELECT indexdef FROM pg_indexes WHERE indexname LIKE 'by%' AND schemaname = 'store' ORDER BY 1"
+    ).fetchall() == [
+        ("CREATE INDEX by_n ON store.items USING btree (n DESC) WHERE (n > 0)",),
+        ("CREATE INDEX by_token ON store.items USING btree (token)",),
+    ]
     views = store.execute("SELECT relname, reloptions FROM pg_class WHERE relname IN ('mine', 'guarded')").fetchall()
     assert views == [("guarded", ["security_barrier=true"])]
     assert store.execute("INSERT INTO store.items (n) VALUES (5) RETURNING total, price").fetchall() == [(25, 0)]

@@ -30,7 +30,6 @@ LEFT_OUT = {
     "foreign key payments_film_fkey on rentals.payments",
     "function rentals.code()",
     "function rentals.touch()",
-    "index rentals.payments_paid on rentals.payments",
     "partitions or child tables of rentals.notes",
     "partitions or child tables of rentals.payments",
     "primary key of rentals.notes",

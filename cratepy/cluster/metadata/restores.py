@@ -28,6 +28,7 @@ from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.table_blocks import check_replication
 from cratepy.model.cluster.commands import BeginRestore, RestoredTable
+from cratepy.model.cluster.index_names import name_indexes
 from cratepy.model.cluster.partitions import partition_ident, partitions_of
 from cratepy.model.cluster.recreation import record_new_objects
 from cratepy.model.cluster.rollup_sources import may_bring_counted_rows
@@ -117,7 +118,7 @@ def _add_restored_tables(
             if existing is not None or str(definition.name) in state.views or str(definition.name) in names:
                 raise RelationAlreadyExists(f"Relation '{definition.name}' already exists.")
             names.add(str(definition.name))
-        made[definition.uuid] = definition
+        made[definition.uuid] = name_indexes(state, definition)
     table_commands.check_shard_limit(state, sum(len(table.primary_terms) for table in tables))
     terms = {table.definition.uuid: table.primary_terms for table in tables}
     placed = allocation.allocate_new_tables(state, made.values(), avoided, terms=terms)

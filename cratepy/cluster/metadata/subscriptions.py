@@ -162,6 +162,8 @@ def _sync_subscription(
     if not state.all_nodes_have(Capability.AUTO_SHARDS):
         # The choices of an upgraded publisher would keep this cluster's older nodes from joining after a restart.
         published = replace(published, tables=tuple(replace(remote, growth=None) for remote in published.tables))
+    if not state.all_nodes_have(Capability.SORTED_INDEXES):
+        published = replace(published, tables=tuple(replace(remote, sorted_indexes=()) for remote in published.tables))
     before = state
     problems: list[CrateError] = [PublicationUnknown(f"Publication '{name}' unknown") for name in published.unknown]
     mirrors = _find_mirrors(state, subscription.name)

@@ -60,6 +60,7 @@ from cratepy.model.cluster.commands import (
     RenameTable,
     SwapTables,
 )
+from cratepy.model.cluster.index_names import name_indexes
 from cratepy.model.cluster.partitions import partitions_of, tables_with_shards
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.cluster.state import ClusterState, TableState
@@ -494,7 +495,12 @@ def swap_tables(state: ClusterState, command: SwapTables) -> ClusterState:
             *_rename_definitions(state, target, command.source),
         )
         state = with_definitions(state, swapped)
-    return drop_tables(state, {target.definition.uuid}) if command.drops_source else state
+    if command.drops_source:
+        state = drop_tables(state, {target.definition.uuid})
+    # A table that has moved to another schema may find the names of its indexes taken.
+    moved = (state.tables[table.definition.uuid].definition for table in found if table.definition.uuid in state.tables)
+    renamed = [new for old in moved if (new := name_indexes(state, old)) != old]
+    return with_definitions(state, renamed) if renamed else state
 
 
 def check_primaries(table: TableState) -> None:

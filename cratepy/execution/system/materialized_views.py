@@ -20,7 +20,7 @@ def _pg_matviews(system: SystemView) -> Iterator[Row]:
             "schemaname": table.name.schema,
             "matviewname": table.name.name,
             "matviewowner": view.owner,
-            "hasindexes": False,
+            "hasindexes": bool(table.sorted_indexes),
             "ispopulated": view.is_populated,
             "definition": system.show_query(view.sql),
         }

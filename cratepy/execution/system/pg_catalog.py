@@ -11,12 +11,19 @@ from functools import cache, partial
 from typing import Any, Final
 
 from cratepy.execution.system.information_schema import schema_names, user_tables, visible_columns
+from cratepy.execution.system.pg_indexes import (
+    list_index_columns,
+    list_selected_indexes,
+    number_key_columns,
+    pg_index,
+    pg_indexes,
+)
 from cratepy.execution.system.pg_types import OPERATOR_CLASS_OID, composite_relation_oid, list_io_functions
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.functions.catalog.function_descriptions import pseudo_type_oid
-from cratepy.functions.catalog.pg_functions import index_definition
 from cratepy.functions.registry import procedures
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction, user_type
+from cratepy.model.catalog.index_text import list_indexes
 from cratepy.model.catalog.names import CATALOG_NAME, RelationName
 from cratepy.model.catalog.oids import (
     DATABASE_OID,
@@ -30,8 +37,8 @@ from cratepy.model.catalog.oids import (
 )
 from cratepy.model.catalog.schema import TableDefinition, primary_key_name
 from cratepy.model.catalog.sequences import shown_default
+from cratepy.model.catalog.sorted_indexes import INDEX_METHODS
 from cratepy.model.catalog.stored_sql import print_stored_sql
-from cratepy.model.catalog.subcolumns import get_key_column, split_path
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.types.data_types import DataType, TypeKind, innermost
@@ -44,8 +51,11 @@ _IDENTITIES: Final = {"serial": "", "by default": "d", "always": "a"}
 _INTERNAL_LANGUAGE: Final = 12
 _INTERNAL_TYPE: Final = 2281
 _ANY_ELEMENT_TYPE: Final = 2283
-#: The oid, name, kind and handler function of each access method.
-_ACCESS_METHODS: Final = ((2, "heap", "t", "heap_tableam_handler"), (403, "btree", "i", "bthandler"))
+#: The oid, name, kind and handler function of each access method. All methods of indexes work alike.
+_ACCESS_METHODS: Final = (
+    (2, "heap", "t", "heap_tableam_handler"),
+    *((oid, name, "i", "bthandler") for name, oid in INDEX_METHODS.items()),
+)
 
 
 def _pg_namespace(view: SystemView) -> Iterator[Row]:
@@ -108,7 +118,7 @@ def _pg_class(view: SystemView) -> Iterator[Row]:
     views = {found.oid: found for found in view.state.views.values()}
     for oid, name, kind, columns in _relations(view, describes_views="relnatts" in view.wanted_columns):
         table = tables.get(oid)
-        row = _class_row(oid, name, kind, len(columns), has_index=table is not None and bool(table.primary_key))
+        row = _class_row(oid, name, kind, len(columns), has_index=table is not None and any(list_indexes(table)))
         if table is not None and (stored := table.materialized) is not None:
             row |= {"relispopulated": stored.is_populated, "relowner": role_oid(stored.owner)}
         elif oid in views:
@@ -117,17 +127,12 @@ def _pg_class(view: SystemView) -> Iterator[Row]:
         yield row if table is None else row | {"relchecks": len(table.checks)}
     for sequence in view.state.all_sequences():
         yield _class_row(sequence.oid, sequence.name, "S", 0, has_index=False)
-    for oid, name, definition in _list_key_indexes(view):
-        yield _class_row(oid, name, "i", len(definition.primary_key), has_index=False)
-
-
-def _list_key_indexes(view: SystemView) -> Iterator[tuple[int, RelationName, TableDefinition]]:
-    """Yield the oid, the name and the table of each index of a primary key that the query may ask about."""
-    for definition in user_tables(view.state):
-        oid = definition.oid + PRIMARY_KEY_INDEX_OFFSET
-        name = RelationName(definition.name.schema, primary_key_name(definition))
-        if definition.primary_key and view.selects(oid, name):
-            yield oid, name, definition
+    for listed in list_selected_indexes(view):
+        index = listed.definition
+        yield _class_row(listed.oid, listed.name, "i", len(index.columns), has_index=False) | {
+            "relam": INDEX_METHODS[index.method],
+            "reloptions": [f"{option}={value}" for option, value in index.options] or None,
+        }
 
 
 def _class_row(oid: int, name: RelationName, kind: str, columns: int, *, has_index: bool) -> dict[str, Any]:
@@ -139,7 +144,7 @@ def _class_row(oid: int, name: RelationName, kind: str, columns: int, *, has_ind
         "reltype": oid - 2 if kind == "c" else 0,
         "reloftype": 0,
         "relowner": SUPERUSER_OID,
-        "relam": 403 if kind == "i" else 2,
+        "relam": 2,
         "relfilenode": 0,
         "reltablespace": 0,
         "relpages": 0,
@@ -198,11 +203,16 @@ def _pg_attribute(view: SystemView) -> Iterator[Row]:
                 is_generated=name in generated.get(oid, nothing),
                 identity=identities.get((oid, name), ""),
             )
-    for index_oid, _, definition in _list_key_indexes(view):
-        for number, name in enumerate(definition.primary_key, start=1):
-            column = get_key_column(definition, name)
+    for listed in list_selected_indexes(view):
+        for number, (name, data_type) in enumerate(list_index_columns(view, listed), start=1):
             yield attribute_row(
-                index_oid, number, name, column.type, is_required=True, has_default=False, is_generated=False
+                listed.oid,
+                number,
+                name,
+                data_type,
+                is_required=not listed.declared,
+                has_default=False,
+                is_generated=False,
             )
 
 
@@ -261,67 +271,21 @@ def _pg_attrdef(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_description(view: SystemView) -> Iterator[Row]:
-    """Yield a ``pg_description`` row for each comment on a table, table column or view."""
+    """Yield a ``pg_description`` row for each comment on a table, table column, index or view."""
     comments = {found.oid: [found.comment] for found in view.state.views.values()}
     comments |= {table.oid: [table.comment, *(c.comment for c in table.columns)] for table in user_tables(view.state)}
+    comments |= {index.oid: [index.declared.comment] for index in list_selected_indexes(view) if index.declared}
     for oid, texts in comments.items():
         for number, text in enumerate(texts):
             if text:
                 yield {"objoid": oid, "classoid": PG_CATALOG_OIDS["pg_class"], "objsubid": number, "description": text}
 
 
-def _pg_index(view: SystemView) -> Iterator[Row]:
-    """Yield a ``pg_index`` row for each table's primary key. Other indexes are not listed."""
-    for definition in view.list_selected_tables():
-        if not definition.primary_key:
-            continue
-        keys = _column_numbers(definition, definition.primary_key)
-        yield {
-            "indexrelid": definition.oid + PRIMARY_KEY_INDEX_OFFSET,
-            "indrelid": definition.oid,
-            "indnatts": len(keys),
-            "indnkeyatts": len(keys),
-            "indisunique": True,
-            "indnullsnotdistinct": False,
-            "indisprimary": True,
-            "indisexclusion": False,
-            "indimmediate": True,
-            "indisclustered": False,
-            "indisvalid": True,
-            "indcheckxmin": False,
-            "indisready": True,
-            "indislive": True,
-            "indisreplident": False,
-            "indkey": keys,
-            "indcollation": [0] * len(keys),
-            "indclass": [OPERATOR_CLASS_OID] * len(keys),
-            "indoption": [0] * len(keys),
-        }
-
-
-def _column_numbers(definition: TableDefinition, names: Iterable[str]) -> list[int]:
-    """Return the 1-based column numbers for the names. A sub-column has the number of its top-level column."""
-    numbers = {column.name: number for number, column in enumerate(definition.columns, start=1)}
-    return [numbers[name if name in numbers else split_path(name)[0]] for name in names]
-
-
-def _pg_indexes(view: SystemView) -> Iterator[Row]:
-    """Yield a ``pg_indexes`` row for each table's primary key. Other indexes are not listed."""
-    for definition in user_tables(view.state):
-        if definition.primary_key:
-            yield {
-                "schemaname": definition.name.schema,
-                "tablename": definition.name.name,
-                "indexname": primary_key_name(definition),
-                "indexdef": index_definition(definition),
-            }
-
-
 def _pg_constraint(view: SystemView) -> Iterator[Row]:
     """Yield a ``pg_constraint`` row for each primary key and check constraint of the user tables."""
     for definition in map(view.show_table, view.list_selected_tables()):
         if definition.primary_key:
-            keys = _column_numbers(definition, definition.primary_key)
+            keys = number_key_columns(definition)
             yield _constraint_row(definition, primary_key_name(definition), "p", keys=keys)
         for check in definition.checks:
             yield _constraint_row(definition, check.name, "c", text=print_stored_sql(check.sql))
@@ -364,13 +328,14 @@ def _constraint_row(
 
 
 def _pg_tables(view: SystemView) -> Iterator[Row]:
-    for _, name, kind, _ in _relations(view, describes_views=False):
+    indexed = {index.table.oid for index in list_selected_indexes(view)}
+    for oid, name, kind, _ in _relations(view, describes_views=False):
         if kind == "r":
             yield {
                 "schemaname": name.schema,
                 "tablename": name.name,
                 "tableowner": "crate",
-                "hasindexes": False,
+                "hasindexes": oid in indexed,
                 "hasrules": False,
                 "hastriggers": False,
                 "rowsecurity": False,
@@ -433,7 +398,8 @@ def pg_procs() -> tuple[Row, ...]:
         for name, kind, signature in procedures()
     ]
     functions += [(name, "f", [parameter], result) for name, (parameter, result) in list_io_functions().items()]
-    functions += [(handler, "f", [_INTERNAL_TYPE], _INTERNAL_TYPE) for *_, handler in _ACCESS_METHODS]
+    handlers = dict.fromkeys(handler for *_, handler in _ACCESS_METHODS)
+    functions += [(handler, "f", [_INTERNAL_TYPE], _INTERNAL_TYPE) for handler in handlers]
     rows: list[Row] = []
     for name, kind, parameters, result in functions:
         rows.append(
@@ -510,8 +476,8 @@ PROVIDERS: Final[Mapping[str, Provider]] = {
     "pg_constraint": _pg_constraint,
     "pg_database": _pg_database,
     "pg_description": _pg_description,
-    "pg_index": _pg_index,
-    "pg_indexes": _pg_indexes,
+    "pg_index": pg_index,
+    "pg_indexes": pg_indexes,
     "pg_language": _pg_language,
     "pg_namespace": _pg_namespace,
     "pg_opclass": _pg_opclass,

@@ -96,13 +96,18 @@ def _pg_description(view: SystemView, rows: Iterable[Row]) -> Iterable[Row]:
 
 
 def _pg_class(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
-    """Hide system, blob and foreign tables, and the keys on sub-columns, which only a hint can define."""
-    keyed_by_path = {
-        table.oid for table in user_tables(view.state) if any(table.column(key) is None for key in table.primary_key)
+    """Hide system, blob and foreign tables."""
+    return (row for row in rows if row["relnamespace"] not in _HIDDEN_SCHEMAS and row["relkind"] != "f")
+
+
+def _pg_index(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
+    """Hide the primary keys of materialized views, and those on sub-columns, which only a hint can define."""
+    hidden = {
+        table.oid + PRIMARY_KEY_INDEX_OFFSET
+        for table in user_tables(view.state)
+        if table.materialized is not None or any(table.column(key) is None for key in table.primary_key)
     }
-    for row in rows:
-        if row["relnamespace"] not in _HIDDEN_SCHEMAS and row["relkind"] != "f":
-            yield {**row, "relhasindex": False} if row["oid"] in keyed_by_path or row["relkind"] == "m" else row
+    return (row for row in rows if row["indexrelid"] not in hidden)
 
 
 def _pg_attribute(view: SystemView, rows: Iterable[Row]) -> Iterator[Row]:
@@ -218,6 +223,7 @@ _ADAPTERS: Final[Mapping[str, Callable[[SystemView, Iterable[Row]], Iterable[Row
     "pg_class": _pg_class,
     "pg_depend": _pg_depend,
     "pg_description": _pg_description,
+    "pg_index": _pg_index,
     "pg_language": _pg_language,
     "pg_namespace": _pg_namespace,
     "pg_proc": _pg_proc,

@@ -20,9 +20,10 @@ from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.catalog_facts import CatalogFacts
 from cratepy.model.catalog.catalog_objects import ForeignTable, RuleGroup, UserFunction
 from cratepy.model.catalog.dump_hints import format_dumped_column
+from cratepy.model.catalog.index_text import IndexPrinter, ListedIndex, list_indexes
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName
-from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, constraint_oid, schema_oid, system_relation_oids
+from cratepy.model.catalog.oids import constraint_oid, schema_oid, system_relation_oids
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.rule_text import make_carrier
 from cratepy.model.catalog.schema import (
@@ -51,26 +52,14 @@ _NAME_PIECE: Final = re.compile(r'"((?>[^"]|"")*+)"?|(\.)|([^".]+)')
 # --- definitions as text ---------------------------------------------------------------------------------------------
 
 
-def _column_list(definition: TableDefinition) -> str:
-    """Return the table's primary key columns, quoted and separated by commas."""
-    return ", ".join(format_identifier(name) for name in definition.primary_key)
-
-
 def key_definition(definition: TableDefinition) -> str:
     """Return the ``PRIMARY KEY (…)`` clause of a table."""
-    return f"PRIMARY KEY ({_column_list(definition)})"
+    return f"PRIMARY KEY ({', '.join(map(format_identifier, definition.primary_key))})"
 
 
 def check_definition(check: CheckConstraint) -> str:
     """Return the SQL text ``CHECK (…)`` of a constraint."""
     return f"CHECK ({print_stored_sql(check.sql)})"
-
-
-def index_definition(definition: TableDefinition) -> str:
-    """Return the CREATE UNIQUE INDEX statement that describes a table's primary key."""
-    table = format_identifier(definition.name.schema, definition.name.name)
-    name = format_identifier(primary_key_name(definition))
-    return f"CREATE UNIQUE INDEX {name} ON {table} USING btree ({_column_list(definition)})"
 
 
 # --- the relations of a statement ------------------------------------------------------------------------------------
@@ -86,6 +75,7 @@ class _CatalogIndex:
     oids: dict[RelationName, int] = field(default_factory=dict)
     tables: dict[int, TableDefinition] = field(default_factory=dict)
     views: dict[int, ViewDefinition] = field(default_factory=dict)
+    indexes: dict[int, ListedIndex] = field(default_factory=dict)
     constraints: dict[int, str] = field(default_factory=dict)
     sequences: dict[int, SequenceDefinition] = field(default_factory=dict)
     #: The columns of all tables, by the type modifiers that pg_dump sees.
@@ -123,10 +113,9 @@ def _get_catalog_index(context: StatementContext) -> _CatalogIndex:
         table = show_table(stored, is_postgres=is_postgres)
         index.add(table.oid, table.name)
         index.tables[table.oid] = table
+        index.indexes.update((listed.oid, listed) for listed in list_indexes(table))
         if table.primary_key:
-            key = primary_key_name(table)
-            index.add(table.oid + PRIMARY_KEY_INDEX_OFFSET, RelationName(table.name.schema, key))
-            index.constraints[constraint_oid(table.oid, key)] = key_definition(table)
+            index.constraints[constraint_oid(table.oid, primary_key_name(table))] = key_definition(table)
         for check in table.checks:
             index.constraints[constraint_oid(table.oid, check.name)] = check_definition(check)
     for view in facts.views:
@@ -138,6 +127,8 @@ def _get_catalog_index(context: StatementContext) -> _CatalogIndex:
     for sequence in facts.sequences:
         index.add(sequence.oid, sequence.name)
         index.sequences[sequence.oid] = sequence
+    for listed in index.indexes.values():  # They come last, because another relation may have taken the name of one.
+        index.add(listed.oid, listed.name)
     return _INDEX_CACHE.put((id(facts), is_postgres), index, facts)
 
 
@@ -247,18 +238,18 @@ def _get_constraintdef(context: StatementContext, oid: int, _pretty: bool = Fals
     return _get_catalog_index(context).constraints.get(oid)
 
 
-def _get_indexdef(context: StatementContext, oid: int, column: int = 0, _pretty: bool = False) -> str | None:
-    """Return the definition of a primary key index, or the name of its 1-based ``column`` if that is not 0.
+def _get_indexdef(context: StatementContext, oid: int, column: int = 0, is_pretty: bool = False) -> str | None:
+    """Return the definition of an index, or that of its 1-based ``column`` if that is not 0.
 
-    This implements pg_get_indexdef. Return None if the oid belongs to no known table's index or ``column`` is out of
-    range.
+    This implements pg_get_indexdef. Return None if the oid belongs to no index or ``column`` is out of range.
     """
-    table = _get_catalog_index(context).tables.get(oid - PRIMARY_KEY_INDEX_OFFSET)
-    if table is None:
+    catalog = _get_catalog_index(context)
+    if (listed := catalog.indexes.get(oid)) is None:
         return None
+    printer, columns = IndexPrinter(catalog.is_postgres, is_pretty), listed.definition.columns
     if column == 0:
-        return index_definition(table)
-    return format_identifier(table.primary_key[column - 1]) if 1 <= column <= len(table.primary_key) else None
+        return printer.format_statement(listed, _regclass_text(context, listed.table.oid) if is_pretty else "")
+    return printer.format_column(columns[column - 1]) if 1 <= column <= len(columns) else None
 
 
 def _get_viewdef(context: StatementContext, oid: int, _pretty: object = None) -> str | None:
@@ -275,11 +266,12 @@ def _get_viewdef_by_name(context: StatementContext, name: str, _pretty: object =
 
 
 def _obj_description(context: StatementContext, oid: int, catalog: str = "pg_class") -> str | None:
-    """Return the comment on a table or view, or None if there is none or ``catalog`` is not ``pg_class``.
+    """Return the comment on a table, view or index, or None if there is none or ``catalog`` is not ``pg_class``.
 
     This implements obj_description.
     """
-    found = _get_catalog_index(context).tables.get(oid) or _get_catalog_index(context).views.get(oid)
+    known = _get_catalog_index(context)
+    found = known.indexes[oid].declared if oid in known.indexes else known.tables.get(oid) or known.views.get(oid)
     return None if found is None or catalog != "pg_class" else found.comment or None
 
 

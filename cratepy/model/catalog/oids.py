@@ -12,6 +12,7 @@ from functools import cache
 from typing import Final
 
 from cratepy.model.catalog.names import SUPERUSER, RelationName
+from cratepy.model.catalog.sorted_indexes import TABLE_INDEXES_MAX
 from cratepy.types.system_relations import assign_system_oids
 
 SCHEMA_OIDS: Final = {"pg_catalog": 11, "doc": 2200, "information_schema": 13_000, "sys": 13_001, "blob": 13_002}
@@ -22,6 +23,12 @@ DATABASE_OID: Final = 1
 PRIMARY_KEY_INDEX_OFFSET: Final = 1_000_000_000
 #: The oid of the table in which a dump has the expired rows of a rollup is the view's oid plus this offset.
 HISTORY_TABLE_OFFSET: Final = 500_000_000
+_INDEX_OIDS: Final = range(600_000_000, PRIMARY_KEY_INDEX_OFFSET)
+
+
+def index_oid(table_oid: int, number: int) -> int:
+    """Return the oid of an index that CREATE INDEX has added."""
+    return _INDEX_OIDS[(table_oid * TABLE_INDEXES_MAX + number) % len(_INDEX_OIDS)]
 
 
 def constraint_oid(table_oid: int, name: str) -> int:

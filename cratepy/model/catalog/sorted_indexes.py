@@ -6,9 +6,13 @@ from typing import Final
 
 import msgspec
 
+from cratepy.types.data_types import UNDEFINED, DataType
+
 #: The keys of one index, as in PostgreSQL, and the indexes of one table.
 INDEX_KEYS_MAX: Final = 32
 TABLE_INDEXES_MAX: Final = 64
+#: PostgreSQL's methods of indexes, with their oids in ``pg_am``.
+INDEX_METHODS: Final = {"btree": 403, "hash": 405, "gist": 783, "gin": 2742, "brin": 3580, "spgist": 4000}
 
 
 class IndexKey(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
@@ -23,6 +27,16 @@ class IndexKey(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_default
     #: The order as it was written. An index is read in either direction, so storage ignores it.
     is_descending: bool = False
     nulls_first: bool | None = None
+    #: The collation and the operator class as SQL. They are only shown.
+    modifiers: str = ""
+    #: The type that the catalogs show, unless the key is a whole column.
+    type: DataType = UNDEFINED
+    #: True if the SQL means the same with either compatibility, so that it is shown without the comment that names one.
+    is_neutral: bool = False
+
+    @property
+    def has_nulls_first(self) -> bool:
+        return self.is_descending if self.nulls_first is None else self.nulls_first
 
 
 class SortedIndexDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
@@ -32,3 +46,15 @@ class SortedIndexDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True,
     keys: tuple[IndexKey, ...]
     #: The word after USING. All methods get the same structure.
     method: str = "btree"
+    #: Tells the index from the others of its table, and gives it an oid that a new name does not change.
+    number: int = 0
+    #: The clauses INCLUDE, WHERE and WITH. Storage ignores them: an index has all rows, and the table has the values.
+    included: tuple[IndexKey, ...] = ()
+    condition: IndexKey | None = None
+    options: tuple[tuple[str, str], ...] = ()
+    comment: str = ""
+
+    @property
+    def columns(self) -> tuple[IndexKey, ...]:
+        """The columns of the index as PostgreSQL counts them."""
+        return (*self.keys, *self.included)

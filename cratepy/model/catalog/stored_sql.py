@@ -18,6 +18,7 @@ from collections.abc import Iterator
 from dataclasses import field
 from typing import Final
 
+from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.model.catalog.stored_compatibility import find_mark_end
@@ -88,6 +89,26 @@ def print_stored_sql(sql: str) -> str:
             if call.text == "(" and name.name in FILE_FUNCTIONS:
                 _mask_call(call)
     return "".join(node.space + node.text for node in _walk(nodes)).lstrip()
+
+
+@functools.lru_cache(maxsize=PRINTED_DEFINITIONS_MAX)
+def print_bare_expression(sql: str) -> tuple[str, str]:
+    """Print a stored expression without outer parentheses and needless quotes.
+
+    Also return the name of its column or function if it is only a column or a call, and otherwise an empty string.
+    """
+    nodes = _parse(sql)
+    while len(nodes) == 1 and nodes[0].text == "(":
+        nodes = nodes[0].children[:-1]
+    is_named = [node.text for node in nodes[1:]] in ([], ["("]) and nodes[0].text.lower() != "not"
+    name = nodes[0].name.replace('""', '"') if is_named else ""
+    tokens = list(_walk(nodes))
+    for node, after in itertools.zip_longest(tokens, tokens[1:]):
+        if node.kind == "quoted":
+            node.text = format_identifier(node.name.replace('""', '"'))
+        elif node.kind == "word" and after is not None and after.text == "(" and not after.space:
+            node.text = node.name
+    return "".join(node.space + node.text for node in tokens).lstrip(), name
 
 
 def list_quoted_names(sql: str) -> set[str]:

@@ -656,23 +656,35 @@ class ScriptNode(msgspec.Struct, frozen=True):
 
 
 class IndexKeyNode(msgspec.Struct, frozen=True, kw_only=True):
-    """A column or expression in CREATE INDEX, with its text."""
+    """The text of a column or expression in CREATE INDEX. ``modifiers`` has its collation and operator class as SQL."""
 
-    expression: Node
     text: str
+    modifiers: str = ""
     is_descending: bool = False
     nulls_first: bool | None = None
 
 
 class CreateIndexNode(msgspec.Struct, frozen=True, kw_only=True):
-    name: str | None
+    """A CREATE INDEX. The name and the text of the condition are empty if it has none."""
+
+    name: str
     table: tuple[str, ...]
     method: str
     keys: tuple[IndexKeyNode, ...]
+    included: tuple[str, ...]
+    options: tuple[tuple[str, str], ...]
+    condition: str
 
 
-class DropIndexNode(msgspec.Struct, frozen=True, kw_only=True):
+class ChangeIndexNode(msgspec.Struct, frozen=True, kw_only=True):
+    """A DROP INDEX, ALTER INDEX … RENAME, COMMENT ON INDEX or REINDEX, which their command tags tell apart."""
+
+    tag: str
     name: tuple[str, ...]
+    #: The new name or the comment.
+    text: str = ""
+    #: True for REINDEX TABLE, which has the name of a table.
+    is_table: bool = False
 
 
 class CommentNode(msgspec.Struct, frozen=True, kw_only=True):
@@ -793,7 +805,7 @@ DdlStatement = (
     | AddLabelNode
     | CommentNode
     | CreateIndexNode
-    | DropIndexNode
+    | ChangeIndexNode
 )
 RoleStatement = CreateRoleNode | AlterRoleNode | DropRoleNode | CreateTokenNode | DropTokenNode | PrivilegesNode
 SnapshotStatement = (

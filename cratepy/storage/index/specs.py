@@ -17,7 +17,7 @@ import numpy as np
 from cratepy import __version__, limits
 from cratepy.model.catalog.sorted_indexes import IndexKey
 from cratepy.model.catalog.subcolumns import get_key_column
-from cratepy.model.plan.expressions import Column, Expression
+from cratepy.model.plan.expressions import Cast, Column, Expression
 from cratepy.model.plan.walk import subexpressions, transform
 from cratepy.plan_analysis.volatility import is_immutable
 from cratepy.storage.index.keys import (
@@ -34,7 +34,7 @@ from cratepy.storage.index.keys import (
 from cratepy.storage.segment.blocks import Layout
 from cratepy.support.decoders import make_msgpack_decoder
 from cratepy.support.records import dataclass
-from cratepy.types.data_types import OBJECT, DataType, TypeKind, innermost
+from cratepy.types.data_types import OBJECT, TEXT, DataType, TypeKind, innermost
 
 #: The combinations of columns whose specification a layout keeps.
 LAYOUT_SPECS_MAX: Final = 256
@@ -193,6 +193,8 @@ def _identify(expression: Expression, source_of: Callable[[Column], str]) -> byt
     """Return bytes that are equal for two expressions that compute the same from the same sources."""
 
     def rename(node: Expression) -> Expression:
+        if isinstance(node, Cast) and node.type == TEXT and node.argument.type.kind is TypeKind.TEXT:
+            return node.argument  # PostgreSQL prints lower(name) as lower((name)::text) if the column is a varchar.
         return Column(0, source_of(node), _without_fields(node.type)) if isinstance(node, Column) else node
 
     return msgspec.msgpack.encode(transform(expression, rename))

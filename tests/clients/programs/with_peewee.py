@@ -25,4 +25,4 @@ assert [(column.name, column.primary_key) for column in db.get_columns("note", "
     ("body", False),
 ]
 assert db.get_primary_keys("note", "doc") == ["id"]
-assert [index.columns for index in db.get_indexes("note", "doc")] == [["id"]]
+assert sorted(index.columns for index in db.get_indexes("note", "doc")) == [["id"], ["text"]]

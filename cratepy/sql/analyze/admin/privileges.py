@@ -93,7 +93,7 @@ def check_statement_privileges(context: Context, node: statement_tree.Statement)
             | statement_tree.AddLabelNode()
             | statement_tree.CommentNode()
             | statement_tree.CreateIndexNode()
-            | statement_tree.DropIndexNode()
+            | statement_tree.ChangeIndexNode()
             | statement_tree.RuleStatement()
         ):
             pass  # checked when their relations, or the schema of a new one, are resolved

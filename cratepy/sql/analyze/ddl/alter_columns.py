@@ -34,6 +34,7 @@ from cratepy.model.cluster.commands import ChangeTable, Command
 from cratepy.model.plan.plans import ConstraintPlan, RewritePlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, column_at, with_column
+from cratepy.sql.analyze.ddl.index_keys import adapt_indexes, drop_from_indexes, rename_in_indexes
 from cratepy.sql.analyze.ddl.object_keys import drop_keys, rename_key
 from cratepy.sql.analyze.ddl.sequences import with_identity
 from cratepy.sql.analyze.ddl.table_definitions import analyze_check_constraints, check_new_column_name
@@ -72,7 +73,7 @@ def change_table(
             if len(old) > 1:
                 context.notices += warn_of_changed_labels(table, old[:1])
                 return rename_key(context, table, old, new[-1])
-            changed = _rename_column(table, old[0], new[0])
+            changed = adapt_indexes(context, table, _rename_column(table, old[0], new[0]))
         case "drop_constraint":
             # Unenforced constraints are not stored, so a session that accepts them may drop a name that does not exist.
             changed = _without_constraint(replace(node, if_exists=node.if_exists or context.accepts_unenforced), table)
@@ -126,6 +127,7 @@ def _drop_columns(node: statement_tree.AlterTableNode, table: TableDefinition) -
         columns=tuple(column for column in table.columns if column.name not in gone),
         checks=tuple(check for check in table.checks if not referenced_column_names(check.sql) & gone),
         indexes=tuple(index for index in table.indexes if not _is_subcolumn_index(index, gone)),
+        sorted_indexes=drop_from_indexes(table, [path for path in node.paths if _path_exists(table, path)]),
         required_parts=tuple(path for path in table.required_parts if split_path(path)[0] not in gone),
         part_defaults=tuple(part for part in table.part_defaults if split_path(part.path)[0] not in gone),
         sort_key=change_sort_key(table, lambda paths: (path for path in paths if split_path(path)[0] not in gone)),
@@ -233,6 +235,7 @@ def _rename_column(table: TableDefinition, old: str, new: str) -> TableDefinitio
         required_parts=tuple(map(moved, table.required_parts)),
         part_defaults=tuple(map(subcolumn, table.part_defaults)),
         indexes=tuple(_rename_index_paths(index, moved) for index in table.indexes),
+        sorted_indexes=rename_in_indexes(table, (old,), new),
         ordinals=() if list(ordinals) == column_paths(columns) else ordinals,
     )
 

@@ -58,7 +58,7 @@ from cratepy.sql.analyze.ddl.column_definitions import column_at, with_column
 from cratepy.sql.analyze.ddl.foreign import analyze_foreign_ddl
 from cratepy.sql.analyze.ddl.owners import change_owner
 from cratepy.sql.analyze.ddl.sequences import analyze_sequence_ddl, drop_sequences
-from cratepy.sql.analyze.ddl.sorted_indexes import create_index, drop_index
+from cratepy.sql.analyze.ddl.sorted_indexes import analyze_index_ddl
 from cratepy.sql.analyze.ddl.user_functions import analyze_function_ddl
 from cratepy.sql.analyze.ddl.user_types import add_label, create_type, drop_types
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
@@ -124,10 +124,8 @@ def analyze_ddl(context: Context, node: statement_tree.DdlStatement) -> tuple[An
             return _wrap_command(add_label(context, node), "ALTER")
         case statement_tree.CommentNode():
             return wrap_plan(_analyze_comment(context, node), "COMMENT")
-        case statement_tree.CreateIndexNode():
-            return wrap_plan(create_index(context, node), "CREATE INDEX")
-        case statement_tree.DropIndexNode():
-            return wrap_plan(drop_index(context, node), "DROP INDEX")
+        case statement_tree.CreateIndexNode() | statement_tree.ChangeIndexNode():
+            return wrap_plan(*analyze_index_ddl(context, node))
         case statement_tree.SequenceNode():
             return wrap_plan(analyze_sequence_ddl(context, node), "CREATE" if node.action == "create" else "ALTER")
         case statement_tree.SwapTablesNode():

@@ -13,7 +13,9 @@ from cratepy.errors import OperationOnInaccessibleRelation
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import ColumnDefinition, TableDefinition
 from cratepy.model.catalog.shard_growth import AUTO_SHARDS
+from cratepy.model.cluster.index_names import name_indexes
 from cratepy.sql.analyze.context import Context
+from cratepy.sql.analyze.ddl.index_keys import analyze_indexes_again
 
 replace = msgspec.structs.replace
 
@@ -47,6 +49,11 @@ def like_definition(
         ),
         indexes=found.indexes if has_indexes else (),
         analyzers=found.analyzers if has_indexes else (),
+        sorted_indexes=tuple(
+            replace(index, name="", comment=index.comment if "comments" in including else "")
+            for index in found.sorted_indexes
+            if has_indexes
+        ),
     )
     if "constraints" not in including:
         made = replace(made, primary_key=(), primary_key_name=None, checks=())
@@ -57,7 +64,10 @@ def like_definition(
         made = replace(
             made, settings=sharding, replicas=plain.replicas, column_policy=plain.column_policy, sort_key=None
         )
-    return made
+    # Indexes name their columns by oid, and the master numbers the columns of a new table from 1.
+    made = replace(made, columns=tuple(replace(column, oid=oid) for oid, column in enumerate(made.columns, 1)))
+    made = name_indexes(context.catalog.state, made)
+    return analyze_indexes_again(context, made, made.sorted_indexes)
 
 
 def _copy_column(column: ColumnDefinition, including: frozenset[str]) -> ColumnDefinition:

@@ -22,6 +22,7 @@ from cratepy.model.plan.plans import RewritePlan
 from cratepy.model.plan.row_conversions import KeyChange, RowConversion
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import column_at, with_column
+from cratepy.sql.analyze.ddl.index_keys import rename_in_indexes
 from cratepy.sql.analyze.ddl.rewrites import plan_rewrite
 from cratepy.sql.analyze.expression.stored_expressions import referenced_paths
 from cratepy.types.data_types import DataType, Field, array_of
@@ -46,7 +47,8 @@ def drop_keys(
 def rename_key(context: Context, table: TableDefinition, path: tuple[str, ...], new_name: str) -> RewritePlan:
     """Return the plan that gives an existing key a name that its object does not have yet."""
     change = KeyChange(oid=column_at(table, path[:1]).oid, keys=path[1:], new_name=new_name)
-    return _plan(context, table, _change_key(table, path, new_name), [change])
+    target = replace(_change_key(table, path, new_name), sorted_indexes=rename_in_indexes(table, path, new_name))
+    return _plan(context, table, target, [change])
 
 
 def _plan(context: Context, table: TableDefinition, target: TableDefinition, changes: list[KeyChange]) -> RewritePlan:

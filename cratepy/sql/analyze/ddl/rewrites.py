@@ -33,6 +33,7 @@ from cratepy.model.settings.session_settings import RESTORE
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import column_at, is_declared_varchar, resolve_column_type, with_column
+from cratepy.sql.analyze.ddl.index_keys import adapt_indexes
 from cratepy.sql.analyze.ddl.indexes import column_index, custom_analyzers
 from cratepy.sql.analyze.ddl.table_definitions import analyze_key_columns, check_key_column
 from cratepy.sql.analyze.expression.coercion import cast_to
@@ -84,7 +85,7 @@ def plan_rewrite(
     converted = {change.oid for change in (conversion.type_change, *conversion.key_changes) if change is not None}
     columns = (replace(c, missing_value=b"") if c.missing_value and c.oid in converted else c for c in target.columns)
     return RewritePlan(
-        target=replace(target, columns=tuple(columns)),
+        target=adapt_indexes(context, table, replace(target, columns=tuple(columns))),
         conversion=conversion,
         used_columns=tuple(column for column in table.columns if column.oid in oids),
         moves_rows=moves_rows,
@@ -204,7 +205,7 @@ def change_type(
     is_plain = node.using is None or _is_cast_of(node.using, column.name, node.type)
     is_longer = new.length is None or (old.length is not None and old.length <= new.length)
     if is_plain and (old == new or (old.kind == new.kind == TypeKind.TEXT and is_longer)):
-        return ChangeTable(definition=with_column(table, replace(column, type=new)))
+        return ChangeTable(definition=adapt_indexes(context, table, with_column(table, replace(column, type=new))))
     obstacle = _find_obstacle(table, column, new)
     if is_plain and old == with_millis(new) and (obstacle or not context.target.has_table_rewrites):
         # Migration tools restate the types that earlier versions accepted, in which TIMESTAMP(6) had milliseconds.

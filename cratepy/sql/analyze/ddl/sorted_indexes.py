@@ -1,4 +1,4 @@
-"""Analyzes CREATE INDEX and DROP INDEX, which change the definition of a table.
+"""Analyzes the statements that create, change and drop indexes. Each of them changes the definition of a table.
 
 Earlier releases accepted and ignored every such statement, and scripts rely on that. One that cannot be carried out
 therefore gives a notice instead of an error.
@@ -6,130 +6,130 @@ therefore gives a notice instead of an error.
 
 from __future__ import annotations
 
-import itertools
-import re
 from typing import Final
 
 import msgspec
 from msgspec.structs import replace
 
 from cratepy.errors import CrateError, UnsupportedFeature
-from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
+from cratepy.model.catalog.index_text import ListedIndex, list_indexes
+from cratepy.model.catalog.names import AUDIT_LOG, quoted_name
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.catalog.sorted_indexes import INDEX_KEYS_MAX, TABLE_INDEXES_MAX, IndexKey, SortedIndexDefinition
-from cratepy.model.catalog.subcolumns import subcolumn_at
+from cratepy.model.catalog.sorted_indexes import INDEX_KEYS_MAX, INDEX_METHODS, TABLE_INDEXES_MAX, SortedIndexDefinition
 from cratepy.model.cluster.commands import ChangeTable
-from cratepy.model.plan.expressions import Call, Cast, Column, Expression, Literal
-from cratepy.model.plan.plans import NO_STATEMENT, CommandPlan, NoOperationPlan, Plan
-from cratepy.model.plan.walk import has_columns, replace_subexpressions
-from cratepy.plan_analysis.volatility import is_foldable, is_immutable
+from cratepy.model.cluster.index_names import list_taken_names, name_indexes
+from cratepy.model.plan.plans import CommandPlan, NoOperationPlan, Plan
+from cratepy.model.settings.session_settings import TRANSACTION_READ_ONLY
 from cratepy.sql.analyze.context import Context
-from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
-from cratepy.sql.analyze.expression.stored_expressions import as_written, table_scope, to_stored_sql
-from cratepy.sql.parse.statement_tree import CreateIndexNode, DropIndexNode, IndexKeyNode
-from cratepy.types.data_types import TypeKind, innermost
+from cratepy.sql.analyze.ddl.index_keys import analyze_index, analyze_indexes_again, make_key
+from cratepy.sql.parse.statement_tree import ChangeIndexNode, CreateIndexNode
 
-#: A sorted index cannot serve the conditions that are used on these kinds.
-_UNSORTED_KINDS: Final = (
-    TypeKind.UNDEFINED,
-    TypeKind.OBJECT,
-    TypeKind.JSON,
-    TypeKind.RECORD,
-    TypeKind.GEO_POINT,
-    TypeKind.GEO_SHAPE,
-    TypeKind.FLOAT_VECTOR,
-)
+#: The definition of an index, with its name and comment, is part of the cluster state.
+INDEX_DEFINITION_BYTES_MAX: Final = 32 * 1024
 
 
-def create_index(context: Context, node: CreateIndexNode) -> Plan:
-    """Return the plan that adds an index to its table."""
+def analyze_index_ddl(context: Context, node: CreateIndexNode | ChangeIndexNode) -> tuple[Plan, str]:
+    """Return the plan of a statement about an index, and its command tag."""
+    tag = "CREATE INDEX" if isinstance(node, CreateIndexNode) else node.tag
     try:
-        table = context.catalog.table(node.table, "ALTER", is_local=True)
-        context.require("An index")
-        if len(node.keys) > INDEX_KEYS_MAX or len(table.sorted_indexes) >= TABLE_INDEXES_MAX:
-            raise UnsupportedFeature(f"a table has at most {TABLE_INDEXES_MAX} indexes of {INDEX_KEYS_MAX} keys each")
-        keys = tuple(analyze_index_key(context, table, key) for key in node.keys)
+        if context.session.settings.get(TRANSACTION_READ_ONLY) == "on":
+            raise UnsupportedFeature("the transaction is read-only")
+        return _create(context, node) if isinstance(node, CreateIndexNode) else _change(context, node), tag
     except CrateError as error:
-        return NoOperationPlan(notice=f"CREATE INDEX does nothing: {error.message}")
-    taken = _list_indexed_tables(context, table.name.schema)
-    if node.name in taken:
-        return NoOperationPlan(notice=f'relation "{node.name}" already exists, skipping')
-    stem = "_".join([table.name.name, *(re.findall(r"\w+|$", key.text.lower())[0] for key in node.keys), "idx"])
-    names = (f"{stem}{number or ''}" for number in itertools.count())
+        return NoOperationPlan(notice=f"{tag} does nothing: {error.message}"), tag
+
+
+def _create(context: Context, node: CreateIndexNode) -> Plan:
+    table, state = context.catalog.table(node.table, "ALTER"), context.catalog.state
+    context.require("An index")
+    if node.name in list_taken_names(state, table.name.schema):
+        return _skip_taken_name(node.name)
+    _check_supported(node, table)
+    keys = (
+        replace(
+            make_key(context, table, key.text),
+            modifiers=key.modifiers,
+            is_descending=key.is_descending,
+            nulls_first=key.nulls_first,
+        )
+        for key in node.keys
+    )
     index = SortedIndexDefinition(
-        name=node.name or next(name for name in names if name not in taken), keys=keys, method=node.method
+        name=node.name,
+        keys=tuple(keys),
+        method=node.method,
+        number=min(set(range(TABLE_INDEXES_MAX)) - {other.number for other in table.sorted_indexes}),
+        included=tuple(make_key(context, table, quoted_name(name)) for name in node.included),
+        condition=make_key(context, table, node.condition) if node.condition else None,
+        options=node.options,
     )
-    return CommandPlan(command=ChangeTable(definition=replace(table, sorted_indexes=(*table.sorted_indexes, index))))
+    index = analyze_index(context, table, index)
+    _check_size(index)
+    return _plan_change(name_indexes(state, replace(table, sorted_indexes=(*table.sorted_indexes, index))))
 
 
-def drop_index(context: Context, node: DropIndexNode) -> Plan:
-    """Return the plan that removes an index from its table."""
-    for name in context.catalog.candidates(node.name[-2:]):
-        owner = _list_indexed_tables(context, name.schema).get(name.name)
-        if owner is not None and context.catalog.find((name.schema, owner)) is not None:
-            table = context.catalog.table((name.schema, owner), "ALTER SPACE", is_local=True)
-            kept = tuple(index for index in table.sorted_indexes if index.name != name.name)
-            return CommandPlan(command=ChangeTable(definition=replace(table, sorted_indexes=kept)))
-    return NoOperationPlan(notice=f'index "{node.name[-1]}" does not exist, skipping')
+def _check_supported(node: CreateIndexNode, table: TableDefinition) -> None:
+    if len(node.keys) + len(node.included) > INDEX_KEYS_MAX or len(table.sorted_indexes) >= TABLE_INDEXES_MAX:
+        raise UnsupportedFeature(f"a table has at most {TABLE_INDEXES_MAX} indexes of {INDEX_KEYS_MAX} columns each")
+    if node.method not in INDEX_METHODS:
+        raise UnsupportedFeature(f'the method "{node.method}" is not supported')
+    if any(key.modifiers.endswith("_trgm_ops") for key in node.keys):
+        raise UnsupportedFeature("there are no indexes of trigrams. A full-text index can search within texts")
+    if table.name == AUDIT_LOG:
+        raise UnsupportedFeature("the definition of the audit log cannot be changed")
 
 
-def analyze_index_key(context: Context, table: TableDefinition, node: IndexKeyNode) -> IndexKey:
-    """Analyze a key for the table's current columns. Raise a CrateError if no index can have it."""
-    analyzer = ExpressionAnalyzer(context, table_scope(context, table)[0], clause="an index")
-    with context.in_utc(), as_written(context, node.text):
-        expression = analyzer.analyze(node.expression)
-    if not is_immutable(expression) or not has_columns(expression):
-        raise UnsupportedFeature(f"{node.text} is not an immutable expression of the table's columns")
-    if innermost(expression.type).kind in _UNSORTED_KINDS:
-        raise UnsupportedFeature(f"values of type {expression.type.name} have no useful order")
-    expression = _bind_to_storage(expression, table)
-    key = IndexKey(
-        sql=to_stored_sql(context, node.text), is_descending=node.is_descending, nulls_first=node.nulls_first
-    )
-    if isinstance(expression, Column):
-        return replace(key, source=expression.name)
-    return replace(key, expression=msgspec.msgpack.encode(expression))
+def _check_size(index: SortedIndexDefinition) -> None:
+    if len(msgspec.msgpack.encode(index)) > INDEX_DEFINITION_BYTES_MAX:
+        raise UnsupportedFeature(f"the definition of an index has at most {INDEX_DEFINITION_BYTES_MAX} bytes")
 
 
-def _bind_to_storage(expression: Expression, table: TableDefinition) -> Expression:
-    """Give an expression the form that it has in a scan: it reads sub-columns, and its constants are folded."""
-    columns = {(column.oid, column.name) for column in table.columns}
-    ids: dict[str, int] = {}
-
-    def bind(node: Expression) -> Expression | None:
-        if isinstance(node, Call | Cast) and not has_columns(node) and is_foldable(node):
-            return Literal(evaluate_expression(node, NO_COLUMNS, NO_STATEMENT), node.type)
-        base, path = _split_subscripts(node)
-        if not isinstance(base, Column):
-            return None
-        if (base.id, base.name) not in columns:
-            raise UnsupportedFeature(f"a key may read only the table's own columns, and not {base.name}")
-        source = f"c{base.id}"
-        if path:
-            if (leaf := subcolumn_at(source, base.type, path)) is None or leaf.type != node.type:
-                return None
-            source = leaf.source
-        return Column(ids.setdefault(source, len(ids)), source, node.type)
-
-    return replace_subexpressions(expression, bind)
-
-
-def _split_subscripts(expression: Expression) -> tuple[Expression, tuple[str, ...]]:
-    """Split ``o['a']['b']`` into ``o`` and its keys."""
-    match expression:
-        case Call(function="subscript", arguments=(inner, Literal(value=str(key)), *_)):
-            base, path = _split_subscripts(inner)
-            return base, (*path, key)
+def _change(context: Context, node: ChangeIndexNode) -> Plan:
+    if node.is_table:
+        table = context.catalog.table(node.name, "ALTER")
+        return _reindex(context, table, table.sorted_indexes)
+    if (found := _find_index(context, node.name)) is None:
+        return NoOperationPlan(notice=f'index "{node.name[-1]}" does not exist, skipping')
+    if (index := found.declared) is None:
+        raise UnsupportedFeature(f'"{found.name.name}" is the primary key of {found.table.name}')
+    operation = "ALTER SPACE" if node.tag == "DROP INDEX" else "ALTER"
+    table = context.catalog.table((found.name.schema, found.table.name.name), operation)
+    match node.tag:
+        case "REINDEX":
+            return _reindex(context, table, (index,))
+        case "ALTER INDEX" if node.text in list_taken_names(context.catalog.state, table.name.schema):
+            return _skip_taken_name(node.text)
+        case "DROP INDEX":
+            indexes = tuple(other for other in table.sorted_indexes if other != index)
         case _:
-            return expression, ()
+            changed = replace(index, comment=node.text) if node.tag == "COMMENT" else replace(index, name=node.text)
+            _check_size(changed)
+            indexes = tuple(changed if other == index else other for other in table.sorted_indexes)
+    return _plan_change(replace(table, sorted_indexes=indexes))
 
 
-def _list_indexed_tables(context: Context, schema: str) -> dict[str, str]:
-    """Return the name of the table of each index in a schema."""
-    tables = (table.definition for table in context.catalog.state.tables.values())
-    return {
-        index.name: table.name.name
-        for table in tables
-        for index in table.sorted_indexes
-        if table.is_relation and table.name.schema == schema
-    }
+def _reindex(context: Context, table: TableDefinition, indexes: tuple[SortedIndexDefinition, ...]) -> Plan:
+    """Adapt indexes to the columns that writers have widened. Immutable files never need repacking."""
+    changed = analyze_indexes_again(context, table, indexes)
+    if changed == table:
+        return NoOperationPlan(notice="REINDEX does nothing: no index is out of date")
+    return _plan_change(changed)
+
+
+def _find_index(context: Context, parts: tuple[str, ...]) -> ListedIndex | None:
+    """Return the first index with this name on the search path whose table the user can see."""
+    catalog = context.catalog
+    for name in catalog.candidates(parts):
+        for table in (entry.definition for entry in catalog.state.tables.values()):
+            for index in list_indexes(table) if table.name.schema == name.schema and table.is_relation else ():
+                if index.name == name and catalog.find((name.schema, table.name.name)) is not None:
+                    return index
+    return None
+
+
+def _skip_taken_name(name: str) -> Plan:
+    return NoOperationPlan(notice=f'relation "{name}" already exists, skipping')
+
+
+def _plan_change(table: TableDefinition) -> Plan:
+    return CommandPlan(command=ChangeTable(definition=table))

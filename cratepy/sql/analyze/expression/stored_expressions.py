@@ -71,7 +71,7 @@ def to_stored_sql(context: Context, text: str, *, is_generated: bool = False) ->
     pieces: list[str] = []
     copied_to = 0
     for position in sorted(
-        {name.start - len(_SELECT) for name in column_references(_parse_expression(text)) if name.start >= 0}
+        {name.start - len(_SELECT) for name in column_references(parse_stored_sql(text)) if name.start >= 0}
     ):
         found = _IDENTIFIER.match(text, position)
         if found is None or position < copied_to:
@@ -129,7 +129,7 @@ def _find_quoted_width(cursor: Cursor, calls: Collection[str]) -> list[int]:
     strings = [cursor.index + ahead for ahead in range(width, length) if cursor.peek(ahead) == STRING]
     if not strings:
         return []
-    written = format_syntax_node(_parse_expression(cursor.snippet(cursor.start, cursor.index + length)))
+    written = format_syntax_node(parse_stored_sql(cursor.snippet(cursor.start, cursor.index + length)))
     return strings[:1] if written in calls or f"pg_catalog.{written}" in calls else []
 
 
@@ -171,13 +171,13 @@ def qualify_user_objects(catalog: CatalogView, query: str) -> str:
 
 def referenced_column_names(text: str) -> frozenset[str]:
     """Return the names of the columns that a stored expression refers to."""
-    return frozenset(name.parts[-1] for name in column_references(_parse_expression(text)))
+    return frozenset(name.parts[-1] for name in column_references(parse_stored_sql(text)))
 
 
 def referenced_paths(text: str) -> list[tuple[str, ...]]:
     """Return each column that a stored expression refers to, followed by the constant keys that are applied to it."""
     found = []
-    stack: list[tuple[Any, tuple[str, ...]]] = [(_parse_expression(text), ())]
+    stack: list[tuple[Any, tuple[str, ...]]] = [(parse_stored_sql(text), ())]
     while stack:
         current, keys = stack.pop()
         if isinstance(current, tree.Name):
@@ -192,7 +192,7 @@ def referenced_paths(text: str) -> list[tuple[str, ...]]:
 
 def format_stored_sql(text: str) -> str:
     """Format a stored expression in the style of output column names."""
-    return format_syntax_node(_parse_expression(text))
+    return format_syntax_node(parse_stored_sql(text))
 
 
 def rename_column_in_sql(text: str, old: str, new: str) -> str:
@@ -200,7 +200,7 @@ def rename_column_in_sql(text: str, old: str, new: str) -> str:
     pieces: list[str] = []
     copied_to = 0
     offset = len(_SELECT)
-    named = (name for name in column_references(_parse_expression(text)) if name.parts[-1] == old)
+    named = (name for name in column_references(parse_stored_sql(text)) if name.parts[-1] == old)
     for position in sorted({name.start - offset for name in named}):
         found = _IDENTIFIER.match(text, position)
         assert found is not None, f"no name at {position} of {text}"
@@ -242,7 +242,8 @@ def _closes_last(text: str) -> bool:
 
 
 @functools.lru_cache(STORED_EXPRESSIONS_CACHED_MAX)
-def _parse_expression(text: str) -> tree.Node:
+def parse_stored_sql(text: str) -> tree.Node:
+    """Return the syntax tree of a stored expression."""
     (statement,) = parse(_SELECT + text)
     query = statement.tree
     assert isinstance(query, tree.Query)
@@ -259,7 +260,7 @@ def _analyze_stored(a: ExpressionAnalyzer, text: str, target: DataType, *, zone:
     catalog.is_in_stored_expression = True
     try:
         with a.context.in_zone(zone), a.context.in_stored_sql(Stored.TABLE_EXPRESSION, text):
-            return cast_to_column(a.context, a.analyze(_parse_expression(text)), target)
+            return cast_to_column(a.context, a.analyze(parse_stored_sql(text)), target)
     finally:
         catalog.is_in_stored_expression = False
 
@@ -380,7 +381,7 @@ def analyze_checks(context: Context, definition: TableDefinition) -> tuple[Item,
             Item(
                 context.next_id(),
                 path,
-                a.analyze(_parse_expression(f"{subcolumn_path(quoted_name(base), *keys)} IS NOT NULL")),
+                a.analyze(parse_stored_sql(f"{subcolumn_path(quoted_name(base), *keys)} IS NOT NULL")),
             )
         )
     return tuple(items)

@@ -1,35 +1,65 @@
-"""Parses CREATE INDEX and DROP INDEX."""
+"""Parses CREATE, ALTER and DROP INDEX, COMMENT ON INDEX and REINDEX."""
 
 from __future__ import annotations
 
-from cratepy.errors import ParsingError, UnsupportedFeature
+from cratepy.errors import CrateError
+from cratepy.model.catalog.keywords import format_identifier
+from cratepy.model.catalog.names import quoted_name
 from cratepy.sql.parse.grammar.expressions import parse_expression
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
-from cratepy.sql.parse.statement_tree import CreateIndexNode, DropIndexNode, IndexKeyNode
+from cratepy.sql.parse.statement_tree import ChangeIndexNode, CreateIndexNode, IndexKeyNode, ScriptNode, Statement
 from cratepy.sql.parse.tokens import Cursor
 
 
-def parse_index_statement(cursor: Cursor) -> CreateIndexNode | DropIndexNode | None:
-    """Parse either statement. For any other statement or an unknown form, return None and leave the cursor as it is."""
-    start = cursor.index
-    found: CreateIndexNode | DropIndexNode | None = None
-    try:
-        if cursor.take_words("create", "index"):
-            found = _parse_create(cursor)
-        elif cursor.take_words("drop", "index"):
-            found = _parse_drop(cursor)
-    except (ParsingError, UnsupportedFeature):
-        found = None
-    if found is None or cursor.key:
-        cursor.rewind(start)
+def parse_index_statement(cursor: Cursor) -> Statement | None:
+    """Parse a statement about indexes.
+
+    For any other statement, return None and leave the cursor as it is. So does an unknown form, which then becomes a
+    statement without effect, because earlier releases accepted any text after the first words.
+    """
+    if cursor.key not in ("create", "alter", "drop", "comment", "reindex"):
         return None
+    start = cursor.index
+    try:
+        found = _parse_known_form(cursor)
+    except CrateError:
+        found = None
+    if found is None or cursor.key or cursor.parameters or cursor.unenforced or cursor.selects_into:
+        found = None
+        cursor.rewind(start)
+        cursor.parameters = cursor.positional = 0
+        cursor.unenforced.clear()
+        cursor.selects_into.clear()
+    cursor.new_syntax.clear()  # A node that cannot parse it prevents the index anyway.
     return found
+
+
+def _parse_known_form(cursor: Cursor) -> Statement | None:
+    if cursor.take_words("create", "index"):
+        return _parse_create(cursor)
+    if cursor.take_words("drop", "index"):
+        return _parse_drop(cursor)
+    if cursor.take_words("alter", "index"):
+        cursor.take_words("if", "exists")
+        name = parse_qualified_name(cursor)
+        if cursor.take_words("rename", "to"):
+            return ChangeIndexNode(tag="ALTER INDEX", name=name, text=cursor.any_word())
+    elif cursor.take_words("comment", "on", "index"):
+        name = parse_qualified_name(cursor)
+        cursor.expect("is")
+        return ChangeIndexNode(tag="COMMENT", name=name, text="" if cursor.take("null") else cursor.string())
+    elif cursor.take("reindex"):
+        _parse_options(cursor)
+        if (kind := cursor.any_word()) in ("index", "table"):
+            cursor.take("concurrently")
+            return ChangeIndexNode(tag="REINDEX", name=parse_qualified_name(cursor), is_table=kind == "table")
+    return None
 
 
 def _parse_create(cursor: Cursor) -> CreateIndexNode:
     cursor.take("concurrently")  # No build blocks writes.
     cursor.take_words("if", "not", "exists")
-    name = None if cursor.key == "on" else cursor.name()
+    name = "" if cursor.key == "on" else cursor.any_word()
     cursor.expect("on")
     cursor.take("only")
     table = parse_qualified_name(cursor)
@@ -37,22 +67,58 @@ def _parse_create(cursor: Cursor) -> CreateIndexNode:
     cursor.expect("(")
     keys = cursor.parse_list(_parse_key)
     cursor.expect(")")
-    return CreateIndexNode(name=name, table=table, method=method, keys=keys)
+    included = cursor.parse_parenthesized(cursor.any_word) if cursor.take("include") else ()
+    if cursor.take("nulls"):  # It matters only to a unique index.
+        cursor.take("not")
+        cursor.expect("distinct")
+    options = _parse_options(cursor) if cursor.take("with") else ()
+    if cursor.take("tablespace"):
+        cursor.any_word()
+    condition = ""
+    if cursor.take("where"):
+        start = cursor.start
+        parse_expression(cursor)
+        condition = cursor.snippet(start, cursor.index)
+    return CreateIndexNode(
+        name=name, table=table, method=method, keys=keys, included=included, options=options, condition=condition
+    )
 
 
 def _parse_key(cursor: Cursor) -> IndexKeyNode:
     start = cursor.start
-    expression = parse_expression(cursor)
-    text = cursor.snippet(start, cursor.index)
+    parse_expression(cursor)
+    end, modifiers = cursor.index, []
+    # The expression has consumed the key's COLLATE, whose name may have a schema.
+    length = 4 if cursor.peek(-2) == "." else 2
+    if cursor.collations and cursor.peek(-length) == "collate":
+        end -= length
+        modifiers.append(f"COLLATE {quoted_name(cursor.collations[-1])}")
+    if cursor.key not in ("asc", "desc", "nulls", ",", ")"):
+        modifiers.append(format_identifier(*parse_qualified_name(cursor)))
+        _parse_options(cursor)
     is_descending = not cursor.take("asc") and cursor.take("desc")
     nulls_first = True if cursor.take_words("nulls", "first") else False if cursor.take_words("nulls", "last") else None
-    return IndexKeyNode(expression=expression, text=text, is_descending=is_descending, nulls_first=nulls_first)
+    text = cursor.snippet(start, end)
+    return IndexKeyNode(text=text, modifiers=" ".join(modifiers), is_descending=is_descending, nulls_first=nulls_first)
 
 
-def _parse_drop(cursor: Cursor) -> DropIndexNode:
+def _parse_options(cursor: Cursor) -> tuple[tuple[str, str], ...]:
+    """Parse a list such as ``(fillfactor = 70, fastupdate)`` if there is one."""
+
+    def parse_option() -> tuple[str, str]:
+        name = cursor.any_word()
+        cursor.take("=")
+        return name, "true" if cursor.key in (",", ")", "") else cursor.advance()
+
+    return cursor.parse_parenthesized(parse_option) if cursor.key == "(" else ()
+
+
+def _parse_drop(cursor: Cursor) -> Statement:
     cursor.take("concurrently")
     cursor.take_words("if", "exists")
-    name = parse_qualified_name(cursor)
+    names = cursor.parse_list(parse_qualified_name)
     if not cursor.take("cascade"):
         cursor.take("restrict")
-    return DropIndexNode(name=name)
+    if len(names) > 1:
+        return ScriptNode("DROP INDEX", tuple(f"DROP INDEX {quoted_name(*name)}" for name in names))
+    return ChangeIndexNode(tag="DROP INDEX", name=names[0])

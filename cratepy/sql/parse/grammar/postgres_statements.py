@@ -20,10 +20,10 @@ _NO_INDEXES: Final = "this form of the statement is not supported"
 _NO_OP_REASONS: Final = {
     "vacuum": _MERGED,
     "cluster": _MERGED,
-    "reindex": _MERGED,
+    "reindex": "only REINDEX INDEX and REINDEX TABLE have an effect",
     "checkpoint": "every write is on disk when it is acknowledged",
     "create index": _NO_INDEXES,
-    "alter index": _NO_INDEXES,
+    "alter index": "only RENAME TO has an effect",
     "drop index": _NO_INDEXES,
     "set constraints": "constraints are checked when a row is written",
 }
@@ -37,7 +37,7 @@ _UNSUPPORTED_OBJECTS: Final = {
 
 
 def parse_no_op_statement(cursor: Cursor) -> Statement | None:
-    """Parse a statement that is accepted without effect, such as VACUUM or ALTER INDEX.
+    """Parse a statement that is accepted without effect, such as VACUUM.
 
     Return None for any other statement. CREATE UNIQUE INDEX and LOCK are also recorded in ``cursor.unenforced``. Raises
     UnsupportedFeature for an attempt to create an unsupported kind of object.
@@ -78,7 +78,9 @@ def parse_comment(cursor: Cursor) -> Statement:
     kind = "view" if cursor.take_words("materialized", "view") else cursor.any_word()
     if kind not in ("table", "view", "column"):
         cursor.skip_rest()
-        return NoOperation("COMMENT", notice="COMMENT does nothing: only tables, their columns and views keep one")
+        return NoOperation(
+            "COMMENT", notice="COMMENT does nothing: only tables, their columns, indexes and views keep one"
+        )
     name, column = parse_qualified_name(cursor), None
     if kind == "column":
         if len(name) < 2:

@@ -125,7 +125,7 @@ def _dispatch_statement(cursor: Cursor) -> Statement:
     """Dispatch on the first word and parse a statement, without checking that the tokens end after it."""
     if cursor.key == "(" or cursor.key in ("select", "values", "table"):
         return parse_query(cursor)
-    if cursor.peek() == "index" and (index := parse_index_statement(cursor)) is not None:
+    if (index := parse_index_statement(cursor)) is not None:
         return index
     parse = _STATEMENTS.get(cursor.key)
     if parse is None:

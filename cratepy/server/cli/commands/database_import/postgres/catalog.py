@@ -64,6 +64,11 @@ _CONSTRAINTS: Final = """
     WHERE conrelid = $1 AND contype = $2::text::"char" AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'
     ORDER BY 1
 """
+_INDEXES: Final = """
+    SELECT relname, pg_get_indexdef(oid), obj_description(oid, 'pg_class')
+    FROM pg_index JOIN pg_class ON oid = indexrelid
+    WHERE indrelid = $1 AND indisvalid AND NOT indisprimary AND NOT indisexclusion ORDER BY 1
+"""
 _SEQUENCE: Final = """
     SELECT format_type(seqtypid, NULL) AS type_name, seqincrement, last_value, is_called,
         format('INCREMENT BY %s MINVALUE %s MAXVALUE %s START WITH %s', seqincrement, seqmin, seqmax, seqstart)
@@ -130,12 +135,23 @@ class Column:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Index:
+    """An index. A unique one becomes an ordinary one, which serves the same lookups."""
+
+    name: str
+    #: The text of CREATE INDEX from USING on.
+    definition: str
+    comment: str | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Table:
     name: RelationName
     columns: tuple[Column, ...]
     #: The clause of the primary key.
     key: str | None
     checks: Mapping[str, str]
+    indexes: tuple[Index, ...]
     comment: str | None
     #: An indexed column without NULLs, by whose ranges the rows are copied.
     batched_by: Column | None
@@ -149,6 +165,7 @@ class View:
     kind: str
     query: str
     is_barrier: bool
+    indexes: tuple[Index, ...]
     comment: str | None
 
 
@@ -255,6 +272,7 @@ class _CatalogReader:
             kind="view" if row["relkind"] == "v" else "materialized view",
             query=query if row["relispopulated"] else f"{query} WITH NO DATA",
             is_barrier="security_barrier" in row["switches"],
+            indexes=tuple(self._read_indexes(row["oid"])),
             comment=row["comment"],
         )
 
@@ -280,6 +298,7 @@ class _CatalogReader:
             columns=columns,
             key=key,
             checks=self._read_checks(name, relation["oid"], columns),
+            indexes=tuple(self._read_indexes(relation["oid"])),
             comment=relation["comment"],
             batched_by=max(ranks, key=ranks.__getitem__, default=None),
         )
@@ -308,6 +327,11 @@ class _CatalogReader:
                 name = f"{table.name}_{column.name}_domain_{number}"
                 checks[name] = _replace_tokens(check, {"VALUE": quoted_name(column.name)})
         return {name: self._translate(check) for name, check in checks.items()}
+
+    def _read_indexes(self, oid: int) -> Iterator[Index]:
+        for name, statement, comment in self._source.fetch(_INDEXES, oid):
+            start = next(token.start() for token in _TOKEN.finditer(statement) if token[0] == "USING")
+            yield Index(name=name, definition=self._translate(statement[start:]), comment=comment)
 
     def _read_column(self, table: RelationName, row: Any) -> Column:
         column_type = self._types.map_column(row["atttypid"], row["atttypmod"])

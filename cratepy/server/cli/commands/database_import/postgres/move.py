@@ -10,7 +10,7 @@ from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.server.cli.commands.client import RequestFailed
 from cratepy.server.cli.commands.database_import.names import make_digest, quote_relation
-from cratepy.server.cli.commands.database_import.postgres.catalog import Counter, Database, Table, View
+from cratepy.server.cli.commands.database_import.postgres.catalog import Counter, Database, Index, Table, View
 from cratepy.server.cli.commands.database_import.postgres.rows import TableRows
 from cratepy.server.cli.commands.database_import.postgres.source import Source
 from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
@@ -77,6 +77,9 @@ class PostgresMove:
                 self._target.omit(Consequence.INSERTS, f"{clause} of {table.name}.{column.name}")
         for name in self._list_missing_checks(table, target):
             self._target.omit(Consequence.ANSWERS, f"check {name} on {table.name}")
+        for index in table.indexes:
+            if not self._has_index(target, index):
+                self._target.omit(Consequence.HARMLESS, f"index {table.name.schema}.{index.name} on {table.name}")
         return count
 
     def format_definition(self, table: Table) -> str:
@@ -110,7 +113,7 @@ class PostgresMove:
         return rows.copy(foreign_table, batch_rows=self._batch_rows)
 
     def complete_table(self, table: Table, temporary: RelationName) -> None:
-        """Add the counters, defaults, checks and comments, and rename the table."""
+        """Add the counters, defaults, checks, indexes and comments, and rename the table."""
         target = quote_relation(temporary)
         for column in table.columns:
             name = quoted_name(column.name)
@@ -131,8 +134,24 @@ class PostgresMove:
         for name in self._list_missing_checks(table, target):
             add = f"ALTER TABLE {target} ADD CONSTRAINT {quoted_name(name)} CHECK ({table.checks[name]})"
             self._target.attempt(add, Consequence.ANSWERS, f"check {name} on {table.name}")
+        self._create_indexes(table, target)
         self._comment(f"TABLE {target}", table.comment, on=str(table.name))
         self._client.sql(f"ALTER TABLE {target} RENAME TO {quoted_name(table.name.name)}")
+
+    def _create_indexes(self, relation: Table | View, target: str) -> None:
+        """Create the indexes, and list the others with the notice that CREATE INDEX gives in place of an error."""
+        schema = relation.name.schema
+        for index in relation.indexes:
+            subject = f"index {schema}.{index.name} on {relation.name}"
+            reply = self._client.sql(f"CREATE INDEX {quoted_name(index.name)} ON {target} {index.definition}")
+            if self._has_index(target, index):
+                self._comment(f"INDEX {quoted_name(schema, index.name)}", index.comment, on=subject)
+            else:
+                self._target.omit(Consequence.HARMLESS, ": ".join((subject, *reply.get("warnings", ()))))
+
+    def _has_index(self, target: str, index: Index) -> bool:
+        query = "SELECT relname FROM pg_index JOIN pg_class ON oid = indexrelid WHERE indrelid"
+        return index.name in self._list_names(query, target)
 
     def _list_missing_checks(self, table: Table, target: str) -> list[str]:
         if not table.checks:
@@ -149,6 +168,7 @@ class PostgresMove:
         options = " WITH (security_barrier)" if view.is_barrier else ""
         reason = self._target.find_refusal(f"CREATE {subject}{options} AS {view.query}")
         if reason is None:
+            self._create_indexes(view, quote_relation(view.name))
             self._comment(subject, view.comment, on=str(view.name))
         return reason
 

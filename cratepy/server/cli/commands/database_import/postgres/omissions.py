@@ -12,7 +12,8 @@ from cratepy.server.cli.commands.database_import.reporting import Consequence, O
 _CHOSEN: Final = """
     WITH relations AS (SELECT *, oid::regclass AS name FROM pg_class WHERE oid = ANY ($1::oid[])),
     schemas AS (SELECT oid FROM pg_namespace WHERE nspname = ANY ($2::text[])),
-    indexes AS (SELECT indisunique, format('index %s on %s', indexrelid::regclass, name) AS line
+    indexes AS (SELECT indisunique, format('index %s on %s', indexrelid::regclass, name) AS line,
+            indisvalid AND NOT relispartition AS is_created
         FROM pg_index JOIN relations r ON r.oid = indrelid
         WHERE indexrelid NOT IN (SELECT conindid FROM pg_constraint WHERE contype <> 'f')
         AND indexrelid NOT IN (SELECT inhrelid FROM pg_inherits)),
@@ -82,7 +83,7 @@ _ANSWERS: Final = """
     UNION ALL SELECT format('role %I', rolname) FROM pg_roles WHERE rolname !~ '^pg_' AND oid <> 10
 """
 _HARMLESS: Final = """
-    SELECT line FROM indexes WHERE NOT indisunique
+    SELECT line FROM indexes WHERE NOT indisunique AND NOT is_created
     UNION ALL SELECT format('domain %s: its columns get its base type, default and checks', oid::regtype) FROM pg_type
         WHERE typtype = 'd' AND typnamespace IN (TABLE schemas)
     UNION ALL SELECT format('check %I on %s: it is NOT ENFORCED', conname, name)

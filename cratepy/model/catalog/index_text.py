@@ -1,0 +1,91 @@
+"""Describes the indexes of a table, including that of its primary key, as PostgreSQL's catalogs do."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+from cratepy.model.catalog.keywords import format_identifier
+from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.model.catalog.oids import PRIMARY_KEY_INDEX_OFFSET, index_oid
+from cratepy.model.catalog.schema import TableDefinition, primary_key_name
+from cratepy.model.catalog.sorted_indexes import IndexKey, SortedIndexDefinition
+from cratepy.model.catalog.sql_text import quote_literal
+from cratepy.model.catalog.stored_compatibility import is_postgres_sql, mark_expression, without_mark
+from cratepy.model.catalog.stored_sql import print_bare_expression
+
+
+class ListedIndex(NamedTuple):
+    """An index as a relation of the catalogs."""
+
+    oid: int
+    name: RelationName
+    table: TableDefinition
+    #: None for the index of the primary key.
+    declared: SortedIndexDefinition | None
+
+    @property
+    def definition(self) -> SortedIndexDefinition:
+        """The declared index, or one that describes the primary key."""
+        keys = (IndexKey(sql=quoted_name(name), is_neutral=True) for name in self.table.primary_key)
+        return self.declared or SortedIndexDefinition(name=self.name.name, keys=tuple(keys))
+
+
+def list_indexes(table: TableDefinition) -> Iterator[ListedIndex]:
+    """Yield the index of a table's primary key, and then those of CREATE INDEX."""
+    schema = table.name.schema
+    if table.primary_key:
+        yield ListedIndex(
+            table.oid + PRIMARY_KEY_INDEX_OFFSET, RelationName(schema, primary_key_name(table)), table, None
+        )
+    for index in table.sorted_indexes:
+        yield ListedIndex(index_oid(table.oid, index.number), RelationName(schema, index.name), table, index)
+
+
+def name_index_columns(index: SortedIndexDefinition) -> list[str]:
+    """Return a distinct name for each column of an index: that of its column or function, or ``expr``."""
+    names: list[str] = []
+    for key in index.columns:
+        stem = print_bare_expression(without_mark(key.sql))[1] or "expr"
+        candidates = (f"{stem}{number or ''}" for number in range(len(names) + 1))
+        names.append(next(name for name in candidates if name not in names))
+    return names
+
+
+class IndexPrinter(NamedTuple):
+    """Prints SQL for a session with PostgreSQL's compatibility or without it. Pretty SQL has fewer parentheses."""
+
+    is_postgres: bool
+    is_pretty: bool = False
+
+    def format_statement(self, listed: ListedIndex, table_sql: str = "") -> str:
+        """Return the CREATE INDEX statement. It has the qualified name of the table unless another is given."""
+        index, table = listed.definition, listed.table.name
+        text = (
+            f"CREATE {'INDEX' if listed.declared else 'UNIQUE INDEX'} {format_identifier(index.name)} "
+            f"ON {table_sql or format_identifier(table.schema, table.name)} "
+            f"USING {index.method} ({', '.join(map(self._format_key, index.keys))})"
+        )
+        if index.included:
+            text += f" INCLUDE ({', '.join(map(self.format_column, index.included))})"
+        if index.options:
+            options = (f"{format_identifier(name)}={quote_literal(value)}" for name, value in index.options)
+            text += f" WITH ({', '.join(options)})"
+        return text if index.condition is None else f"{text} WHERE {self.format_expression(index.condition)}"
+
+    def format_column(self, key: IndexKey) -> str:
+        """Return a key without its order. Anything but a column or a call needs parentheses of its own."""
+        _, name = print_bare_expression(without_mark(key.sql))
+        return self.format_expression(key) if name else f"({self.format_expression(key)})"
+
+    def format_expression(self, key: IndexKey) -> str:
+        text, name = print_bare_expression(without_mark(key.sql))
+        if not key.is_neutral and is_postgres_sql(key.sql) != self.is_postgres:
+            return mark_expression(text, is_postgres=not self.is_postgres)
+        return text if name or self.is_pretty else f"({text})"
+
+    def _format_key(self, key: IndexKey) -> str:
+        words = [self.format_column(key), key.modifiers, "DESC" if key.is_descending else ""]
+        if key.has_nulls_first != key.is_descending:
+            words.append("NULLS FIRST" if key.has_nulls_first else "NULLS LAST")
+        return " ".join(filter(None, words))

@@ -1,0 +1,51 @@
+"""Chooses the names of indexes, which share the names of their schema with its tables, views and sequences."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from msgspec.structs import replace
+
+from cratepy.model.catalog.index_text import list_indexes, name_index_columns
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.cluster.state import ClusterState
+
+#: PostgreSQL cuts longer names, so two indexes of a dump could get the same one.
+_NAME_BYTES: Final = 63
+
+
+def list_taken_names(state: ClusterState, schema: str, *, without_uuid: str = "") -> set[str]:
+    """Return the names that a new index of a schema cannot have, optionally without those of one table."""
+    names = [*(view.name for view in state.views.values()), *(sequence.name for sequence in state.all_sequences())]
+    for table in (entry.definition for entry in state.tables.values()):
+        if table.name.schema == schema and table.is_relation and table.uuid != without_uuid:
+            names += (table.name, *(index.name for index in list_indexes(table)))
+    return {name.name for name in names if name.schema == schema}
+
+
+def name_indexes(state: ClusterState, table: TableDefinition) -> TableDefinition:
+    """Give a name such as ``orders_day_idx`` to each index of a table that has none, or that of another relation."""
+    if not table.sorted_indexes or not table.is_relation:
+        return table
+    taken = list_taken_names(state, table.name.schema, without_uuid=table.uuid)
+    indexes = list(table.sorted_indexes)
+    for position, index in enumerate(indexes):
+        if not index.name or index.name in taken:
+            own = {other.name for other in indexes}
+            name = _choose_name(table.name.name, "_".join(name_index_columns(index)), taken | own)
+            indexes[position] = replace(index, name=name)
+    return replace(table, sorted_indexes=tuple(indexes))
+
+
+def _choose_name(table: str, columns: str, taken: Collection[str]) -> str:
+    names = (_join_name(table, columns, f"idx{number or ''}") for number in range(len(taken) + 1))
+    return next(name for name in names if name not in taken)
+
+
+def _join_name(table: str, columns: str, ending: str) -> str:
+    """Join the parts of a name, and shorten the longer of the first two until it fits, as PostgreSQL does."""
+    table, columns = table[:_NAME_BYTES], columns[:_NAME_BYTES]
+    while len((name := f"{table}_{columns}_{ending}").encode()) > _NAME_BYTES:
+        table, columns = (table[:-1], columns) if len(table) > len(columns) else (table, columns[:-1])
+    return name
