@@ -13,6 +13,7 @@ from tests.fuzz.analytical import AnalyticalQueries
 from tests.fuzz.closed_indexes import choose_closed
 from tests.fuzz.comparing import WRITE, Comparison, Failure
 from tests.fuzz.databases import TABLE_SETTINGS, Database, open_duckdb
+from tests.fuzz.indexes import replace_indexes
 from tests.fuzz.lookups import LookupQueries
 from tests.fuzz.marks import plain
 from tests.fuzz.nesting import NestedQueries
@@ -22,7 +23,7 @@ from tests.fuzz.report import COLD_STATEMENTS, STATEMENTS
 from tests.fuzz.rewriting import forms
 from tests.fuzz.servers import ORDINARY, REPOSITORY, SMALL_BATCHES, Servers
 from tests.fuzz.subqueries import FailingSubqueries
-from tests.fuzz.tables import NAMES, SEEDS_PER_TABLES, create_statement, random_rows
+from tests.fuzz.tables import COLUMNS, NAMES, SEEDS_PER_TABLES, create_statement, random_rows
 
 #: The generator of each grammar. The grammar "all" rotates through them, and through "differing" for PostgreSQL's
 #: compatibility. The grammar "time" has a table and a session time zone of its own.
@@ -37,6 +38,7 @@ LOOKUPS = "lookups"
 #: The kind of cluster and the number of shards of each of cratepy's sessions.
 _SESSIONS = ((ORDINARY, 1), (ORDINARY, 4), (SMALL_BATCHES, 4))
 _WRITE_SHARE = 0.04
+_INDEX_KEYS = (*(f'"{column}"' for column in COLUMNS), "lower(txt)", "coalesce(num, 0)", "num + 1")
 #: The columns by which cold tables are partitioned in turn. Both have few values, and NULL is one.
 _COLD_COLUMNS = ("", "", "yes", "num")
 
@@ -56,7 +58,7 @@ class Checker:
         #: A second session on the tables of the first.
         self._without_lookups = servers.connect(ORDINARY, name="cratepy without lookups", schema=f"{ORDINARY}_1")
         self._without_lookups.is_postgres = servers.is_postgres
-        self._without_lookups.do(f"SET closed_access_paths = '{AccessPath.LOOKUP_JOINS}'")
+        self._without_lookups.do(f"SET closed_access_paths = '{AccessPath.LOOKUP_JOINS}, {AccessPath.STORED_INDEXES}'")
         self.postgres = servers.connect_postgres("tables")
         self.duckdb = servers.close_later(open_duckdb())
         self.is_postgres = servers.is_postgres
@@ -132,6 +134,9 @@ class Checker:
         for database in zoned:
             database.do(f"SET TIME ZONE '{times.setting(number)[0] if is_time else 'UTC'}'")
         fill(zoned if is_time else self.databases, self._rows, (times.TABLE,) if is_time else NAMES)
+        for name in () if is_time else NAMES:
+            for database in self.ours[:2]:
+                replace_indexes(database, name, _INDEX_KEYS, count=number % 5, seed=number)
         chance = random.Random(number)
         for index, database in enumerate(self.ours[1:]):
             closed = {AccessPath.FEW_ROWS, *choose_closed(chance.choice(READ_STEPS), seed=(number, index))}

@@ -333,6 +333,42 @@ def test_upgraded_nodes_keep_conditions_and_fresh_keys_beside_older_ones(tmp_pat
             assert [node.sql(query, key)["rows"] for key in keys] == [[[len(increments) + 2]]] * len(keys)
 
 
+def test_indexes_are_ignored_until_the_last_node_is_upgraded_and_then_cover_the_old_rows(tmp_path):
+    creations = ("CREATE INDEX by_n ON old (n, id)", "CREATE INDEX by_name ON old (lower(name))")
+    conditions = ("n = 7", "n > 497 ORDER BY n DESC, id LIMIT 5", "lower(name) IN ('n7', 'n8', 'n507')")
+    queries = [f"SELECT * FROM old WHERE {condition}" for condition in conditions]
+
+    def read_answers(node, closed=""):
+        with psycopg.connect(node.dsn, autocommit=True) as session:
+            session.execute(f"SET closed_access_paths = '{closed}'")
+            return [sorted(session.execute(query)) for query in queries]
+
+    with written_cluster(LATEST_RELEASE, tmp_path) as (cluster, goes_on):
+        first, _, last = cluster.nodes
+        first.sql("CREATE TABLE old (id int PRIMARY KEY, n int, name text) CLUSTERED INTO 2 SHARDS")
+        first.sql("INSERT INTO old SELECT g, g % 500, 'N' || g FROM generate_series(1, 10000) g")
+        for statement in ("OPTIMIZE TABLE old", "DELETE FROM old WHERE id = 507", "REFRESH TABLE old"):
+            first.sql(statement)
+        wait_for(first, "green")
+        answers = read_answers(first)
+        for node in cluster.nodes:
+            assert all("does nothing" in str(first.sql(statement)["warnings"]) for statement in creations)
+            upgrade(cluster, [node])
+            assert "skipping" in str(node.sql("DROP INDEX by_n")["warnings"])
+        for statement in (*creations, "CREATE INDEX ON t (id)"):
+            first.sql(statement)
+        goes_on()
+        last.kill()
+        last.start()
+        cluster.wait_ready()
+        wait_for(first, "green")
+        assert all("stored_indexes" in str(last.sql(f"EXPLAIN ANALYZE {query}")) for query in queries)
+        for node in cluster.nodes:
+            assert read_answers(node) == read_answers(node, "stored_indexes, adaptive_indexes") == answers
+        last.sql("DROP INDEX by_n, by_name")
+        assert read_answers(first) == answers
+
+
 def test_users_keep_their_sessions_views_and_tokens_through_a_rolling_upgrade(tmp_path):
     with written_cluster(SECOND_RELEASE, tmp_path, f"path.repo={tmp_path / 'repos'}") as (cluster, _):
         first = cluster.nodes[0]

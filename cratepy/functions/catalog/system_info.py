@@ -7,8 +7,10 @@ statement's context. Definitions that are not available to a function are NULL, 
 from __future__ import annotations
 
 import base64
+import re
 import uuid
 from collections.abc import Callable
+from itertools import accumulate
 from typing import Any, Final
 
 from cratepy import CRATEDB_VERSION, POSTGRES_VERSION, __version__
@@ -161,6 +163,14 @@ def _declare(name: str, types: str, row: Callable[..., Any], *, takes_null: bool
     return Declaration(name=name, signatures=signatures(*types.split("; ")), row=row, takes_null=takes_null)
 
 
+def _get_expr(text: str, _oid: int, is_pretty: bool = False) -> str:
+    """Return the SQL that a catalog holds. Pretty SQL has no outer parentheses, unless they keep a comment in it."""
+    if not is_pretty or not text.startswith("(") or not text.endswith(")") or text.startswith("(/*"):
+        return text
+    signs = re.sub(r"""'[^']*'|"[^"]*"|[^()]""", "", text)
+    return text[1:-1] if all(accumulate(1 if sign == "(" else -1 for sign in signs[:-1])) else text
+
+
 def _null(*_arguments: Any) -> None:
     return None
 
@@ -197,7 +207,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         "pg_client_encoding", "-> text", lambda context: _current_setting(context, "client_encoding")
     ),
     _declare("pg_encoding_to_char", "integer -> text", lambda number: _ENCODINGS.get(number)),
-    _declare("pg_get_expr", "text,integer -> text; text,integer,boolean -> text", lambda text, *_rest: text),
+    _declare("pg_get_expr", "text,integer -> text; text,integer,boolean -> text", _get_expr),
     _declare("pg_get_partkeydef", "integer -> text", _null),
     _declare("pg_get_statisticsobjdef_columns", "integer -> text", _null),
     _declare("pg_get_triggerdef", "integer -> text; integer,boolean -> text", _null),

@@ -41,6 +41,7 @@ class Event(models.Model):
 
     class Meta:
         app_label = "auth"
+        indexes = (models.Index(fields=["source", "-id"], name="by_source"),)
 
 
 with connection.schema_editor() as editor:
@@ -51,3 +52,5 @@ assert (event.data, event.source) == ({"a": {"b": 2}}, "10.0.0.1")
 described = io.StringIO()
 call_command("inspectdb", "auth_event", stdout=described)
 assert "data = models.JSONField()" in described.getvalue(), described.getvalue()
+index = connection.introspection.get_constraints(connection.cursor(), "auth_event")["by_source"]
+assert (index["columns"], index["orders"], index["type"]) == (["source", "id"], ["ASC", "DESC"], "idx"), index

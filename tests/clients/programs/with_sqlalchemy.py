@@ -27,6 +27,7 @@ class Device(Base):
     config = sa.Column(JSONB)
     history = sa.Column(sa.JSON)
     ports = sa.Column(sa.ARRAY(sa.Integer))
+    __table_args__ = (sa.Index("latest", sa.func.lower(name), seen.desc(), postgresql_where=price > 0),)
 
 
 VALUES = {
@@ -67,3 +68,7 @@ for driver in ("psycopg", "psycopg2", "pg8000"):
         "as on its label",
     )
     assert isinstance(found.c.config.type, JSONB)
+    by_name, latest = sa.inspect(engine).get_indexes("sa_devices")
+    assert (by_name["column_names"], by_name["unique"]) == (["name"], False)
+    assert (latest["expressions"], latest["column_sorting"]) == (["lower(name)", "seen"], {"seen": ("desc",)})
+    assert latest["dialect_options"]["postgresql_where"] == "(price > 0)"

@@ -15,6 +15,7 @@ from typing import Final
 from tests.fuzz.closed_indexes import choose_closed
 from tests.fuzz.comparing import Failure, describe_error, describe_rows
 from tests.fuzz.databases import PROTOCOLS, TABLE_SETTINGS, Database, Refused, Rows
+from tests.fuzz.indexes import replace_indexes
 from tests.fuzz.marks import value as bound_value
 from tests.fuzz.report import STATEMENTS
 from tests.fuzz.servers import ORDINARY, SMALL_BLOCKS, Servers
@@ -163,6 +164,9 @@ class TypedChecker:
             self._insert([row for row in ids if row])
             if ids is not _GENERATIONS[-1]:
                 self._ours.build_segments("typed", is_merged=age == 0)
+            if age == 0 and number % 3:  # The statement indexes the first segment, and a flush the next.
+                keys = [column.name for column in COLUMNS]
+                replace_indexes(self._ours, "typed", keys, count=len(keys) // 2, seed=number)
         self._ours.refresh("typed")
         self._number = number
 

@@ -53,6 +53,8 @@ class Setup:
     fills_heads: bool = False
     #: Whether tables have ``auto_shards``, and are resized by the master during the steps that follow their writes.
     grows: bool = False
+    #: Whether indexes are created and dropped between the steps.
+    has_indexes: bool = False
 
 
 def draw_setup(seed: int, nodes: int | None = None) -> Setup:
@@ -64,6 +66,7 @@ def draw_setup(seed: int, nodes: int | None = None) -> Setup:
         has_small_buffers=chance.random() < 0.3,
         fills_heads=chance.random() < 0.5,
         grows=nodes > 1 and chance.random() < 0.5,
+        has_indexes=chance.random() < 0.4,
     )
 
 

@@ -25,6 +25,7 @@ from tests.simulation.database.cluster import Cluster
 from tests.simulation.database.disks import Disks
 from tests.simulation.database.generator import Generator, Setup
 from tests.simulation.database.growth import GROW_EARLY, counting_rows_as_load
+from tests.simulation.database.indexes import Indexes
 from tests.simulation.database.model import Database
 from tests.simulation.database.pairs import Touch, find_touch
 from tests.simulation.database.steps import cold, faults, maintenance, rollups, tables
@@ -94,6 +95,7 @@ class _Run:
         self._world = World(setup.seed, nodes=setup.nodes, story_length=100_000, make_process=disks.make_process)
         self._world.network.delay_s = _NETWORK_DELAY_S
         self._cluster = Cluster(self._world, disks)
+        self._indexes = Indexes(self._cluster, setup.seed)
 
     def run(self, steps: Iterable[Step], *, logs: bool) -> History:
         _import_product()
@@ -102,6 +104,8 @@ class _Run:
             stack.enter_context(_watch_logs(self._world, is_recorded=logs))
             if history.setup.has_small_buffers:
                 stack.enter_context(mock.patch.multiple(limits, **_SMALL_BUFFERS))
+            if history.setup.has_indexes:
+                stack.enter_context(mock.patch.object(limits, "STORED_INDEX_ROWS_MIN", 2))
             if history.setup.grows:
                 stack.enter_context(counting_rows_as_load())
             if history.setup.fills_heads:
@@ -157,6 +161,8 @@ class _Run:
             if is_done and self._history.setup.grows and isinstance(step, tables.CreateTable):
                 await self._cluster.sql(f"ALTER TABLE {table} SET (auto_shards = true)")
             await self._check(table, columns)
+            if self._history.setup.has_indexes and not is_closing:
+                await self._indexes.change(self._database)
         if scope.cancelled_caught:
             raise Violation(f"{type(step).__name__} does not end")
         if not is_closing:
@@ -186,6 +192,7 @@ class _Run:
         for name in database.tables:
             if name.startswith(table):  # A restored copy has a longer name.
                 await checks.check_table(cluster, database, name)
+                await self._indexes.check(database, name)
         if table in database.tables and columns:
             await checks.check_filter(cluster, database, table, columns[0])
         await check_rules(cluster, database)
