@@ -27,6 +27,8 @@ class SessionView(msgspec.Struct, frozen=True, kw_only=True):
     settings: Mapping[str, SettingValue] = {}
     #: True for the internal sessions that serve ``/_blobs``.
     sees_blob_parts: bool = False
+    #: True in a read-only transaction. Only statements whose plans are not cached may depend on it.
+    is_read_only: bool = False
     #: True for a statement that an ingest endpoint has written. See :class:`Access`.
     is_ingest: bool = False
     #: For the internal session that refreshes a materialized view, the uuid of the table that it fills.

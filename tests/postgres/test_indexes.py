@@ -82,6 +82,17 @@ def test_catalogs_psql_and_dumps_show_what_postgres_shows(session, cluster, shar
         assert [restored.execute(query).fetchall() for query in (DEFINITIONS, CATALOGS)] == expected
 
 
+def test_the_queries_of_drivers_get_the_vectors_that_they_expect(session):
+    session.execute("CREATE INDEX i ON t (a DESC, b)")
+    source = "FROM pg_index d WHERE indexrelid = 'i'::regclass"
+    for condition in ("d.indisprimary = 'f'", "NOT d.indisprimary"):
+        vectors = session.execute(f"SELECT DISTINCT indkey, indoption {source} AND {condition}").fetchall()
+        assert vectors == [("3 4", "3 0")]
+    keys = f"SELECT (information_schema._pg_expandarray(indkey)).n AS n, indoption AS I_INDOPTION {source}"
+    directions = session.execute(f"SELECT k.I_INDOPTION[n - 1] & 1::smallint FROM ({keys}) k ORDER BY n").fetchall()
+    assert directions == [(1,), (0,)]
+
+
 def test_a_statement_that_cannot_be_carried_out_gives_a_notice(session, connect):
     def check(asked, *statements):
         for statement in statements:

@@ -44,6 +44,10 @@ PER_NODE_TABLES: Final = frozenset(
 
 #: The hidden column of pg_catalog's tables by which tools notice changes. It has the version of the cluster state.
 XMIN: Final = "xmin"
+#: Matches the queries for indexes of SQLAlchemy and Rails, which leave out primary keys, and that of pgjdbc.
+_INDEX_QUERY: Final = re.compile(
+    r"""\bnot [\w."]{0,64}indisprimary|indisprimary"? ?= ?'?f|indoption\[""", re.IGNORECASE
+)
 #: How psqlODBC's queries for SQLStatistics and SQLPrimaryKeys begin. They work only with PostgreSQL's type of
 #: ``indkey``, and the driver does not say who it is.
 PSQLODBC_KEY_QUERIES: Final = (
@@ -142,3 +146,8 @@ def _build_type(
     for _ in range(depth):
         data_type = array_of(data_type)
     return data_type
+
+
+def needs_postgres_types(text: str) -> bool:
+    """Return True for a driver's query about indexes, which would misread ``indkey`` and ``indoption`` as arrays."""
+    return text.startswith(PSQLODBC_KEY_QUERIES) or ("pg_index" in text and _INDEX_QUERY.search(text) is not None)

@@ -1,4 +1,4 @@
-"""Chooses the names of indexes, which share the names of their schema with its tables, views and sequences."""
+"""Finds and names indexes, which share the names of their schema with its tables, views and sequences."""
 
 from __future__ import annotations
 
@@ -7,12 +7,19 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cratepy.model.catalog.index_text import list_indexes, name_index_columns
+from cratepy.model.catalog.index_text import ListedIndex, list_indexes, name_index_columns
+from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.cluster.state import ClusterState
 
 #: PostgreSQL cuts longer names, so two indexes of a dump could get the same one.
 _NAME_BYTES: Final = 63
+
+
+def find_indexes(state: ClusterState, name: RelationName) -> list[ListedIndex]:
+    """Return the indexes with a name. Statements that ran at the same time may have given it to several."""
+    tables = (entry.definition for entry in state.tables.values() if entry.definition.name.schema == name.schema)
+    return [index for table in tables if table.is_relation for index in list_indexes(table) if index.name == name]
 
 
 def list_taken_names(state: ClusterState, schema: str, *, without_uuid: str = "") -> set[str]:

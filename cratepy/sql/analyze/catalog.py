@@ -28,6 +28,7 @@ from cratepy.errors import (
 from cratepy.functions.analysis.analyzers import BUILTIN_ANALYZERS
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction, user_type, user_types_in
 from cratepy.model.catalog.full_text import AnalyzerDefinition
+from cratepy.model.catalog.index_text import ListedIndex
 from cratepy.model.catalog.materialized_views import MAINTAINED, RECOMPUTED
 from cratepy.model.catalog.names import (
     BLOB_SCHEMA,
@@ -43,6 +44,7 @@ from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.catalog.system_tables import SystemColumns, system_tables, with_postgres_types
 from cratepy.model.catalog.table_blocks import check_blocks, check_replication, operation_display_name
 from cratepy.model.catalog.temporary_schemas import PG_TEMP, belongs_to, is_temporary
+from cratepy.model.cluster.index_names import find_indexes
 from cratepy.model.cluster.rollup_space import check_rollup_space
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.table_changes import skip_partitions
@@ -313,6 +315,11 @@ class CatalogView:
         Stored expressions always qualify the names of functions and types.
         """
         return self.is_in_stored_expression and len(parts) > 1
+
+    def find_index(self, parts: tuple[str, ...]) -> ListedIndex | None:
+        """Return the first index with this name on the search path whose table the user can see, or None."""
+        found = (index for name in self.candidates(parts) for index in self.state.look_up(find_indexes, name))
+        return next((index for index in found if self.find((index.name.schema, index.table.name.name))), None)
 
     def sequence(self, parts: tuple[str, ...]) -> SequenceDefinition | None:
         """Resolve a sequence name, using the search path if it is unqualified.

@@ -80,6 +80,19 @@ def test_the_default_of_an_added_column_and_a_new_key_reach_the_subscriber(nodes
     wait_for(subscriber, "SELECT * FROM t ORDER BY id", [[2, 5, 7], [3, None, None], [4, 5, 7]])
 
 
+def test_a_subscribed_table_has_the_indexes_of_its_publisher(nodes):
+    publisher, subscriber = nodes
+    publisher.sql("CREATE TABLE t (a INT, b INT) CLUSTERED INTO 1 SHARDS")
+    publisher.sql("CREATE INDEX early ON t (a)")
+    publisher.sql("CREATE PUBLICATION p FOR TABLE t")
+    subscribe(subscriber, publisher)
+    assert "subscription" in str(subscriber.sql("DROP INDEX early")["warnings"])
+    for statement in ("CREATE INDEX late ON t (b)", "DROP INDEX early", "INSERT INTO t VALUES (1, 2), (2, 3)"):
+        publisher.sql(statement)
+    wait_for(subscriber, "SELECT indexname FROM pg_indexes WHERE tablename = 't'", [["late"]])
+    wait_for(subscriber, "SELECT a FROM t WHERE b = 2", [[1]])
+
+
 def test_rows_columns_partitions_and_tables_are_replicated(nodes):
     publisher, subscriber = nodes
     publisher.sql("CREATE TABLE t (id INT PRIMARY KEY, o OBJECT, s TEXT) WITH (column_policy = 'dynamic')")

@@ -25,6 +25,7 @@ PAGES = [
     "docs/guides/http.md",
     "docs/reference/errors.md",
     "docs/guides/table-design.md",
+    "docs/guides/indexes.md",
     "docs/guides/concurrent-writes.md",
     "docs/guides/changing-a-schema.md",
     "docs/reference/postgresql.md",

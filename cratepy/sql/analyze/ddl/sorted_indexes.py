@@ -12,14 +12,12 @@ import msgspec
 from msgspec.structs import replace
 
 from cratepy.errors import CrateError, UnsupportedFeature
-from cratepy.model.catalog.index_text import ListedIndex, list_indexes
 from cratepy.model.catalog.names import AUDIT_LOG, quoted_name
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.sorted_indexes import INDEX_KEYS_MAX, INDEX_METHODS, TABLE_INDEXES_MAX, SortedIndexDefinition
 from cratepy.model.cluster.commands import ChangeTable
 from cratepy.model.cluster.index_names import list_taken_names, name_indexes
 from cratepy.model.plan.plans import CommandPlan, NoOperationPlan, Plan
-from cratepy.model.settings.session_settings import TRANSACTION_READ_ONLY
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.index_keys import analyze_index, analyze_indexes_again, make_key
 from cratepy.sql.parse.statement_tree import ChangeIndexNode, CreateIndexNode
@@ -32,7 +30,7 @@ def analyze_index_ddl(context: Context, node: CreateIndexNode | ChangeIndexNode)
     """Return the plan of a statement about an index, and its command tag."""
     tag = "CREATE INDEX" if isinstance(node, CreateIndexNode) else node.tag
     try:
-        if context.session.settings.get(TRANSACTION_READ_ONLY) == "on":
+        if context.session.is_read_only:
             raise UnsupportedFeature("the transaction is read-only")
         return _create(context, node) if isinstance(node, CreateIndexNode) else _change(context, node), tag
     except CrateError as error:
@@ -88,7 +86,7 @@ def _change(context: Context, node: ChangeIndexNode) -> Plan:
     if node.is_table:
         table = context.catalog.table(node.name, "ALTER")
         return _reindex(context, table, table.sorted_indexes)
-    if (found := _find_index(context, node.name)) is None:
+    if (found := context.catalog.find_index(node.name)) is None:
         return NoOperationPlan(notice=f'index "{node.name[-1]}" does not exist, skipping')
     if (index := found.declared) is None:
         raise UnsupportedFeature(f'"{found.name.name}" is the primary key of {found.table.name}')
@@ -114,17 +112,6 @@ def _reindex(context: Context, table: TableDefinition, indexes: tuple[SortedInde
     if changed == table:
         return NoOperationPlan(notice="REINDEX does nothing: no index is out of date")
     return _plan_change(changed)
-
-
-def _find_index(context: Context, parts: tuple[str, ...]) -> ListedIndex | None:
-    """Return the first index with this name on the search path whose table the user can see."""
-    catalog = context.catalog
-    for name in catalog.candidates(parts):
-        for table in (entry.definition for entry in catalog.state.tables.values()):
-            for index in list_indexes(table) if table.name.schema == name.schema and table.is_relation else ():
-                if index.name == name and catalog.find((name.schema, table.name.name)) is not None:
-                    return index
-    return None
 
 
 def _skip_taken_name(name: str) -> Plan:
