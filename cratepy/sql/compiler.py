@@ -24,7 +24,7 @@ from cratepy.errors import (
     UserFunctionUnknown,
 )
 from cratepy.model.catalog.schema import TableDefinition
-from cratepy.model.catalog.system_tables import PSQLODBC_KEY_QUERIES
+from cratepy.model.catalog.system_tables import needs_postgres_types
 from cratepy.model.cluster.rollup_sources import list_history_tables
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.audit_events import changes_audit_log
@@ -89,7 +89,7 @@ def compile_text(
         state,
         session.search_path,
         session.user,
-        has_postgres_types=session.settings.get(CATALOG_TYPES) == "postgres" or text.startswith(PSQLODBC_KEY_QUERIES),
+        has_postgres_types=session.settings.get(CATALOG_TYPES) == "postgres" or needs_postgres_types(text),
         is_ingest=session.is_ingest,
     )
     catalog.sees_blob_content = session.sees_blob_parts

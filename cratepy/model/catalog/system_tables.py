@@ -50,7 +50,7 @@ _INDEX_QUERY: Final = re.compile(
 )
 #: How psqlODBC's queries for SQLStatistics and SQLPrimaryKeys begin. They work only with PostgreSQL's type of
 #: ``indkey``, and the driver does not say who it is.
-PSQLODBC_KEY_QUERIES: Final = (
+_PSQLODBC_KEY_QUERIES: Final = (
     "select c.relname, i.indkey, i.indisunique, i.indisclustered, a.amname, c.relhasrules,",
     "select ta.attname, ia.attnum, ic.relname, n.nspname,",
 )
@@ -150,4 +150,4 @@ def _build_type(
 
 def needs_postgres_types(text: str) -> bool:
     """Return True for a driver's query about indexes, which would misread ``indkey`` and ``indoption`` as arrays."""
-    return text.startswith(PSQLODBC_KEY_QUERIES) or ("pg_index" in text and _INDEX_QUERY.search(text) is not None)
+    return text.startswith(_PSQLODBC_KEY_QUERIES) or ("pg_index" in text and _INDEX_QUERY.search(text) is not None)

@@ -512,6 +512,7 @@ class Session:
                 search_path=self.settings.search_path,
                 settings=planning,
                 sees_blob_parts=self.protocol == "blob",
+                is_read_only=self.settings.is_read_only,
                 maintained_uuid=self.maintained_uuid,
                 has_exact_times=self.has_exact_times,
             )

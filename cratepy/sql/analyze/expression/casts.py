@@ -285,7 +285,7 @@ def _try_regclass(a: ExpressionAnalyzer, node: tree.CastNode, text: Expression) 
 
 
 def _resolve_regclass(a: ExpressionAnalyzer, text: str) -> Expression:
-    """Resolve ``'schema.table'::regclass`` to the oid of the relation or sequence.
+    """Resolve ``'schema.table'::regclass`` to the oid of the relation, sequence or index.
 
     Raise RelationUnknown if there is none. An integer in the text is taken as the oid itself, without a lookup.
     """
@@ -295,6 +295,8 @@ def _resolve_regclass(a: ExpressionAnalyzer, text: str) -> Expression:
     oid = a.context.catalog.state.look_up(relation_oid, found.name) if found is not None else None
     if oid is None and (sequence := a.context.catalog.sequence(split_qualified_name(text))) is not None:
         oid = sequence.oid
+    if oid is None and (index := a.context.catalog.find_index(split_qualified_name(text))) is not None:
+        oid = index.oid
     if oid is None:
         raise RelationUnknown(f"Relation '{text}' unknown")
     return Literal(oid, REGCLASS)
