@@ -62,8 +62,8 @@ class KeyPart:
         """Return True if an expression of a scan is this part. ``source_of`` gives the source of a column's id."""
         if self.expression is None:
             return isinstance(expression, Column) and source_of(expression.id) == self.source
-        own = _identify(self.expression, lambda column: column.name)
-        return own == _identify(expression, lambda column: source_of(column.id))
+        indexed = _identify(self.expression, lambda column: column.name)
+        return indexed == _identify(expression, lambda column: source_of(column.id))
 
 
 class IndexSpec:
