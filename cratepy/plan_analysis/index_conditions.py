@@ -258,7 +258,7 @@ def _is_restricting(restriction: Restriction, *, to_values: bool = False) -> boo
 
 def _count_equalities(key: KeyMatch) -> int:
     """Return how many of the first parts have lists of values."""
-    are_listed = [any(_is_restricting(one.restriction, to_values=True) for one in part) for part in key.parts]
+    are_listed = [any(_is_restricting(test.restriction, to_values=True) for test in part) for part in key.parts]
     return [*are_listed, False].index(False)
 
 

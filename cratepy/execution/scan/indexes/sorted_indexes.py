@@ -113,7 +113,7 @@ def _list_adaptive(search: Search) -> list[Probe]:
 def _compares_codes(request: ScanRequest, block: LiveBlock) -> bool:
     """Return True for a condition such as ``host = 'a'``, whose dictionary codes are as fast as an index."""
     exact = request.bounds.exact
-    return any(lists_strings(one.range) and has_small_dictionary(block, source) for source, one in exact.items())
+    return any(lists_strings(known.range) and has_small_dictionary(block, source) for source, known in exact.items())
 
 
 def _seems_selective(probe: Probe, block: LiveBlock) -> bool:

@@ -138,9 +138,9 @@ def _list_ranges(spec: IndexSpec, equal: Sequence[Any], domain: Domain) -> Itera
         yield spec.key_range((*equal, None))
     if not domain.alternatives:
         yield spec.key_range(equal, low=domain.low, high=domain.high)
-    for one in domain.alternatives:
-        low = max((end for end in (one.low, domain.low) if end is not None), default=None)
-        high = min((end for end in (one.high, domain.high) if end is not None), default=None)
+    for span in domain.alternatives:
+        low = max((end for end in (span.low, domain.low) if end is not None), default=None)
+        high = min((end for end in (span.high, domain.high) if end is not None), default=None)
         yield spec.key_range(equal, low=low, high=high)
 
 
@@ -167,7 +167,9 @@ def _compute_domain(
 
 
 def _has_bounded_alternatives(domain: Domain) -> bool:
-    return bool(domain.alternatives) and all(one.low is not None or one.high is not None for one in domain.alternatives)
+    return bool(domain.alternatives) and all(
+        span.low is not None or span.high is not None for span in domain.alternatives
+    )
 
 
 def _compute_required_element(
