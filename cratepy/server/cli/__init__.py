@@ -59,6 +59,8 @@ RULE_FILE_TIMEOUT_S: Final = 120.0
 MALLOC_ARENAS_MIN: Final = 2
 #: A node with at most this much memory returns freed memory immediately, which slows large aggregations and joins.
 TIGHT_MEMORY_BYTES: Final = 4_096 * limits.MIB
+#: A smaller node uses no transparent huge pages, whose unused parts take about 45 MiB under load.
+HUGE_PAGES_MEMORY_BYTES_MIN: Final = 512 * limits.MIB
 _FIRST_STEPS = """first steps:
   cratepy start                    one node, with its data in ./data
   http://127.0.0.1:4200            its console, in a browser
@@ -336,6 +338,8 @@ def _run_node(
         os.environ.setdefault(
             "MIMALLOC_PURGE_DELAY", "0"
         )  # Read by Arrow's and the engine's allocators when they are loaded.
+    if machine.memory_bytes(limit=config.memory_limit) < HUGE_PAGES_MEMORY_BYTES_MIN:
+        os.environ.setdefault("MIMALLOC_ALLOW_THP", "0")
     hide_pandas()
     gc.disable()  # imports create no garbage, and collecting takes a tenth of their time
     from cratepy.model.cluster.machines import format_process_name
