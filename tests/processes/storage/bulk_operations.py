@@ -48,6 +48,7 @@ WIDE_NAMES = ["body", *(f"c{number}" for number in range(899))]
 WIDE = ", ".join(f"{name} bigint" for name in WIDE_NAMES)
 SHAPES = {
     "texts": Shape("body text", 50_000, lambda ids: {"body": make_texts(ids, 50_000)}, "left(body, 9)::bigint"),
+    "documents": Shape("body text", 5 * MIB, lambda ids: {"body": make_texts(ids, 5 * MIB)}, "left(body, 9)::bigint"),
     "objects": Shape("body object", 20_000, make_objects, "left(body['k39'], 9)::bigint"),
     "vectors": Shape(
         "body float_vector(2048)",
@@ -82,7 +83,7 @@ class BulkTable:
         with self._fill_copy():
             names = self._make_rows(0, 1).column_names
             statement = f"INSERT INTO copied ({', '.join(names)}) VALUES ({', '.join('?' * len(names))})"
-            step = MIB // self._make_rows(0, 1).nbytes
+            step = max(MIB // self._make_rows(0, 1).nbytes, 1)
             for first in range(0, self._rows, step):
                 rows = self._make_rows(first, min(first + step, self._rows)).to_pydict().values()
                 self._sql(statement, bulk_args=list(zip(*rows, strict=True)))

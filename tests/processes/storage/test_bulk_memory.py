@@ -13,40 +13,46 @@ from tests.processes.storage.bulk_operations import SHAPES, TIMEOUT_S, BulkTable
 pytestmark = pytest.mark.timeout(4 * TIMEOUT_S)
 
 LIMIT_MIB = 512
+#: The work grows with the limit, so most of the long form runs on nodes that are nearly the smallest possible.
+SMALL_LIMIT_MIB = 320
 #: Release 0.5.0, which wrote blocks of 256 MiB on any node.
 EARLIER = "b03299c8"
 EVERYTHING = (
     "load insert merge query insert_query export_json export_parquet import_foreign update recover sort replicate "
     "restore rewrite resize"
 )
-#: The shape, its MiB and the operations. The short form has those that take the most memory for their time.
-SHORT = [("texts", 250, "load merge import_foreign update"), ("sparse", 2 * LIMIT_MIB, "load insert merge")]
-LONG = [(shape, 2 * LIMIT_MIB, EVERYTHING) for shape in SHAPES]
+#: The shape, its MiB, the limit and the operations. The short form has those that take the most memory for their time.
+SHORT = [
+    ("texts", 250, LIMIT_MIB, "load merge import_foreign update"),
+    ("sparse", 2 * LIMIT_MIB, LIMIT_MIB, "load insert merge"),
+]
+LONG_LIMITS_MIB = dict.fromkeys(SHAPES, SMALL_LIMIT_MIB) | {"documents": LIMIT_MIB}
+LONG = [(shape, 2 * limit_mib, limit_mib, EVERYTHING) for shape, limit_mib in LONG_LIMITS_MIB.items()]
 
 
-def make_cluster(directory, operations):
-    settings = (f"memory.limit={LIMIT_MIB}mb", f"path.repo={directory}")
+def make_cluster(directory, operations, limit_mib=LIMIT_MIB):
+    settings = (f"memory.limit={limit_mib}mb", f"path.repo={directory}")
     return Cluster(directory, size=2 if "replicate" in operations else 1, settings=settings)
 
 
-def check_peaks(cluster, table, operations):
+def check_peaks(cluster, table, operations, limit_mib=LIMIT_MIB):
     peaks = {operation: measure(cluster, table, operation) for operation in operations.split()}
     print(peaks)
-    assert {operation: peak for operation, peak in peaks.items() if peak >= LIMIT_MIB} == {}
+    assert {operation: peak for operation, peak in peaks.items() if peak >= limit_mib} == {}
     reserved = "SELECT max(used_bytes) FROM sys.memory WHERE account IN ('bulk writes', 'foreign scans')"
     assert cluster.nodes[0].sql(reserved)["rows"] == [[0]]
     cluster.discard()
 
 
-@pytest.mark.parametrize(("shape", "size_mib", "operations"), effort.choose(short=SHORT, long=LONG))
-def test_bulk_operations_stay_below_the_limit(tmp_path, shape, size_mib, operations):
-    with make_cluster(tmp_path, operations) as cluster:
-        check_peaks(cluster, BulkTable(cluster, SHAPES[shape], size_mib=size_mib), operations)
+@pytest.mark.parametrize(("shape", "size_mib", "limit_mib", "operations"), effort.choose(short=SHORT, long=LONG))
+def test_bulk_operations_stay_below_the_limit(tmp_path, shape, size_mib, limit_mib, operations):
+    with make_cluster(tmp_path, operations, limit_mib) as cluster:
+        check_peaks(cluster, BulkTable(cluster, SHAPES[shape], size_mib=size_mib), operations, limit_mib)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("operations", ["recover query sort", "recover resize"])
-@pytest.mark.parametrize("shape", SHAPES)
+@pytest.mark.parametrize("shape", [shape for shape in SHAPES if shape != "documents"])
 def test_the_large_blocks_of_an_earlier_version_fit_too(tmp_path, shape, operations):
     cluster = make_cluster(tmp_path, operations)
     (node,) = cluster.nodes
