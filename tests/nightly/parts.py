@@ -396,7 +396,7 @@ def _single_suites(run: Run) -> Iterator[Part]:
     yield run.pytest(
         "imports",
         "tests/imports/postgres_versions.py",
-        Minutes(share=1.5, ending=0.2, deep=4),
+        Minutes(share=1.5, ending=0.2, deep=2),
         cores=1,
         needs=(_needs_postgres, _needs_pgbouncer, _needs_postgres_versions),
     )

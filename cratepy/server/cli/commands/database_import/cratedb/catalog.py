@@ -126,11 +126,11 @@ def _read_table(source: CrateSource, row: Any, partitions: Sequence[Any]) -> Tab
         raise TableFailed(reason)
     changes = []
     for partition in partitions:
-        if own := dict(sorted(_list_settings(partition).items() - _list_settings(row).items())):
+        if settings := dict(sorted(_list_settings(partition).items() - _list_settings(row).items())):
             values = ", ".join(
                 f"{_quote_path(path)} = {format_value(value)}" for path, value in partition["values"].items()
             )
-            changes.append(f"PARTITION ({values}) SET ({format_options(own)})")
+            changes.append(f"PARTITION ({values}) SET ({format_options(settings)})")
     return Table(
         name=name,
         definition=definition,

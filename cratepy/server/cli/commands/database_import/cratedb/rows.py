@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 import numpy as np
+from numpy.typing import NDArray
 
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.server.cli.commands.client import NodeClient, RequestFailed
@@ -157,7 +158,7 @@ class _Multiset:
         self._hashes = np.frombuffer(array.array("Q", hashes), np.uint64)
         self._hashes.sort()
         #: How often a hash was taken, at the position of its first occurrence.
-        self._taken = np.zeros(len(self._hashes) + 1, np.uint32)
+        self._taken: NDArray[np.uint32] = np.zeros(len(self._hashes) + 1, np.uint32)
 
     def take(self, digest: int) -> bool:
         if not len(self._hashes):
