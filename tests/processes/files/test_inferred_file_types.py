@@ -127,7 +127,6 @@ def test_cells_that_a_type_could_change_stay_text(read, cells, option):
         (jsonl("[-122.419415999999998]"), "", [[-122.419416]]),
         (jsonl('"a"', f"[{LONG}]"), "", ["a", f"[{LONG}]"]),
         (jsonl('"a"', f'{{"b": {LONG}}}'), "", ["a", f'{{"b":{LONG}}}']),
-        (jsonl(f'{{"a[0]": {LONG}}}'), "", [{"a[0]": LONG}]),
         (csv("1.5", LONG), "", [Decimal("1.5"), Decimal(LONG)]),
         (csv("0.5", 2**53 + 1), "", [Decimal("0.5"), 2**53 + 1]),
         (csv("99999999999999,99", "1,5"), "", [Decimal("99999999999999.99"), Decimal("1.5")]),
@@ -154,6 +153,11 @@ def test_cells_that_a_type_could_change_stay_text(read, cells, option):
 )
 def test_values_are_read_with_their_intended_meaning(read, text, options, expected):
     assert read(text, options)[0][1] == expected
+
+
+def test_a_long_number_under_an_unusual_key_keeps_its_digits(node, tmp_path):
+    (path := tmp_path / "a.json").write_text(jsonl(f'{{"a[0]": {LONG}}}'))
+    assert node.sql(f"SELECT v::text FROM read_json('{path}')")["rows"] == [[f'{{"a[0]":{LONG}}}']]
 
 
 #: The file format, a first value, and a later value that the type of the first would change.

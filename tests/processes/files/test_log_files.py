@@ -190,8 +190,9 @@ def test_every_format_reads_the_named_time(node, table, tmp_path, value, unit, e
         "a.parquet": (tmp_path / "a.parquet").read_bytes(),
     }
     for name, body in files.items():
-        assert "warnings" not in upload(node, table, body, **options)
-        assert "warnings" not in copy(node, table, tmp_path / name, body, **options)
+        for reply in (upload(node, table, body, **options), copy(node, table, tmp_path / name, body, **options)):
+            warnings = [warning.removeprefix("COPY FROM: ") for warning in reply.get("warnings", ())]
+            assert warnings == (["the nanoseconds of the times are cut off"] if "123456789" in str(value) else [])
     assert stored(node, table, micros("at_time")) == [[expected_us]] * 6
 
 
