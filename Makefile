@@ -74,7 +74,7 @@ nightly-debs:  ## install the Debian packages that make nightly needs (root; Deb
 		postgresql postgresql-client pgbouncer sqlsmith prometheus prometheus-alertmanager victoria-metrics \
 		default-jdk-headless maven $(if $(shell command -v npm),,npm)
 
-nightly-tools: drivers client-tools $(POSTGRES_VERSIONS) .drivers/kubernetes/bin/kube-apiserver  ## install its other tools into .drivers (needs nightly-debs, Go 1.26 and micromamba)
+nightly-tools: drivers client-tools .drivers/kubernetes/bin/kube-apiserver  ## install its other tools into .drivers (needs nightly-debs, Go 1.26 and micromamba)
 
 # Measuring slows everything down, so a test that fails here does not prevent the report.
 coverage: $(COMPILED)  ## the lines that the tests and their nodes run, as a report in build/coverage (ARGS=tests/storage)

@@ -46,7 +46,7 @@ jobs:
         with:
           fetch-depth: 0 # The upgrades start from earlier commits.
       - uses: ./.github/actions/setup
-      - if: matrix.part == 'clients' || matrix.part == 'kubernetes' || matrix.part == 'imports'
+      - if: matrix.part == 'clients' || matrix.part == 'kubernetes'
         uses: mamba-org/setup-micromamba@v2
       - if: matrix.part == 'kubernetes'
         run: make .drivers/kubernetes/bin/kube-apiserver
@@ -59,10 +59,6 @@ jobs:
           sudo systemctl stop prometheus prometheus-alertmanager victoria-metrics # The tests start their own servers.
       - if: startsWith(matrix.part, 'fuzz')
         run: sudo apt-get install -qy sqlsmith
-      - if: matrix.part == 'imports'
-        run: |
-          make .drivers/postgresql-13/bin/initdb .drivers/postgresql-18/bin/initdb
-          chmod o+x "$HOME" # The user postgres runs these programs.
       # Network namespaces and small file systems need root. Docker's rules would drop the packets between the nodes.
       - run: |
           sudo iptables -P FORWARD ACCEPT

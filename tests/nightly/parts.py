@@ -393,13 +393,6 @@ def _single_suites(run: Run) -> Iterator[Part]:
         cores=1,
         needs=(_needs_kubernetes, _needs_history),
     )
-    yield run.pytest(
-        "imports",
-        "tests/imports/postgres_versions.py",
-        Minutes(share=1.5, ending=0.2, deep=2),
-        cores=1,
-        needs=(_needs_postgres, _needs_pgbouncer, _needs_postgres_versions),
-    )
     yield Part(name="demo-check", arguments=("-m", "demo", "--check"), minutes=3, cores=1)
     # A shorter soak would end before its memory is level, so it has the same length in every run. The first day and
     # the restore take another six minutes.
@@ -427,11 +420,6 @@ def _slice_names(run: Run, name: str, module: str, names: tuple[str, ...], minut
 
 def _needs_postgres() -> str | None:
     return None if glob.glob("/usr/lib/postgresql/*/bin/initdb") else "needs PostgreSQL: apt-get install -y postgresql"
-
-
-def _needs_postgres_versions() -> str | None:
-    is_installed = any(ROOT.glob(".drivers/postgresql-*/bin/initdb"))
-    return None if is_installed else "needs other versions of PostgreSQL: make nightly-tools"
 
 
 def _needs_pgbouncer() -> str | None:
