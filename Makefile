@@ -11,14 +11,12 @@ COMPILED := $(VENV)/.compiled
 RARELY_IMPORTED := site-packages/(moto|mypyc?|pkg_resources|playwright/async_api|pygments|setuptools|snowballstemmer|.*/tests)/
 PYTEST := $(BIN)/python -m pytest --dist loadfile --no-loadscope-reorder
 SPHINX := $(BIN)/python -m sphinx --quiet --fail-on-warning --conf-dir docs
-# The oldest and the newest PostgreSQL that import-postgres supports.
-POSTGRES_VERSIONS := .drivers/postgresql-13/bin/initdb .drivers/postgresql-18/bin/initdb
 
 # Containers set this, and each of the tests' many processes would then compile the tests and the harness again.
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: imports programs nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-rest gate test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
+.PHONY: postgres-versions programs nightly nightly-debs nightly-tools kubernetes pins coverage client-tools docs docs-check costs privileges packages console reference clients drivers corpus fuzz smith netns crash-sim crash-kill bit-flips sim histories help demo demo-check test test-rest gate test-portable test-long test-quick test-changed test-durations chaos stress soak check lint types layers bench bench-storage bench-cluster clean setup
 
 help:  ## this list
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | awk -F ':.*## ' '{printf "  make %-14s %s\n", $$1, $$2}'
@@ -74,7 +72,7 @@ nightly-debs:  ## install the Debian packages that make nightly needs (root; Deb
 		postgresql postgresql-client pgbouncer sqlsmith prometheus prometheus-alertmanager victoria-metrics \
 		default-jdk-headless maven $(if $(shell command -v npm),,npm)
 
-nightly-tools: drivers client-tools .drivers/kubernetes/bin/kube-apiserver  ## install its other tools into .drivers (needs nightly-debs, Go 1.26 and micromamba)
+nightly-tools: drivers client-tools postgres-versions .drivers/kubernetes/bin/kube-apiserver  ## install its other tools into .drivers (needs nightly-debs, Go 1.26 and micromamba)
 
 # Measuring slows everything down, so a test that fails here does not prevent the report.
 coverage: $(COMPILED)  ## the lines that the tests and their nodes run, as a report in build/coverage (ARGS=tests/storage)
@@ -140,8 +138,7 @@ netns: $(COMPILED)  ## real nodes in network namespaces, cut and paused (root; a
 packages: $(COMPILED)  ## installs from a wheel and from git; upgrades from earlier commits under load (needs the git history)
 	@$(BIN)/python -m pytest tests/packages/installs.py tests/packages/upgrades.py $(ARGS)
 
-imports: $(COMPILED) $(POSTGRES_VERSIONS)  ## import-postgres from the oldest and newest PostgreSQL, directly and pooled (needs micromamba and nightly-debs)
-	@$(BIN)/python -m pytest tests/imports/postgres_versions.py $(ARGS)
+postgres-versions: .drivers/postgresql-13/bin/initdb .drivers/postgresql-18/bin/initdb  ## the oldest and newest PostgreSQL, for make test-long ARGS=tests/imports (needs micromamba)
 
 kubernetes: $(STAMP) .drivers/kubernetes/bin/kube-apiserver  ## the manifests and the manual's commands against a real API server (needs micromamba and the git history)
 	@$(BIN)/python -m pytest tests/kubernetes/admission.py $(ARGS)

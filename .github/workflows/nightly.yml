@@ -46,7 +46,7 @@ jobs:
         with:
           fetch-depth: 0 # The upgrades start from earlier commits.
       - uses: ./.github/actions/setup
-      - if: matrix.part == 'clients' || matrix.part == 'kubernetes'
+      - if: matrix.part == 'clients' || matrix.part == 'kubernetes' || startsWith(matrix.part, 'tests-')
         uses: mamba-org/setup-micromamba@v2
       - if: matrix.part == 'kubernetes'
         run: make .drivers/kubernetes/bin/kube-apiserver
@@ -54,7 +54,8 @@ jobs:
         run: make client-tools PYTHON=python
       - if: startsWith(matrix.part, 'tests-')
         run: |
-          make drivers
+          make drivers postgres-versions
+          chmod o+x "$HOME" # The user postgres runs those programs.
           sudo apt-get install -qy --no-install-recommends prometheus prometheus-alertmanager victoria-metrics
           sudo systemctl stop prometheus prometheus-alertmanager victoria-metrics # The tests start their own servers.
       - if: startsWith(matrix.part, 'fuzz')

@@ -1,6 +1,6 @@
 """Repeats the tests of ``import-postgres`` with the oldest and newest PostgreSQL, directly and through PgBouncer.
 
-``make imports`` installs those versions and runs this file. Under root, the user postgres has to be able to reach them.
+``make postgres-versions`` installs those versions. Under root, the user postgres has to be able to reach them.
 """
 
 import contextlib
@@ -10,11 +10,14 @@ import psycopg
 import pytest
 
 from cratepy.server.cli import main
-from harness.pgbouncer import pgbouncer
+from harness.pgbouncer import find_pgbouncer, pgbouncer
 from harness.postgres import postgres_server
+from tests import effort
 from tests.imports import test_generated_moves, test_postgres_source
 from tests.imports.reports import ANSWERS, HARMLESS, read_lists
 from tests.postgres import test_import_command
+
+pytestmark = [pytest.mark.long, pytest.mark.skipif(find_pgbouncer() is None, reason="PgBouncer is not installed")]
 
 OLDEST, NEWEST = 13, 18
 
@@ -23,12 +26,14 @@ store = test_postgres_source.store
 test_rentals = test_import_command.test_a_database_moves_in_by_one_command_and_the_application_goes_on
 test_store = test_postgres_source.test_the_application_works_and_omissions_are_ordered_by_consequence
 test_pool = test_postgres_source.test_the_next_client_of_a_pool_finds_its_connection_unchanged
-test_random = test_generated_moves.test_random_tables_arrive_with_every_value_although_the_import_is_interrupted
 
 
 @pytest.fixture(scope="module", params=[OLDEST, NEWEST])
 def shared_postgres(request):
-    with postgres_server(Path(__file__).parents[2] / f".drivers/postgresql-{request.param}/bin") as server:
+    programs = Path(__file__).parents[2] / f".drivers/postgresql-{request.param}/bin"
+    if not programs.exists():
+        pytest.skip(f"needs PostgreSQL {request.param}: make postgres-versions")
+    with postgres_server(programs) as server:
         yield server
 
 
@@ -45,6 +50,12 @@ def import_postgres(request, cluster, postgres_database):
 def move(connect, postgres_database, import_postgres):
     target = connect(options="-c compatibility=postgres")
     return test_generated_moves.Move(postgres_database, target, import_postgres, is_cratedb=False)
+
+
+def test_random_tables_arrive(move, monkeypatch, capsys):
+    test_generated_moves.test_random_tables_arrive_with_every_value_although_the_import_is_interrupted(
+        move, monkeypatch, capsys, effort.seed(0)
+    )
 
 
 @pytest.mark.parametrize("shared_postgres", [NEWEST], indirect=True)
