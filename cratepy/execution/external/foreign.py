@@ -60,7 +60,6 @@ from cratepy.types.data_types import (
     object_of,
     with_micros,
 )
-from cratepy.types.memory_checks import reserve
 from cratepy.types.registry import ORDERED_AS_TEXT, TYPE_NAMES, type_oid
 from cratepy.types.temporal import MILLIS
 
@@ -117,7 +116,6 @@ class ForeignDatabases:
             try:
                 while rows := await self._loop.run(cursor.fetch()):
                     with account.hold_nowait(bulk.BATCH_COPIES * rows.size_bytes):
-                        reserve(name, rows.size_bytes)
                         batch = await trio.to_thread.run_sync(decode, rows)
                         del rows
                         if not await take(batch):

@@ -13,7 +13,6 @@ from typing import Any, Final
 
 import numpy as np
 
-from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.resources import bulk
 from cratepy.support.records import dataclass
@@ -144,8 +143,8 @@ class _RowReceiver:
         self._buffer += data
         try:
             self._split_messages()
-            if (partial_bytes := len(self._buffer) - self._end) > limits.LARGE_BATCH_BYTES:
-                reserve(self._name, partial_bytes)
+            if (partial_bytes := len(self._buffer) - self._end) > bulk.batch_bytes():
+                reserve(self._name, partial_bytes)  # A scan always gets one batch, but not a row of any size.
         except (CrateError, ValueError) as error:
             self.failure = error
             self._transport.abort()

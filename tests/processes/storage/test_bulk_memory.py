@@ -13,8 +13,9 @@ from tests.processes.storage.bulk_operations import SHAPES, TIMEOUT_S, BulkTable
 pytestmark = pytest.mark.timeout(4 * TIMEOUT_S)
 
 LIMIT_MIB = 512
-#: The work grows with the limit, so most of the long form runs on nodes that are nearly the smallest possible.
-SMALL_LIMIT_MIB = 320
+#: The work grows with the limit, so most of the long form runs on smaller nodes. Below this, the interpreter and its
+#: libraries leave too little room: an update of large objects takes 316 of 320 MiB.
+SMALL_LIMIT_MIB = 384
 #: Release 0.5.0, which wrote blocks of 256 MiB on any node.
 EARLIER = "b03299c8"
 EVERYTHING = (
