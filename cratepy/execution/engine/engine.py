@@ -431,7 +431,7 @@ class Engine:
                 if shares_constants:
                     raise
         series_check = guard.bigint_check_kernel() if any(isinstance(source, Series) for source in inputs) else ""
-        batch_rows = BATCH_ROWS if ctx.has_heavy_kernels else LONG_BATCH_ROWS
+        batch_rows = ctx.batch_rows_max
         threads = self._partitions
         if is_result and (result_rows := choose_result_rows(bound, inputs, context)) is not None:
             batch_rows, status.result_bytes = min(batch_rows, result_rows), 0

@@ -35,6 +35,8 @@ ONE_PARTITION_ROWS_MAX: Final = 16_384
 BATCH_ROWS: Final = 8_192
 #: Longer batches wake threads less often, and each batch of a streamed input takes the GIL.
 LONG_BATCH_ROWS: Final = 32_768
+#: A built-in function of the engine cannot be cancelled within a batch. These take 5 to 15 ns for each character.
+SLOW_FUNCTION_BATCH_ROWS: Final = {"translate": 1_024, "reverse": 4_096}
 NARROW_BATCH_ROWS: Final = {ExecutionMode.NARROW: 128, ExecutionMode.NARROWEST: NARROWEST_BATCH_ROWS}
 #: Partitions per thread for a fragment with a join. The task that built a hash table wakes the tasks waiting for it,
 #: and the last of them is queued on the same thread (tokio's LIFO slot, which other threads cannot steal from). With

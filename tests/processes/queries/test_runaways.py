@@ -193,6 +193,10 @@ def test_a_generated_runaway_stops(nodes: Nodes, seed: int) -> None:
             "SELECT count(*) FROM few WHERE length(initcap(initcap(initcap(repeat(t || ' ', 100000))))) > 0",
             id="few large values",
         ),
+        pytest.param(
+            "SELECT max(length(translate(translate(repeat(t, 1000), 'e1', 'äö'), '2', 'ü'))) FROM visits",
+            id="slow function of the engine",
+        ),
     ],
 )
 def test_a_known_runaway_stops(nodes: Nodes, statement: str) -> None:

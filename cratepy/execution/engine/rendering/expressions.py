@@ -40,6 +40,7 @@ from cratepy.execution.engine.kernels import (
     row_kernel,
     user_kernel,
 )
+from cratepy.execution.engine.layout import BATCH_ROWS, LONG_BATCH_ROWS, SLOW_FUNCTION_BATCH_ROWS
 from cratepy.execution.engine.partitioning import take
 from cratepy.execution.engine.rendering.quantified import (
     ITEMS_INLINE_MAX,
@@ -137,8 +138,8 @@ class RenderContext:
     memory_bytes: int = limits.ENGINE_MEMORY_BYTES
     parameters: dict[str, Any] = field(default_factory=dict)
     kernels: list[ScalarUDF] = field(default_factory=list)
-    #: True if a kernel takes so much time or memory per row that batches should be short.
-    has_heavy_kernels: bool = False
+    #: Functions that take much time or memory per row shorten the batches.
+    batch_rows_max: int = LONG_BATCH_ROWS
     #: True if the SQL calls ``xxhash64``, which a session has only on request.
     has_hashes: bool = False
     window_functions: list[WindowUDF] = field(default_factory=list)
@@ -216,10 +217,11 @@ class RenderContext:
         """Register the Python function that ``make`` builds as an engine UDF (a kernel) and return its SQL name.
 
         Calls with equal keys share one kernel. ``is_light`` says that the kernel takes nanoseconds per row. It is
-        ignored unless the result is of a primitive Arrow type. Set ``has_heavy_kernels`` unless the kernel is light or
+        ignored unless the result is of a primitive Arrow type. Shorten the batches unless the kernel is light or
         ``checks_sizes`` is set.
         """
-        self.has_heavy_kernels |= not (checks_sizes or (is_light and pa.types.is_primitive(result)))
+        if not (checks_sizes or (is_light and pa.types.is_primitive(result))):
+            self.batch_rows_max = min(self.batch_rows_max, BATCH_ROWS)
         name = self._known_kernels.get(key)
         if name is None:
             name = f"k{len(self.kernels) + 1}"
@@ -777,6 +779,7 @@ def _regexp_replace_template(expression: Call, ctx: RenderContext) -> str | None
 
 def _render_copied_arguments(call: Call, ctx: RenderContext) -> list[str]:
     """Render the arguments of a built-in engine function that copies strings, each with a size check."""
+    ctx.batch_rows_max = min(ctx.batch_rows_max, SLOW_FUNCTION_BATCH_ROWS.get(call.function, LONG_BATCH_ROWS))
     outer = ctx.text_copy
     copy = outer or describe_copy(call, lambda constant: _constant_bytes(constant, ctx))
     rendered = []
