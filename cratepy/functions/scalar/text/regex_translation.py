@@ -6,11 +6,11 @@ and the kernels see an ordinary constant pattern. Source: PostgreSQL's manual, 9
 
 from __future__ import annotations
 
-import itertools
 import re
 from typing import Final
 
 from cratepy import limits
+from cratepy.functions.scalar.text.regex_alternatives import have_common_start
 from cratepy.functions.signatures import Declaration, signatures
 
 #: The flags that become a part of the translated pattern.
@@ -31,8 +31,6 @@ PREFER_LONGEST: Final = "_prefer_longest"
 _LONGEST_FLAG: Final = "(?:(?p))"
 #: A quantifier that prefers short matches, or a repetition within a repetition, which has too many matches to try.
 _KEEPS_FIRST_MATCH: Final = re.compile(r"[*+?}]\?|[*+}][^(*+}]*\)[*+{]")
-#: A pattern whose only alternatives are words at a fixed place, such as ``^(GET|POST) .*``.
-_CHOICE_OF_WORDS: Final = re.compile(r"([\w |,;:/-]++)|[^*+?{|(]*+\((?:\?:)?([\w |,;:/-]++)\)(?![*+?{])[^|]*+")
 
 
 def prefer_longest(pattern: str, flags: str = "") -> str:
@@ -46,10 +44,8 @@ def prefer_longest(pattern: str, flags: str = "") -> str:
     bare = _PATTERN_PIECE.sub(".", pattern[start:])
     if "q" in flags + pattern[:start] or "|" not in bare or _KEEPS_FIRST_MATCH.search(bare):
         return pattern
-    if choice := _CHOICE_OF_WORDS.fullmatch(bare):
-        words = sorted((choice[1] or choice[2]).casefold().replace(" ", "").split("|"))
-        if not any(longer.startswith(word) for word, longer in itertools.pairwise(words)):
-            return pattern
+    if "x" not in flags + pattern[:start] and not have_common_start(pattern[start:]):
+        return pattern
     return pattern[:start] + _LONGEST_FLAG + pattern[start:]
 
 
