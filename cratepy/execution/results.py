@@ -18,6 +18,7 @@ import pyarrow as pa
 from cratepy import limits
 from cratepy.errors import CrateError
 from cratepy.execution.batches import batch_bytes, estimate_rows_bytes
+from cratepy.execution.float_warnings import list_float_warnings
 from cratepy.model.plan.plans import QueryPlan, StatementContext
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.support.records import dataclass
@@ -100,6 +101,7 @@ class Result:
         self.early_warnings: tuple[str, ...] = ()
         #: True if the statement has written nothing, so that its client may be told to repeat it.
         self.is_repeatable = False
+        self._watches_floats = False
         self._ready = deque(batches)
         self._source = source
         if rows is not None:
@@ -121,6 +123,17 @@ class Result:
     @warnings.setter
     def warnings(self, warnings: tuple[str, ...]) -> None:
         self._warnings = warnings
+
+    def watch_floats(self) -> None:
+        """Add a warning as soon as one of the rows has Infinity or NaN."""
+        self._watches_floats = True
+        for rows in (self.rows or [], *self._ready):
+            self._check_floats(rows)
+
+    def _check_floats(self, rows: list[tuple[Any, ...]] | pa.RecordBatch) -> None:
+        if self._watches_floats and (found := list_float_warnings(rows)):
+            self._warnings += found
+            self._watches_floats = False
 
     def estimate_bytes(self) -> int:
         """Estimate the memory of the rows that have not been received, with those that the query makes in advance."""
@@ -145,6 +158,7 @@ class Result:
             self.rowcount = max(self.rowcount, 0)
         else:
             self._count(batch)
+            self._check_floats(batch)
         return batch
 
     async def aclose(self) -> None:

@@ -221,6 +221,8 @@ class Analysis(msgspec.Struct, frozen=True, kw_only=True):
     raw_parameters: frozenset[int] = frozenset()
     key_parameters: dict[int, str] = {}
     numeric_keys: dict[int, DataType] = {}
+    lossy_parameters: dict[int, DataType] = {}
+    may_overflow: bool = False
     search_parameters: tuple[int, ...] = ()
     is_cacheable: bool = True
     reads_catalog: bool = False

@@ -139,6 +139,8 @@ def compile_text(
                 raw_parameters=analysis.raw_parameters,
                 key_parameters=analysis.key_parameters,
                 numeric_keys=analysis.numeric_keys,
+                lossy_parameters=analysis.lossy_parameters,
+                may_overflow=analysis.may_overflow,
                 search_parameters=analysis.search_parameters,
                 search_texts=session.search_texts,
                 cuts_intervals=lacks_micros and INTERVAL in analysis.parameter_types,

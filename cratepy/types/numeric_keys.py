@@ -50,10 +50,9 @@ def quote_long_numbers(text: str, data_type: DataType) -> str:
     return text if restored == value else json_text(restored)
 
 
-def find_rounded_fraction(text: str, data_type: DataType) -> Decimal | None:
-    """Return a number of a JSON text that has more digits than any double, and whose key has no type."""
-    data = text.encode(errors="replace")
-    pending = [(decode_exactly(data), innermost(data_type))] if LONG_NUMBER.search(data) else []
+def find_rounded_fraction(exact: Any, data_type: DataType) -> Decimal | None:
+    """Return a Decimal of a JSON value that has more digits than any double, and whose key has no type."""
+    pending = [(exact, innermost(data_type))]
     while pending:
         value, kind = pending.pop()
         if type(value) is dict and kind.kind in (TypeKind.OBJECT, TypeKind.UNDEFINED):
@@ -69,7 +68,7 @@ def decode_exactly(data: bytes) -> Any:
     """Decode valid JSON with Decimals for its fractions. Return None if an exponent is too large for a Decimal."""
     try:
         return json_document(data.decode("utf-8-sig"))
-    except ValueError:
+    except (ValueError, RecursionError):
         return None
 
 

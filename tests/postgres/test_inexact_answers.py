@@ -1,5 +1,6 @@
 """Tests that an answer which is not PostgreSQL's comes with a warning, unless it is CrateDB's."""
 
+import struct
 from datetime import datetime
 
 import pytest
@@ -130,3 +131,62 @@ def test_a_regular_expression_can_name_a_plain_index(connect):
     session.execute("CREATE TEMP VIEW v AS SELECT id FROM t WHERE one ~ 'B.'")
     assert session.execute("TABLE v").fetchall() == [(2,)]
     assert session.execute("DELETE FROM t WHERE two ~ %s", ("A.*",)).rowcount == 2
+
+
+def test_two_merged_columns_get_distinct_names_where_those_are_needed(connect):
+    session = connect()
+    query = (
+        "SELECT * FROM (VALUES (1)) a (x) JOIN (VALUES (1)) b (x) USING (x),"
+        " (VALUES (2)) c (x) JOIN (VALUES (2)) d (x) USING (x)"
+    )
+    assert [column.name for column in session.execute(query).description] == ["x", "x"]
+    session.execute(f"CREATE TEMP VIEW v AS {query}; CREATE TEMP TABLE t AS {query}")
+    for source in ("v", "t", f"({query}) AS s"):
+        assert session.execute(f"SELECT x_1, x FROM {source}").fetchall() == [(1, 2)]
+    assert session.execute(f"{query} ORDER BY x").fetchall() == [(1, 2)]
+
+
+def test_an_overflow_of_columns_warns_only_if_the_result_has_it(connect):
+    session = connect(options="-c compatibility=postgres")
+    session.execute("CREATE TEMP TABLE t (id int PRIMARY KEY, f float8); INSERT INTO t VALUES (1, 1), (2, 1e308)")
+    for query in ("f * 10 FROM t WHERE id = %s", "f * n FROM t, generate_series(1, 9000) n WHERE id <= %s"):
+        for key in (1, 2, 1, 2):
+            session.told.clear()
+            session.execute(f"SELECT {query}", (key,), prepare=True)
+            assert ["Infinity" in told for told in session.told] == [True] * (key == 2)
+
+
+def test_parameters_warn_of_lost_bounds_and_digits(connect):
+    session = connect()
+    session.execute("CREATE TEMP TABLE t (list int[], o object AS (n numeric(30, 25)))")
+    long = '{"n": 0.12345678901234567891}'
+    for column, exact, inexact in (("list", "[1:1]={7}", "[0:0]={7}"), ("o", long, long.replace("n", "m"))):
+        for count in (1, 40):
+            for value in (exact, inexact):
+                session.told.clear()
+                session.cursor().executemany(f"INSERT INTO t ({column}) VALUES (%s) -- {count}", [(value,)] * count)
+                assert bool(session.told) == (value == inexact), (value, count)
+    for lower in (1, 0):
+        session.told.clear()
+        array = struct.pack("!7i", 1, 0, 23, 1, lower, 4, 7)
+        assert session.pgconn.exec_params(b"SELECT $1::int[]", [array], [1007], [1]).get_value(0, 0) == b"{7}"
+        assert len(session.told) == 1 - lower
+
+
+def test_base64_has_lines_only_with_the_compatibility_of_postgres(connect):
+    query = "SELECT array_agg(length(encode(repeat('a', n)::bytea, 'base64'))) FROM unnest([56, 57, 114]) AS s (n)"
+    assert connect(options="-c compatibility=postgres").execute(query).fetchone() == ([76, 77, 154],)
+    assert connect().execute(query).fetchone() == ([76, 76, 152],)
+
+
+def test_a_function_takes_a_shape_parameter_as_text(connect):
+    query = "SELECT intersects('POINT (1 1)'::geo_shape, %s)"
+    assert connect().execute(query, ("POLYGON ((0 0, 2 0, 2 2, 0 2, 0 0))",)).fetchone() == (True,)
+
+
+def test_each_execution_of_a_prepared_insert_gets_its_warning(connect):
+    session = connect()
+    session.execute("CREATE TEMP TABLE t (name text)")
+    for _ in range(4):
+        session.execute('INSERT INTO t VALUES (%s COLLATE "de_DE")', ("a",), prepare=True)
+    assert ["COLLATE" in told for told in session.told] == [True] * 4

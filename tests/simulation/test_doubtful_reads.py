@@ -118,3 +118,13 @@ def test_a_list_of_primaries_warns_while_one_moves() -> None:
             await _expect(node, _SCANS[0])
 
     run_scenario(script)
+
+
+def test_a_warning_of_the_compiler_does_not_need_a_task() -> None:
+    async def script(world: World) -> None:
+        session = open_session(world.processes[(await _create_table(world, 0))[0]])
+        compiled = await session.compile("""SELECT 'a' COLLATE "de_DE" AS name""")
+        assert compiled.notices
+        assert session.start(compiled, (), print) == [("a",)]
+
+    run_scenario(script)

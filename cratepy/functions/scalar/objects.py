@@ -8,6 +8,7 @@ then NULL.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -27,6 +28,9 @@ WITHOUT_TYPES: Final = "_without_types"
 OBJECT_JSON: Final = "_object_json"
 #: The operator ``||`` for two keys without a type.
 CONCAT_KEYS: Final = "_concat_keys"
+#: Gives the string for a number and the number for its string, also for each element of an array.
+OTHER_SPELLING: Final = "_other_spelling"
+_NUMBER: Final = re.compile(r"-?(?:0|[1-9][0-9]{0,37})(\.[0-9]+)?")
 
 
 def _map_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any]:
@@ -113,6 +117,12 @@ def _concat_keys(left: Any, right: Any) -> Any:
     return None if left is None or right is None else cast_json_value(left, TEXT) + cast_json_value(right, TEXT)
 
 
+def _respell(value: Any) -> Any:
+    if type(value) is str and (number := _NUMBER.fullmatch(value)):
+        return float(value) if number[1] else int(value)
+    return str(value) if type(value) in (int, float) else value
+
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_map",
@@ -136,6 +146,11 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
     ),
     Declaration(name=WITHOUT_TYPES, signatures=(), row_of=_without_types_row),
     Declaration(name=OBJECT_JSON, signatures=(), row_of=_object_json_row),
+    Declaration(
+        name=OTHER_SPELLING,
+        signatures=(),
+        row=lambda value: list(map(_respell, value)) if type(value) is list else _respell(value),
+    ),
     Declaration(name=CONCAT_KEYS, signatures=(), row=_concat_keys, takes_null=True),
     Declaration(name="object_keys", signatures=signatures("object -> text[]"), row=lambda value: list(value)),
     Declaration(

@@ -915,6 +915,10 @@ class CompiledStatement(msgspec.Struct, frozen=True, kw_only=True):
     key_parameters: dict[int, str] = {}
     #: By parameter, the object type with numeric keys that it is cast to. Their fractions must not become doubles.
     numeric_keys: dict[int, DataType] = {}
+    #: The parameters that become arrays or stored objects, with those types (:mod:`cratepy.types.input_losses`).
+    lossy_parameters: dict[int, DataType] = {}
+    #: True if PostgreSQL could raise an error where this statement computes Infinity or NaN.
+    may_overflow: bool = False
     #: The parameters that are texts of ``search``. If there are any, the plan only describes the statement, which has
     #: to be compiled again with their values.
     search_parameters: tuple[int, ...] = ()

@@ -38,10 +38,10 @@ class RepeatedColumn:
     def has_null(self) -> bool:
         return bool((self.sizes < 0).any())
 
-    def items(self) -> list[bytes | None]:
-        """Return the bytes of each value, or None for NULL."""
+    def items(self, count_max: int | None = None) -> list[bytes | None]:
+        """Return the bytes of each value or of the first ones, or None for NULL."""
         buffer = self.buffer
-        places = zip(self.starts.tolist(), self.sizes.tolist(), strict=True)
+        places = zip(self.starts[:count_max].tolist(), self.sizes[:count_max].tolist(), strict=True)
         return [None if size < 0 else buffer[at : at + size] for at, size in places]
 
     def texts(self) -> pa.StringArray | None:

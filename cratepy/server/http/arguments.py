@@ -42,6 +42,8 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.digit_times import holds_times, spell_digit_times
 from cratepy.types.input_casts import read_argument
+from cratepy.types.input_losses import SEARCHED_BYTES_MAX, SEARCHED_ROWS_MAX, describe_loss, may_have_long_fraction
+from cratepy.types.numeric_keys import decode_exactly
 from cratepy.types.time_zones import TimeZone
 from cratepy.types.zoned_casts import holds_moments, resolve_local_times
 
@@ -125,6 +127,20 @@ def find_cut_keys(compiled: CompiledStatement, columns: Sequence[ParameterColumn
         if not is_whole and has_finer_digits(values_of_column(column)):
             warnings.append(warning)
     return tuple(dict.fromkeys(warnings))
+
+
+def may_lose_input(body: bytes) -> bool:
+    """Return True if the beginning of a request seems to have the bounds of an array or a long fraction."""
+    return body.find(b"]={", 0, SEARCHED_BYTES_MAX) >= 0 or may_have_long_fraction(body)
+
+
+def find_input_losses(compiled: CompiledStatement, body: bytes) -> tuple[str, ...]:
+    """Return the warnings for the array bounds and long fractions in the first rows of a request's arguments."""
+    exact = decode_exactly(body) or {}
+    rows = (exact.get("bulk_args") or [exact.get("args") or ()])[:SEARCHED_ROWS_MAX]
+    lossy = compiled.lossy_parameters.items()
+    losses = (describe_loss(row[at], kind) for row in rows for at, kind in lossy if at < len(row))
+    return tuple(dict.fromkeys(filter(None, losses)))
 
 
 def _needs_conversion(value: Any, suggestion: DataType | None) -> bool:

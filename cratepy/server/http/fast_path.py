@@ -14,11 +14,18 @@ import msgspec
 import trio
 
 from cratepy.errors import CrateError
+from cratepy.execution.float_warnings import list_float_warnings
 from cratepy.execution.pending_jobs import Answer, Unanswered
 from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.http.requests import BodyRefused, Event, Request, RequestParser, inflate
 from cratepy.protocols.http.statements import SqlRequest, parse_body, restore_key_digits
-from cratepy.server.http.arguments import argument_types, bind_arguments, find_cut_keys
+from cratepy.server.http.arguments import (
+    argument_types,
+    bind_arguments,
+    find_cut_keys,
+    find_input_losses,
+    may_lose_input,
+)
 from cratepy.server.http.sql_reply import SqlReply
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 
@@ -53,6 +60,7 @@ class HttpFastPath:
         #: The last request that the task has passed here, with its reply, unless the task has served another since.
         self._known: tuple[Request, SqlReply] | None = None
         self._warnings: tuple[str, ...] = ()
+        self._may_overflow = False
         #: The last request that was left for the task, with its statement and its cached plan if they were found.
         self._declined: tuple[Request, SqlRequest | None, CompiledStatement | None] | None = None
         self._events: list[Event] = []
@@ -120,9 +128,12 @@ class HttpFastPath:
             if compiled.numeric_keys:
                 statement = restore_key_digits(statement, compiled.numeric_keys)
             parameters = bind_arguments(compiled, statement.arguments, types, session.settings)
-            reply.columns, self._warnings = compiled.columns, ()
+            reply.columns, self._warnings = compiled.columns, compiled.notices
+            self._may_overflow = compiled.may_overflow
+            if compiled.lossy_parameters and may_lose_input(statement.body):
+                self._warnings += find_input_losses(compiled, statement.body)
             if compiled.key_parameters:
-                self._warnings = find_cut_keys(compiled, [(value,) for value in statement.arguments])
+                self._warnings += find_cut_keys(compiled, [(value,) for value in statement.arguments])
             self.awaits_answer = True
             outcome = session.start(compiled, parameters, self._send_pending_reply, reply.count_inline_rows)
         except Exception as error:  # a bug must end only its statement, not the server
@@ -150,6 +161,8 @@ class HttpFastPath:
         try:
             if isinstance(answer, CrateError):
                 raise answer
+            if self._may_overflow and not isinstance(answer, int):
+                self._warnings += list_float_warnings(answer)
             reply.write_answer(answer, self._warnings)
             reply.session.finish()
         except Exception as error:  # a bug must end only its statement, not the server

@@ -28,7 +28,15 @@ from cratepy.model.plan.relations import OutputColumn
 from cratepy.protocols.http import replies
 from cratepy.protocols.http.statements import SqlRequest, restore_key_digits
 from cratepy.server.http import result_formats
-from cratepy.server.http.arguments import BulkArguments, argument_types, bind_arguments, find_cut_keys, get_target_types
+from cratepy.server.http.arguments import (
+    BulkArguments,
+    argument_types,
+    bind_arguments,
+    find_cut_keys,
+    find_input_losses,
+    get_target_types,
+    may_lose_input,
+)
 from cratepy.server.http.closed_clients import run_while_client_listens
 from cratepy.server.http.result_formats import ArrowEncoder, CsvEncoder, JsonEncoder, JsonLinesEncoder, ResultEncoder
 from cratepy.server.net.slices import admit_rows, count_result_bytes, is_quick, rows_per_slice
@@ -114,9 +122,10 @@ class SqlReply:
     ) -> bool:
         """Execute a statement and write its result. Return like :meth:`execute`."""
         session = self.session
+        losses = await _find_losses(compiled, request)
         result = await session.execute(compiled, parameters, is_refreshed=self.is_refreshed)
         on_result()
-        result.notices += self.list_session_warnings()
+        result.notices += (*self.list_session_warnings(), *losses)
         if compiled.key_parameters:
             result.warnings += find_cut_keys(compiled, [(value,) for value in request.arguments])
         self.client.may_refuse_reply = result.is_repeatable
@@ -157,7 +166,7 @@ class SqlReply:
             values = arguments.convert(inferred)
         else:
             values = await trio.to_thread.run_sync(arguments.convert, inferred)
-        warnings = list(find_cut_keys(compiled, arguments.columns))
+        warnings = [*find_cut_keys(compiled, arguments.columns), *await _find_losses(compiled, request)]
         items = await session.execute_bulk(compiled, values, is_refreshed=self.is_refreshed, warnings=warnings)
         runs = [(item.rowcount, item.error, times) for item, times in run_length_encode(items)]
         if refusal := next((error for _, error, _ in runs if error is not None and error.is_refusal), None):
@@ -306,3 +315,10 @@ def _find_line_and_column(text: str, offset: int) -> tuple[int, int]:
     """Return the line and column, counted from 1, of an offset in the text."""
     before = text[:offset]
     return before.count("\n") + 1, offset - (before.rfind("\n") + 1) + 1
+
+
+async def _find_losses(compiled: CompiledStatement, request: SqlRequest) -> tuple[str, ...]:
+    """Return the warnings of :func:`find_input_losses`, which decodes the request again if it looks doubtful."""
+    if not compiled.lossy_parameters or not may_lose_input(request.body):
+        return ()
+    return await trio.to_thread.run_sync(find_input_losses, compiled, request.body)

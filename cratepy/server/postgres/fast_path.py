@@ -14,7 +14,10 @@ import trio
 
 from cratepy import limits
 from cratepy.errors import CrateError
+from cratepy.execution.float_warnings import list_float_warnings
 from cratepy.execution.pending_jobs import Answer, Unanswered
+from cratepy.model.catalog.cut_keys import WarningText
+from cratepy.model.plan.plans import CompiledStatement
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.decoder import FrontendDecoder
 from cratepy.protocols.postgres.messages import Bind, FrontendMessage
@@ -22,6 +25,7 @@ from cratepy.server.net.failures import explain_failure
 from cratepy.server.net.sockets import ClientGone, ClientSocket
 from cratepy.server.postgres.extended_queries import get_extended_query, peek_execution_frames
 from cratepy.server.postgres.portals import Portal, PreparedStatement, decode_parameters
+from cratepy.server.postgres.results import encode_notices
 from cratepy.statements.session.session import Session
 
 
@@ -132,10 +136,12 @@ class ExtendedFastPath:
         if statement.warnings:
             return False  # only the general path sends them
         head = query.get_reply_prefix(frames)
+        may_warn = compiled.notices or compiled.may_overflow
 
         def reply_later(answer: Answer | CrateError) -> None:
             try:
-                reply = head + query.complete_pending(answer, session)
+                reply = head + self._encode_notices(compiled, answer) if may_warn else head
+                reply += query.complete_pending(answer, session)
             except Exception as raised:  # What has failed the statement has failed its report too.
                 reply = encoder.error_response(explain_failure(raised))
                 reply += encoder.READY_FOR_QUERY[session.transaction_status]
@@ -146,6 +152,8 @@ class ExtendedFastPath:
         try:
             outcome = session.start(compiled, parameters, reply_later, query.count_inline_rows)
             if not isinstance(outcome, Unanswered):
+                if may_warn:
+                    head += self._encode_notices(compiled, outcome)
                 self._client.write(head + query.encode_result(outcome, session))
         except CrateError:
             self._client.write(head)
@@ -161,6 +169,14 @@ class ExtendedFastPath:
         # forever.
         decoder.skip(len(frames))
         return True
+
+    def _encode_notices(self, compiled: CompiledStatement, answer: Answer | CrateError) -> bytes:
+        """Return the messages with the notices and warnings that accompany a success."""
+        if isinstance(answer, CrateError):
+            return b""
+        floats = list_float_warnings(answer) if compiled.may_overflow and not isinstance(answer, int) else ()
+        notices = (*compiled.notices, *map(WarningText, floats))
+        return encode_notices(notices, self._session.settings) if notices else b""
 
     async def wait_for_answer(self) -> None:
         """Wait until the pending reply, if any, has been written."""

@@ -51,9 +51,11 @@ from cratepy.protocols.postgres.rows import RowEncoder
 from cratepy.protocols.postgres.styles import Styles, described_oid
 from cratepy.protocols.postgres.transcoding import Converter, value_converter
 from cratepy.server.postgres.cut_keys import has_finer_parameters, list_binary_bounds
+from cratepy.server.postgres.parameter_losses import find_parameter_loss
 from cratepy.sql.analyze.expression.coercion import deepen_array
 from cratepy.statements.client_memory import KeptMemory
 from cratepy.statements.session.session import Session
+from cratepy.types.casts import cast_json_value
 from cratepy.types.data_types import (
     BYTEA,
     DOUBLE,
@@ -104,6 +106,11 @@ def _decode_raw(decode_text: Decoder, data_type: DataType, data: bytes) -> Any:
     except ValueChanged:
         # Messages between nodes cannot carry integers beyond 64 bits.
         return Decimal(value) if type(value) is int else value
+
+
+def _decode_shape(decode: Decoder, data_type: DataType, data: bytes) -> Any:
+    """Decode a shape as valid GeoJSON, which functions expect, also if it was sent as WKT."""
+    return cast_json_value(decode(data), data_type)
 
 
 def _decode_numeric_keys(decode: Decoder, data_type: DataType, data: bytes) -> Any:
@@ -313,6 +320,9 @@ class PreparedStatement:
                 or parameter_decoder(data_type, self._declared_oid(i), is_binary=is_binary)
                 for i, (data_type, is_binary) in enumerate(self._wire_forms(formats))
             ]
+            for i, (data_type, _) in enumerate(self._wire_forms(formats)):
+                if data_type.kind == TypeKind.GEO_SHAPE:
+                    found[i] = partial(_decode_shape, found[i], data_type)
             # Each step wraps the decoders so far, so the last one, the conversion to UTF-8, sees the bytes first.
             found = self._in_zone(found, formats, decode_in_zone)
             self._spell_digits(found, formats, decode_spelled)
@@ -378,8 +388,13 @@ class PreparedStatement:
                 decoders[i] = partial(wrapper, decoders[i], convert)
 
     def _watch_keys(self, decoders: list[Any], formats: tuple[int, ...]) -> None:
-        """Wrap the decoders of the times for a column with milliseconds, so that they warn of lost digits."""
+        """Wrap the decoders of the parameters that may lose digits or bounds, so that they warn of it."""
         assert self.compiled is not None
+        forms = self._wire_forms(formats) if self.compiled.lossy_parameters else ()
+        for position, target in self.compiled.lossy_parameters.items():
+            data_type, is_binary = forms[position]
+            is_array = is_binary and data_type.element is not None
+            decoders[position] = partial(self._decode_lossy, decoders[position], target, is_array)
         for position, warning in self.compiled.key_parameters.items():
             data_type, is_binary = self._wire_forms(formats)[position]
             if data_type.is_timestamp or data_type.kind == TypeKind.TEXT:
@@ -387,6 +402,17 @@ class PreparedStatement:
                 decoders[position] = partial(self._decode_key, decoders[position], warning, are_numbers)
             elif data_type.kind == TypeKind.RANGE:
                 decoders[position] = partial(self._decode_range, decoders[position], warning, is_binary)
+
+    def _decode_lossy(self, decode: Callable[[Any], Any], target: DataType, is_binary_array: bool, data: Any) -> Any:
+        """Decode one array or object or a column of them, and add a warning if the first ones lose something."""
+        decoded = decode(data)
+        loss = find_parameter_loss(
+            (data,) if isinstance(data, bytes) else data, target, is_binary_array=is_binary_array
+        )
+        if loss is not None and loss not in self._cut_keys:
+            self._cut_keys.add(loss)
+            self.warnings.append(loss)
+        return decoded
 
     def _warn_of_digits(self, warning: str, times: Any, *, are_numbers: bool) -> None:
         if warning not in self._cut_keys and has_finer_parameters(times, are_numbers=are_numbers):

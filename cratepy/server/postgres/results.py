@@ -7,7 +7,7 @@ after the client has accepted them. Large batches are encoded in slices on a wor
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 import pyarrow as pa
@@ -120,20 +120,26 @@ async def send_portal_rows(
 
 
 def write_notices(client: ClientSocket, result: Result, settings: SessionSettings) -> None:
-    """Write a result's notices and warnings, except those that ``client_min_messages`` suppresses."""
+    """Write a result's notices and warnings."""
+    if messages := encode_notices((*map(WarningText, result.warnings), *result.notices), settings):
+        client.write(messages)
+
+
+def encode_notices(notices: Iterable[str], settings: SessionSettings) -> bytes:
+    """Return the messages for notices and warnings, except those that ``client_min_messages`` suppresses."""
     try:
         level = (settings.show("client_min_messages") or "notice").lower()
     except CrateError:
         level = "notice"
     if level in ("error", "fatal", "panic"):
-        return
-    for warning in result.warnings:
-        client.write(notice_response(warning, severity="WARNING", sqlstate="01000", encoding=settings.encoding))
-    for notice in result.notices:
+        return b""
+    messages = []
+    for notice in notices:
         if isinstance(notice, WarningText):
-            client.write(notice_response(notice, severity="WARNING", sqlstate="01000", encoding=settings.encoding))
+            messages.append(notice_response(notice, severity="WARNING", sqlstate="01000", encoding=settings.encoding))
         elif level != "warning":
-            client.write(notice_response(notice, severity="NOTICE", sqlstate="00000", encoding=settings.encoding))
+            messages.append(notice_response(notice, severity="NOTICE", sqlstate="00000", encoding=settings.encoding))
+    return b"".join(messages)
 
 
 async def copy_with_notices(

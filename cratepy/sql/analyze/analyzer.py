@@ -35,7 +35,7 @@ from cratepy.sql.analyze.dml.added_aggregates import add_aggregates
 from cratepy.sql.analyze.dml.copy_streams import analyze_copy_stream
 from cratepy.sql.analyze.dml.expired_buckets import analyze_history_change, analyze_history_restore, find_owned_rollup
 from cratepy.sql.analyze.dml.multi_step import analyze_multi_step
-from cratepy.sql.analyze.expression.inexact_values import warn_of_collations, watch_range_parameters
+from cratepy.sql.analyze.expression.inexact_values import warn_of_collations, watch_parameters
 from cratepy.sql.analyze.expression.operand_types import widen_shared_parameters
 from cratepy.sql.analyze.expression.option_values import ValuesWanted
 from cratepy.sql.analyze.expression.scales import find_column_scales
@@ -110,7 +110,7 @@ def analyze(
         as_text = [_AS_TEXT.get(kind, kind) for kind in parameter_types]
         return analyze(parsed, catalog, parameter_types=as_text, session=session, fold=fold, new_id=new_id)
     _refuse_hidden_types(catalog, parameter_types)
-    watch_range_parameters(context)
+    watch_parameters(context)
     types = [kind if kind is not None else TEXT for kind in context.parameter_types]
     types += [TEXT] * (parsed.parameters - len(types))
     return Analysis(
@@ -121,6 +121,8 @@ def analyze(
         ),
         key_parameters=context.key_parameters,
         numeric_keys=context.numeric_keys,
+        lossy_parameters=context.lossy_parameters,
+        may_overflow=context.may_overflow,
         search_parameters=tuple(sorted(context.search_parameters)),
         tag=tag,
         is_cacheable=context.is_cacheable,
@@ -167,6 +169,7 @@ def _analyze_by_kind(
     match node:
         case tree.Query():
             node, calls = extract_session_calls(context, node)
+            context.final_query = None if context.session.maintained_uuid else node
             found = analyze_top_level_query(context, node)
             return AnalyzedSessionCalls(query=found, calls=calls) if calls else found, "SELECT"
         case statement_tree.InsertNode() | statement_tree.DeleteNode(is_truncate=False) if view := find_owned_rollup(

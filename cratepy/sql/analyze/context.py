@@ -31,7 +31,7 @@ from cratepy.model.settings.access_paths import PlanningScope
 from cratepy.model.settings.session_settings import DUMP_MODE, RESTORE, UNENFORCED
 from cratepy.sql.analyze.catalog import CatalogView
 from cratepy.sql.parse.search_syntax import Term
-from cratepy.sql.parse.tree import Select
+from cratepy.sql.parse.tree import Query, Select
 from cratepy.sql.search_words import SearchWords
 from cratepy.sql.session_view import SessionView
 from cratepy.sql.target import Name, Use
@@ -173,6 +173,13 @@ class Context:
         self.key_parameters: dict[int, str] = {}
         #: See ``CompiledStatement.numeric_keys``.
         self.numeric_keys: dict[int, DataType] = {}
+        #: See ``CompiledStatement.lossy_parameters`` and ``CompiledStatement.may_overflow``.
+        self.lossy_parameters: dict[int, DataType] = {}
+        self.may_overflow = False
+        #: The query whose rows go to the client.
+        self.final_query: Query | None = None
+        #: By the identity of a call's syntax, the only key that is read from its result.
+        self.selected_keys: dict[int, tuple[object, str]] = {}
         #: The ids of the floating point columns that were computed from the milliseconds of a time.
         self.millisecond_ids: set[int] = set()
         #: The numerics that come from undeclared keys and integers (``expression.key_numbers``): expressions by their

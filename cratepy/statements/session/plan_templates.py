@@ -376,6 +376,7 @@ def _set_plan(template: PlanTemplate, generic: CompiledStatement) -> None:
         parameter_types=literal.parameter_types,
         raw_parameters=literal.raw_parameters,
         key_parameters=literal.key_parameters,
+        lossy_parameters=literal.lossy_parameters,
         cuts_intervals=literal.cuts_intervals,
         path_notes=literal.path_notes,
     )

@@ -765,6 +765,8 @@ class Session:
             if dumps is not None:
                 await dumps.confirm_start(self, result)
             result.is_repeatable = plan_type is QueryPlan
+            if compiled.may_overflow:
+                result.watch_floats()
             if context.warnings:
                 result.early_warnings = tuple(map(WarningText, context.warnings))
                 result.notices += result.early_warnings
@@ -796,13 +798,15 @@ class Session:
 
         If this returns NEEDS_TASK, the caller must use :meth:`execute` instead. If it returns PENDING, the caller calls
         :meth:`finish` or :meth:`fail` once ``on_answer`` is called. A scan is answered only if its result has at
-        most ``inline_rows()`` rows, which are none by default.
+        most ``inline_rows()`` rows, which are none by default. The caller sends the notices of ``compiled``.
         """
         bound = bind_statement(compiled.plan)
         if admit(self, compiled, bound) is not None or compiled.search_parameters or bound.kind is StatementKind.OTHER:
             return Unanswered.NEEDS_TASK
-        # Only a task sends notices, and ends the SET LOCAL of a request.
-        if compiled.notices or bound.changes_settings or (self.has_pending_settings and self.transaction_status == "I"):
+        if compiled.notices and self.settings.dump_mode == RESTORE:  # A restore turns some notices into warnings.
+            return Unanswered.NEEDS_TASK
+        # Only a task ends the SET LOCAL of a request.
+        if bound.changes_settings or (self.has_pending_settings and self.transaction_status == "I"):
             return Unanswered.NEEDS_TASK
         context = self.make_context(compiled, parameters)
         if bound.is_change:  # A query without set_config has nothing to settle.

@@ -90,6 +90,30 @@ def test_earlier_definitions_keep_their_results_with_a_warning(cluster):
     sql("DROP TABLE t")
 
 
+def test_an_earlier_definition_that_cannot_differ_gets_no_warning(cluster):
+    with psycopg.connect(cluster.nodes[0].dsn, autocommit=True) as connection:
+        connection.execute(f"SET {DUMP_MODE} = '{RESTORE}'")
+        connection.execute(
+            "CREATE TABLE unchanged.t (url TEXT, p OBJECT(IGNORED) CHECK (null_or_empty(p['errors'])),"
+            " host TEXT GENERATED ALWAYS AS (parse_url(url)['hostname'])) CLUSTERED INTO 1 SHARDS"
+        )
+    reply = cluster.nodes[0].sql("INSERT INTO unchanged.t (url) VALUES ('http://a/?e=') RETURNING host")
+    assert (reply["rows"], warnings_of(reply)) == ([["a"]], "")
+    cluster.nodes[0].sql("DROP TABLE unchanged.t")
+
+
+def test_repeated_and_bulk_requests_keep_their_warnings(sql):
+    sql("CREATE TABLE t (list INT[], o OBJECT(IGNORED)) CLUSTERED INTO 1 SHARDS")
+    long = '{"n": 0.12345678901234567891}'
+    for _ in range(3):  # The repetitions need no task.
+        assert "rounds only" in warnings_of(sql("SELECT ?::time(0)", ["12:00:00.7"]))
+        assert "Infinity" in warnings_of(sql("SELECT /* compatibility=postgres */ ? * 10", [1e308]))
+        assert "first index" in warnings_of(sql("SELECT ?::int[]", ["[0:0]={7}"]))
+        assert "long fraction" in warnings_of(sql("INSERT INTO t (o) VALUES (?)", [long]))
+        assert not warnings_of(sql("INSERT INTO t (o) VALUES (?)", [{"n": 0.001 / 3, "text": long}]))
+    assert "long fraction" in warnings_of(sql("INSERT INTO t (o) VALUES (?)", bulk_args=[["{}"], [long]]))
+
+
 def test_a_check_of_an_array_of_keys_for_null_gets_a_warning(sql):
     reply = sql("CREATE TABLE t (items ARRAY(OBJECT AS (sku TEXT CHECK (items['sku'] IS NOT NULL))))")
     assert "not each element" in warnings_of(reply)

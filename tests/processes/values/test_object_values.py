@@ -42,7 +42,7 @@ def draw_values(chance):
         "real": fraction(6, chance.randrange(1, 9)),
         "double precision": fraction(15, chance.randrange(1, 20)),
         "numeric(12, 2)": fraction(12, 2),
-        "numeric(30, 0)": chance.getrandbits(90),
+        "numeric(38, 0)": chance.getrandbits(90),
         "text": str(fraction(4, 2)),
         "varchar(3)": word,
         "char(3)": word,
@@ -150,6 +150,27 @@ def test_a_new_dynamic_key_takes_short_and_long_numerics(ask):
     assert rows == [[{"a": text, "b": {"n": text}}] for text in texts]
 
 
+def test_the_first_numeric_does_not_make_a_dynamic_key_too_narrow(ask):
+    ask("CREATE TABLE t (n NUMERIC(24, 2), o OBJECT) CLUSTERED INTO 1 SHARDS")
+    ask("INSERT INTO t (n) VALUES (3)")
+    ask("UPDATE t SET o['quotient'] = n / 1")
+    ask("REFRESH TABLE t")
+    assert ask("SELECT o['quotient'] / 2 FROM t") == [[1.5]]
+    for whole in ("1", "1234567890123456789012"):
+        ask(f"UPDATE t SET n = '{whole}.25'")
+        rows = ask("UPDATE t SET o = {amount = n, whole = n::numeric(30, 0)} RETURNING o")
+        assert rows == [[{"amount": f"{whole}.25", "whole": whole}]]
+
+
+def test_a_new_column_can_be_made_of_untyped_keys(ask):
+    built = "{name = o['a'] || o['a'], tags = array_append(o['tags'], 'z')}"
+    ask(f"CREATE TABLE t (o OBJECT(IGNORED), g GENERATED ALWAYS AS {built}) CLUSTERED INTO 1 SHARDS")
+    ask("INSERT INTO t (o) VALUES ({a = 'x', tags = ['y']})")
+    ask(f"CREATE TABLE copied AS SELECT g, {built} AS c FROM t")
+    assert ask("DELETE FROM copied RETURNING g, c") == [[{"name": "xx", "tags": ["y", "z"]}] * 2]
+    ask("DROP TABLE copied")
+
+
 def test_generated_and_built_objects_have_numbers(ask):
     ask("CREATE TABLE t (n NUMERIC(5, 2), r REAL, o OBJECT(IGNORED) GENERATED ALWAYS AS {n = n, r = r})")
     rows = ask("INSERT INTO t (n, r) VALUES (10.5, 19.99) RETURNING o, json_build_object('n', n, 'r', r)")
@@ -167,6 +188,8 @@ def test_changing_an_untyped_array_keeps_its_other_elements(ask):
         "o['a'] || o['missing'] || o['a']": stored * 2,
         "array_unique(array_cat(o['a'], [0.5]))": stored,
         f"array_difference(o['a'], [{LONG_ID}])": stored[1:],
+        f"array_difference(o['a'], ['{LONG_ID}'])": stored[1:],
+        "array_remove(o['a'], 7)": [*stored[:2], stored[3]],
         "array_set(o['a'], 4, 19.99::real)": [*stored[:3], Decimal("19.99")],
         "array_append(coalesce(o['a'], []), NULL)": [*stored, None],
         "array_append(o['a'][1:1], 0.5)": stored[:2],

@@ -63,6 +63,7 @@ from cratepy.sql.analyze.ddl.subcolumn_constraints import (
 )
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
+from cratepy.sql.analyze.expression.key_types import omit_copied_keys
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import check_partition_column
 from cratepy.sql.analyze.expression.scales import find_column_scales
@@ -527,8 +528,9 @@ def define_query_table(
         if any(known.name == column.name for known in columns):
             raise SQLParseError(f'column "{column.name}" specified more than once')
         check_new_column_name(column.name)
+        kind = omit_copied_keys(context, column.type)
         # Earlier versions stored ``min`` and ``max`` of an undeclared key as a string.
-        kind = TEXT if column.type == ANY_JSON and context.ordered_keys else to_column_type(column.type)
+        kind = TEXT if kind == ANY_JSON and context.ordered_keys else to_column_type(kind)
         if kind == NUMERIC and not context.target.has_bound_views:
             kind = EARLIER_NUMERIC
         defined = ColumnDefinition(

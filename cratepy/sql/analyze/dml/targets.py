@@ -26,7 +26,7 @@ from cratepy.model.catalog.kept_conflicts import keeps_conflicts, without_keys
 from cratepy.model.catalog.key_rules import is_made_by_keys
 from cratepy.model.catalog.names import check_column_name
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS, ColumnDefinition, Keys, TableDefinition
-from cratepy.model.plan.expressions import Expression, Literal, Parameter
+from cratepy.model.plan.expressions import Expression, Literal, Parameter, strip_casts
 from cratepy.model.plan.relations import Item, OutputColumn
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression import stored_expressions
@@ -68,7 +68,13 @@ from cratepy.types.data_types import (
     with_element,
     with_micros,
 )
-from cratepy.types.numeric_keys import find_rounded_fraction, has_numeric_keys, quote_long_numbers
+from cratepy.types.numeric_keys import (
+    LONG_NUMBER,
+    decode_exactly,
+    find_rounded_fraction,
+    has_numeric_keys,
+    quote_long_numbers,
+)
 from cratepy.types.object_numbers import TYPED_NUMBER_KINDS
 from cratepy.types.zoned_casts import depends_on_zone
 
@@ -199,6 +205,8 @@ def cast_declared(
     declared = declared_type(column, kind, keys)
     if innermost(kind).kind == TypeKind.OBJECT and isinstance(expression, Literal):
         _warn_of_rounding(context, expression.value if expression.type == TEXT else expression.written, declared)
+    if innermost(kind).kind == TypeKind.OBJECT and isinstance(given := strip_casts(expression), Parameter):
+        context.lossy_parameters[given.index] = declared
     expression = remove_key_types(context, keep_key_digits(context, expression, kind), kind, declared, is_stored=True)
     if isinstance(expression, Literal):
         if declared != kind or keeps_conflicts(table):  # The cast may then not know the numeric keys.
@@ -217,7 +225,8 @@ def cast_declared(
 
 def _warn_of_rounding(context: Context, written: str | None, declared: DataType) -> None:
     """Warn if the JSON text of a constant has a fraction that loses digits because its key is not declared."""
-    if written is not None and (number := find_rounded_fraction(written, declared)) is not None:
+    data = (written or "").encode(errors="replace")
+    if LONG_NUMBER.search(data) and (number := find_rounded_fraction(decode_exactly(data), declared)) is not None:
         warning = f"A long fraction is stored as {float(number)}. Declare its key as NUMERIC to keep all digits"
         context.notices.append(WarningText(warning))
 
@@ -235,6 +244,8 @@ def _convert_for_new_target(
         owner = inner
     place = ANY_JSON if innermost(owner).has_untyped_keys else UNDEFINED
     element = innermost(value.type)
+    if place != ANY_JSON and element.kind == TypeKind.NUMERIC and dynamic_type(element) == DOUBLE:
+        return cast_to(context, value, dynamic_type(value.type))  # A whole quotient must not make a key of integers.
     if keys and element.kind in (*TYPED_NUMBER_KINDS, TypeKind.BYTEA) and converts_keys(context):
         if place == ANY_JSON or element.precision is None or not needs_text_key(context, keys[-1], element):
             return to_key_value(context, value)

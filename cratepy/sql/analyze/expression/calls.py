@@ -239,7 +239,8 @@ def _analyze_scalar(a: ExpressionAnalyzer, name: str, node: tree.Function) -> Ex
                 parts = [numeric_as_text(a.context, number), Literal(".", TEXT), Literal(2, INTEGER)]
                 return a.call("length", [a.call("split_part", parts, node)], node)
         case "parse_url", [_] if name.removeprefix("pg_catalog.") == bare_name and a.context.target.revision >= 3:
-            if a.context.follows_revised_rule(kept_from=Stored.VIEW, revision=3):
+            _, key = a.context.selected_keys.get(id(node), (node, "parameters"))
+            if key == "parameters" and a.context.follows_revised_rule(kept_from=Stored.VIEW, revision=3):
                 name = "_parse_url_with_nulls"
         case "tsrange" | "tstzrange", _:
             warn_of_range_bounds(a.context, arguments[:2])

@@ -17,6 +17,7 @@ from cratepy.functions import registry
 from cratepy.functions.catalog.pg_functions import split_qualified_name
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.limits import ARRAY_DEPTH_MAX
+from cratepy.model.catalog.cut_keys import WarningText
 from cratepy.model.cluster.state import relation_oid
 from cratepy.model.plan.expressions import (
     Aggregate,
@@ -78,6 +79,7 @@ from cratepy.types.data_types import (
 from cratepy.types.literal_format import type_text
 from cratepy.types.numeric_bounds import bounded_argument
 from cratepy.types.parsing import strip_array_bounds
+from cratepy.types.temporal import MICROS
 
 if TYPE_CHECKING:
     from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
@@ -100,6 +102,9 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     cast = _build_cast(a, node, operand, target)
     if node.type.arguments and target in (TIME, INTERVAL) and follows_postgres(a.context):
         return round_seconds(a.context, cast, node.type.arguments[0])
+    if node.type.arguments and target in (TIME, INTERVAL) and node.type.arguments[0] < MICROS.digits:
+        name = f"{node.type.name}({node.type.arguments[0]})"
+        a.context.notices.append(WarningText(f"A cast to {name} rounds only with compatibility = postgres"))
     is_cut = node.type.arguments and target.is_timestamp and not target.has_micros and not has_columns(operand)
     # keep_micros looks through one cast of a constant, but a written precision must cut its digits.
     return Cast(Cast(cast, target), target) if is_cut else cast

@@ -18,12 +18,15 @@ from cratepy.model.plan.walk import has_columns, subexpressions
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import tree
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind, innermost
+from cratepy.types.input_losses import IGNORED_BOUNDS, OTHER_BOUNDS
 from cratepy.types.temporal import MICROS
 
 _CODE_POINT_COLLATIONS: Final = frozenset({"default", "c", "posix", "ucs_basic", "c.utf8", "c.utf-8", "pg_c_utf8"})
-_OTHER_BOUNDS: Final = re.compile(r"\s*(?:\[1:\d+\])*\[(?!1:)-?\d+:")
 _WITHOUT_OFFSET: Final = re.compile(r"[\d:. ]+")
 _OVERFLOWING_FUNCTIONS: Final = frozenset({"op_+", "op_-", "op_*", "op_/", "op_^", "_postgres_divide", "power", "exp"})
+#: The functions that give NaN where PostgreSQL has an error or a number.
+_NAN_FUNCTIONS: Final = frozenset({"sin", "cos", "tan", "cot", "sign"})
+_CASE_CLASS: Final = re.compile(r"\[:(?:upper|lower):\]")
 _CUT_RANGE: Final = WarningText("The bounds of a range keep only milliseconds, so further digits are cut off")
 
 
@@ -47,19 +50,21 @@ def warn_of_texts(context: Context, values: Iterable[Any], target: DataType) -> 
     if target.kind not in (TypeKind.ARRAY, TypeKind.RANGE, TypeKind.TIMETZ):
         return
     texts = [value for value in values if isinstance(value, str)]
-    if target.element is not None and any(map(_OTHER_BOUNDS.match, texts)):
-        context.notices.append(WarningText("The bounds of an array are ignored: its first index is always 1"))
+    if target.element is not None and any(map(OTHER_BOUNDS.match, texts)):
+        context.notices.append(WarningText(IGNORED_BOUNDS))
     if _is_time_range(innermost(target)) and has_finer_digits(texts):
         context.notices.append(_CUT_RANGE)
     if target.kind == TypeKind.TIMETZ and context.zone is not None and any(map(_WITHOUT_OFFSET.fullmatch, texts)):
         context.notices.append(WarningText("A timetz without an offset is in UTC, and not in the session's time zone"))
 
 
-def watch_range_parameters(context: Context) -> None:
-    """Have the protocols warn if the value of a parameter is a range with digits beyond milliseconds."""
+def watch_parameters(context: Context) -> None:
+    """Have the protocols warn if a parameter is a range with digits beyond milliseconds, or an array with bounds."""
     for index, kind in enumerate(context.parameter_types):
         if kind is not None and _is_time_range(kind):
             context.key_parameters[index] = _CUT_RANGE
+        if kind is not None and kind.element is not None:
+            context.lossy_parameters.setdefault(index, kind)
 
 
 def warn_of_range_bounds(context: Context, bounds: Iterable[Expression]) -> None:
@@ -73,14 +78,35 @@ def warn_of_range_bounds(context: Context, bounds: Iterable[Expression]) -> None
 
 
 def warn_of_overflow(context: Context, call: Expression) -> None:
-    """Warn if arithmetic on finite constants gives an infinity, which is an error in PostgreSQL."""
-    if call.type.kind not in FLOAT_KINDS or not isinstance(call, Call) or call.function not in _OVERFLOWING_FUNCTIONS:
+    """Warn if arithmetic on finite constants gives an infinity. With other operands, have the result watched."""
+    call = strip_casts(call)
+    if call.type.kind not in FLOAT_KINDS or not isinstance(call, Call):
+        return
+    if call.function not in _OVERFLOWING_FUNCTIONS:
+        context.may_overflow |= call.function in _NAN_FUNCTIONS
         return
     if not all(isinstance(strip_casts(argument), Literal) for argument in call.arguments):
+        context.may_overflow = True
         return
     infinities = (math.inf, -math.inf)
     if _evaluate(context, call) in infinities and all(_evaluate(context, a) not in infinities for a in call.arguments):
         context.notices.append(WarningText(f"A value is out of range for {call.type.name}, and becomes Infinity"))
+
+
+def warn_of_case_classes(context: Context, pattern: Expression) -> None:
+    """Warn if a pattern that ignores case has a class of one case, which PostgreSQL then takes for all letters."""
+    if isinstance(constant := strip_casts(pattern), Literal) and _CASE_CLASS.search(str(constant.value)):
+        warning = "[:upper:] and [:lower:] never match a letter that has no case. Write [:alpha:]"
+        context.notices.append(WarningText(warning))
+
+
+def warn_of_inner_array(context: Context, value: Expression) -> None:
+    """Warn if a subscript gives an inner array, where PostgreSQL has NULL. The keys of objects do not count."""
+    match value:
+        case Call("subscript", (array, index)) if context.is_postgres and value.type.element is not None:
+            if index.type.is_integer and not (isinstance(array, Call) and array.function == "subscript"):
+                warning = "One subscript of a nested array gives an inner array, and not NULL as in PostgreSQL"
+                context.notices.append(WarningText(warning))
 
 
 def _is_time_range(kind: DataType) -> bool:

@@ -17,7 +17,6 @@ from cratepy.functions.registry import Resolution
 from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Column, Expression, Literal
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
-from cratepy.sql.analyze.expression.key_types import converts_keys
 from cratepy.sql.analyze.expression.key_values import keep_copied_keys, note_copied_keys
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.types.data_types import (
@@ -85,7 +84,7 @@ def build_with_key_numbers(context: Context, build: Build, name: str, arguments:
     if context.key_numbers and name in ("op_+", "op_-") and len(arguments) == 2:
         left, right = arguments
         arguments = [count_time_units(context, left, right.type), count_time_units(context, right, left.type)]
-    if name == "null_or_empty" and len(arguments) == 1 and _is_key(arguments[0]) and converts_keys(context):
+    if name == "null_or_empty" and len(arguments) == 1 and _is_key(arguments[0]) and context.target.revision >= 3:
         return Call(name, (default_to_any_json(arguments[0]),), BOOLEAN)  # It may be an array or an object.
     found = build(name, arguments)
     if name == "op_/" and found.type == NUMERIC and _are_key_numbers(context, arguments):

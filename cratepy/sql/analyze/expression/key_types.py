@@ -18,9 +18,11 @@ from cratepy.model.plan.expressions import Call, Expression, Literal
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.types.cast_rules import common_type
 from cratepy.types.data_types import (
+    ANY_JSON,
     BIGINT,
     DOUBLE,
     JSON,
+    LONG_INTEGER,
     OBJECT,
     UNDEFINED,
     DataType,
@@ -34,8 +36,8 @@ from cratepy.types.data_types import (
 )
 from cratepy.types.object_numbers import TYPED_NUMBER_KINDS, has_typed_numbers, make_type_remover
 
-#: With this many digits after the point, a double holds every amount below a hundred billion.
-_AMOUNT_SCALE: Final = 4
+#: A bigint holds every integer of this many digits.
+_BIGINT_DIGITS: Final = 18
 
 
 def converts_keys(context: Context) -> bool:
@@ -91,18 +93,28 @@ def _find_kept_types(
 
 
 def needs_text_key(context: Context, name: str, kind: DataType) -> bool:
-    """Return True, with a warning, if a new dynamic key gets numerics that often have more digits than a double.
+    """Return True, with a warning, if a new dynamic key gets numerics that may have more digits than a double.
 
     If the first row made it a key of doubles, the rows with more digits would be refused.
     """
-    if kind.kind != TypeKind.NUMERIC:
+    if kind.kind != TypeKind.NUMERIC or kind == LONG_INTEGER:
         return False
     digits = decimal_digits(kind)
-    if digits is not None and (digits[0] <= sys.float_info.dig or digits[1] <= _AMOUNT_SCALE):
+    if digits is not None and digits[0] <= (sys.float_info.dig if digits[1] else _BIGINT_DIGITS):
         return False
     warning = f"The new key '{name}' is stored as text to keep its digits. Declare it, or cast its value"
     context.notices.append(WarningText(warning))
     return True
+
+
+def omit_copied_keys(context: Context, kind: DataType) -> DataType:
+    """Return the type of a new column without the keys that copy untyped values, which get their types from those."""
+    element = innermost(kind)
+    if not context.copied_keys or element.kind != TypeKind.OBJECT:
+        return kind
+    typed = (key for key in element.fields if innermost(key.type) != ANY_JSON)
+    fields = tuple(Field(key.name, omit_copied_keys(context, key.type)) for key in typed)
+    return with_element(kind, replace(element, fields=fields))
 
 
 def build_untyped_object(context: Context, arguments: tuple[Expression, ...]) -> Call:

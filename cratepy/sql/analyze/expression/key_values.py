@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from cratepy.functions.scalar.objects import CONCAT_KEYS, WITHOUT_TYPES
+from cratepy.functions.scalar.objects import CONCAT_KEYS, OTHER_SPELLING, WITHOUT_TYPES
 from cratepy.functions.scalar.operators import array_depth
 from cratepy.model.plan.expressions import Branch, Call, Case, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context
@@ -26,6 +26,7 @@ from cratepy.types.data_types import (
     with_element,
 )
 
+_SEARCHING: Final = ("array_difference", "array_remove", "array_replace")
 _ALL: Final = slice(None)
 #: The functions that only copy values, each with the arguments that it copies from or compares with those.
 _COPIED: Final = {
@@ -78,6 +79,10 @@ def keep_copied_keys(context: Context, value: Expression) -> Expression:
     assert isinstance(value, Call)
     arguments, copied = list(value.arguments), _COPIED[value.function]
     arguments[copied] = map(convert, operands[copied], arguments[copied])
+    if value.function in _SEARCHING and not _holds_keys(context, operands[1]):
+        # A query casts the elements to the type of what it looks for, so '7' finds 7, and 7 finds '7'.
+        searched = Call(OTHER_SPELLING, (arguments[1],), arguments[1].type)
+        arguments[0] = Call(value.function, (arguments[0], searched, *arguments[2:]), array)
     return Call(value.function, tuple(arguments), array)
 
 

@@ -31,7 +31,7 @@ from cratepy.model.plan.expressions import (
 )
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.coercion import cast_to
-from cratepy.sql.analyze.expression.inexact_values import warn_of_overflow
+from cratepy.sql.analyze.expression.inexact_values import warn_of_case_classes, warn_of_overflow
 from cratepy.sql.analyze.expression.operand_types import read_decimals_as_reals
 from cratepy.sql.analyze.expression.outputs import adapt_format, as_json, as_output
 from cratepy.sql.analyze.expression.session_zone import build_cast, with_timestamp_kind
@@ -243,6 +243,8 @@ def _adapt_to_doubles(calls: _Calls, name: str, arguments: list[Expression]) -> 
 def _adapt_match(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``~`` and ``~*``, which look for the pattern anywhere in the string."""
     text, pattern = arguments
+    if name == "op_~*":
+        warn_of_case_classes(calls.context, pattern)
     flags = Literal("i" if name == "op_~*" else "", TEXT)
     return calls.call("_postgres_match", text, calls.call("_postgres_pattern", pattern, flags))
 
@@ -280,8 +282,10 @@ def adapt_own_pattern(context: Context, name: str, arguments: list[Expression]) 
 
 def _with_longest_match(context: Context, pattern: Expression, flags: list[Expression]) -> Expression:
     """Return the pattern that takes the longest of its alternatives, and not the first."""
+    # Flags that are not known yet may include x, with which the spaces of a pattern do not count.
+    letters = "".join(str(flag.value) if isinstance(flag, Literal) else "x" for flag in map(strip_casts, flags))
     match strip_casts(pattern):
-        case Literal(value) if not isinstance(value, str) or prefer_longest(value) == value:
+        case Literal(value) if not isinstance(value, str) or prefer_longest(value, letters) == value:
             return pattern
     if not context.adopts_revision(3):
         return pattern
@@ -385,6 +389,15 @@ def _adapt_to_json(calls: _Calls, name: str, arguments: list[Expression]) -> Exp
     )
 
 
+def _adapt_encode(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
+    """Adapt ``encode``, which ends each full line of ``base64``."""
+    match list(map(strip_casts, arguments)):
+        case [_, Literal(str() as form)] if form.lower() == "base64" and calls.context.adopts_revision(3):
+            constants = (Literal(text, TEXT) for text in ("([^=]{76})", "$1\n", "g"))
+            return calls.call("regexp_replace", calls.call(name, *arguments), *constants)
+    return None
+
+
 def _adapt_decode(calls: _Calls, name: str, arguments: list[Expression]) -> Expression | None:
     """Adapt ``decode``, which gives a ``bytea``, and skips white space in ``base64`` and ``hex``."""
     match arguments[:1] + [strip_casts(argument) for argument in arguments[1:]]:
@@ -470,6 +483,7 @@ _ADAPTERS: Final[dict[str, _Adapter]] = {
     "age": _adapt_age,
     "cardinality": _adapt_cardinality,
     "decode": _adapt_decode,
+    "encode": _adapt_encode,
     "log": _adapt_log,
     "nullif": _adapt_nullif,
     "op_||": _adapt_concat_operator,

@@ -14,7 +14,7 @@ from collections.abc import Collection
 from msgspec.structs import replace
 
 from cratepy.functions.scalar.time.zones import CAST_IN_ZONE
-from cratepy.model.plan.expressions import Call, Cast, Expression, Literal
+from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Parameter
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.expression.inexact_values import warn_of_texts
 from cratepy.sql.analyze.expression.key_types import write_objects_as_json
@@ -75,6 +75,8 @@ def prepare_cast_operand(context: Context, operand: Expression, target: DataType
         warn_of_texts(context, [operand.value], target)
         if (relative := _read_relative_time(context, operand.value, target)) is not None:
             return relative
+    if isinstance(operand, Parameter) and target.element is not None:
+        context.lossy_parameters.setdefault(operand.index, target)
     if innermost(target).kind in CHARACTER_KINDS or innermost(target).kind in JSON_TEXT_KINDS:
         operand = write_objects_as_json(context, operand)
     if not context.is_postgres:

@@ -17,7 +17,7 @@ from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.expression.compound import build_balanced_tree
 from cratepy.sql.analyze.expression.shared_operands import share_operands
 from cratepy.types.casts import try_convert
-from cratepy.types.data_types import BOOLEAN, GEO_SHAPE
+from cratepy.types.data_types import BOOLEAN, GEO_POINT, GEO_SHAPE
 
 #: The functions whose arguments need :func:`prepare_shape`.
 SHAPE_FUNCTIONS: Final = frozenset({"within", "intersects", "area"})
@@ -28,6 +28,8 @@ def prepare_shape(context: Context, value: Expression) -> Expression:
     if value.type != GEO_SHAPE:
         return value
     constant = value.argument if isinstance(value, Cast) else value
+    if constant.type == GEO_POINT:
+        return value
     if isinstance(constant, Literal):
         shape = try_convert(constant.value, constant.type, GEO_SHAPE)
         if shape is not None and crosses_itself(shape):

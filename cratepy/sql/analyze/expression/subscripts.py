@@ -14,6 +14,7 @@ from cratepy.model.plan.expressions import Call, Column, Expression, Literal, Ou
 from cratepy.model.plan.relations import TableFunction, Values, children
 from cratepy.model.plan.walk import column_ids, operators, output_ids
 from cratepy.sql.analyze.expression.coercion import cast_to, default_to_any_json
+from cratepy.sql.analyze.expression.inexact_values import warn_of_inner_array
 from cratepy.sql.analyze.expression.naming import format_syntax_node, output_name
 from cratepy.sql.analyze.expression.whole_rows import find_whole_row
 from cratepy.sql.analyze.query.scope import DerivedSource
@@ -44,6 +45,7 @@ def analyze_subscript(a: ExpressionAnalyzer, node: tree.Subscript) -> Expression
     value, deferred = _analyze_subscript_chain(a, node, is_before_key=False)
     for index in deferred:
         value = _build_subscript(a, value, index, node)
+    warn_of_inner_array(a.context, value)
     return value
 
 
@@ -65,6 +67,8 @@ def _analyze_subscript_chain(
         elif isinstance(node.base, tree.Name) and find_whole_row(node.base, a.scope):
             base = a.scope.resolve(node.base.parts)  # A row has no subscripts, but a column may be named like one.
         else:
+            if isinstance(node.base, tree.Function) and isinstance(node.index, tree.StringLiteral):
+                a.context.selected_keys[id(node.base)] = node.base, node.index.value
             base = a.analyze(node.base)
     except ColumnUnknown:
         column = _find_column_named_like_subscript(a, node)

@@ -206,7 +206,8 @@ def _format_merged(scope: Scope, column: MergedColumn) -> str:
     name = format_identifier(column.name)
     if scope.merged[column.name] is column.value:
         return name
-    return f"coalesce({', '.join(_format_prefix(scope, origin) + name for origin in column.origins)}) AS {name}"
+    origins = ", ".join(_format_prefix(scope, origin) + name for origin in column.origins)
+    return f"coalesce({origins}) AS {format_identifier(scope.name_merged(column))}"
 
 
 def _parse(text: str) -> tuple[Cursor, tree.Query]:

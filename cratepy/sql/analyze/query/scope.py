@@ -7,6 +7,7 @@ reads only the columns that the statement uses.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import field
 from typing import Final
@@ -432,13 +433,25 @@ class Scope:
         )
         return is_wrong and self.context.follows_revised_rule(kept_from=Stored.VIEW, revision=3)
 
-    def expand_star(self, qualifier: tuple[str, ...]) -> list[tuple[str, Expression]]:
+    def name_merged(self, column: MergedColumn) -> str:
+        """Return a distinct name for a merged column. Of several called x, the last is x and the first is x_1."""
+        same = [other for other in reversed(self.merged_columns) if other.name == column.name]
+        if column is same[-1]:
+            return column.name
+        taken = {name for source in self.sources for name in source.names()}
+        free = (name for number in itertools.count(1) if (name := f"{column.name}_{number}") not in taken)
+        return next(name for other, name in zip(same, free, strict=False) if other is column)
+
+    def expand_star(self, qualifier: tuple[str, ...], *, may_repeat_names: bool = True) -> list[tuple[str, Expression]]:
         """Expand ``*`` or ``t.*`` to (name, column) pairs."""
         if not qualifier:
             self.has_standard_order = self.has_standard_order or self._needs_standard_order()
             expanded: list[tuple[str, Expression]] = []
             for source in self.sources:
-                expanded += ((merged.name, merged.value) for merged in self.list_merged_before(source))
+                expanded += (
+                    (merged.name if may_repeat_names else self.name_merged(merged), merged.value)
+                    for merged in self.list_merged_before(source)
+                )
                 for name, column in _all_columns(source):
                     if not any(source is merged for merged in self.merged_sources.get(name, ())):
                         expanded.append((name, column))

@@ -233,7 +233,8 @@ def _analyze_select_list(clauses: Clauses, select: tree.Select, windows: dict[st
                 raise SQLParseError('"SELECT *" requires a FROM clause')
             if clauses.context.name_trace is not None and not clauses.context.open_views:
                 clauses.context.name_trace.stars.append((item.expression, clauses.source.scope))
-            for name, column in clauses.source.scope.expand_star(item.expression.qualifier):
+            repeats = _may_repeat_names(clauses, select)
+            for name, column in clauses.source.scope.expand_star(item.expression.qualifier, may_repeat_names=repeats):
                 spend_steps(4)
                 clauses.outputs.append(Output(name, column, None))
             continue
@@ -248,6 +249,15 @@ def _analyze_select_list(clauses: Clauses, select: tree.Select, windows: dict[st
         )
         clauses.outputs.append(Output(name, expression, item.expression, item.alias))
     _collect(clauses, a)
+
+
+def _may_repeat_names(clauses: Clauses, select: tree.Select) -> bool:
+    """Return True if only the client reads the names of merged columns, and no view, outer query or ORDER BY."""
+    query = clauses.context.final_query
+    if query is None or query.body is not select:
+        return False
+    names = (key.expression.parts for key in query.order_by if isinstance(key.expression, tree.Name))
+    return not any(len(parts) == 1 and parts[0] in clauses.source.scope.merged for parts in names)
 
 
 def _collect(clauses: Clauses, a: ExpressionAnalyzer) -> None:
