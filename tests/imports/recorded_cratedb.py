@@ -35,7 +35,8 @@ PAGES = {key[1]: answer for key, answer in _ANSWERS.items() if key[0].startswith
 def is_recorded_kind(path, body):
     request = json.loads(body)
     kind = _find_kind(request.pop("stmt"))
-    return path == "/_sql?types" and request in ({}, {"args": [""]}) and any(kind == key[0] for key in _ANSWERS)
+    has_its_id = [type(argument) for argument in request.pop("args", [])] == [str] * kind.count("_id > ?")
+    return path == "/_sql?types" and has_its_id and not request and any(kind == key[0] for key in _ANSWERS)
 
 
 class _Session(BaseHTTPRequestHandler):
@@ -45,20 +46,22 @@ class _Session(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
 
     def do_POST(self):
-        statement = json.loads(self.rfile.read(int(self.headers["Content-Length"])))["stmt"]
-        body = self.server.change_answer(statement, msgspec.json.encode(self._answer(statement)).decode()).encode()
+        request = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        answer = self._answer(request["stmt"], *request.get("args", ()))
+        body = self.server.change_answer(request["stmt"], msgspec.json.encode(answer).decode()).encode()
         self.send_response(400 if body.startswith(b'{"error"') else 200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
 
-    def _answer(self, statement):
+    def _answer(self, statement, last_id=None):
         kind, *tables = _find_key(statement)
         page = PAGES[tables[0]] if tables else None
         if kind.startswith("SELECT count"):
             return {"cols": ["count"], "rows": [[len(page["rows"])]]}
         if kind.startswith("SELECT _id"):
-            return {"cols": ["_id", *page["cols"][2:]], "rows": [[row[0], *row[2:]] for row in page["rows"]]}
+            rows = [[row[0], *row[2:]] for row in page["rows"] if row[0] > last_id]
+            return {"cols": ["_id", *page["cols"][2:]], "rows": rows[: int(statement.split()[-1])]}
         if kind.startswith("DECLARE"):
             self.columns, self.rows = page["cols"][2:], [row[2:] for row in page["rows"]]
         if kind.startswith("FETCH"):

@@ -116,3 +116,13 @@ def test_a_planted_loss_fails_the_command_and_the_next_run_repairs_it(move, monk
     assert "t" not in move.list_tables()
     assert move.run() == 0
     move.assert_equal("t")
+
+
+def test_a_write_to_the_source_fails_the_table_and_costs_it_no_expression(move, monkeypatch, capsys):
+    move.source.execute("CREATE TABLE drawn.t (id int PRIMARY KEY, n int, m int GENERATED ALWAYS AS (n * 2) STORED)")
+    move.source.execute(f"INSERT INTO drawn.t (id, n) SELECT n, n FROM generate_series(1, {ROWS}) AS numbers (n)")
+    update = "UPDATE drawn.t SET n = 0 WHERE id = 1"
+    counts = _after_inserts(monkeypatch, lambda _: len(counts) == 2 and move.source.execute(update))
+    assert [move.run(), move.run()] == [1, 0]
+    assert "expression of" not in capsys.readouterr().out
+    move.assert_equal("t")

@@ -31,7 +31,7 @@ def sql(cluster):
         yield lambda statement: client.sql(statement)["rows"]
         client.sql('ALTER TABLE IF EXISTS app.frozen RESET ("blocks.write")')
         client.sql("DROP SCHEMA IF EXISTS app, ta, tb, ds, js, guestbook, c CASCADE")
-        for name in ("ann", "u1", "readers"):
+        for name in ("ann", "u1", "readers", "mover"):
             client.sql(f"DROP ROLE IF EXISTS {name}")
 
 
@@ -118,6 +118,8 @@ def test_only_the_clauses_that_cannot_be_kept_are_left_out(sql, import_cratedb, 
         ("count(*)", "[[2]]", "[[3]]", "counts 3 rows, but has returned 2"),
         ("table_partitions", "[false,", "[true,", "has a closed partition"),
         ("sys.shards", '"max_seq_no":0', '"max_seq_no":NEXT', "has changed in CrateDB"),
+        ("sys.shards", '"pkpart","043j4c1h6so32"', '"other",""', "lacks 1 of its primary shards"),
+        ("sys.shards", '"max_seq_no":0', '"max_seq_no":null', "lacks 2 of its primary shards"),
         ("SELECT _id", '{"cols"', '{"error":{"message":"Broken[shard]","code":4000},"cols"', "Broken[shard]"),
     ],
 )
@@ -133,6 +135,83 @@ def test_a_table_fails_if_the_source_does_not_show_all_of_it(sql, import_cratedb
     assert message in capsys.readouterr().out.partition("Failed:")[2]
     assert ["pkpart"] not in sql("SHOW TABLES IN app")
     assert sql("SELECT ident FROM sys.privileges WHERE grantee = 'readers'") == []  # They were denied that table.
+
+
+def _refuse(message):
+    return json.dumps({"error": {"message": message, "code": 5000}})
+
+
+def test_shards_that_could_not_be_checked_are_listed(sql, import_cratedb, capsys):
+    with play_cratedb(lambda statement, answer: _refuse("unknown") if " sys." in statement else answer) as port:
+        assert import_cratedb(port, *_only("pkpart", "tasks")) == 0
+    assert read_lists(capsys.readouterr().out) == {
+        ANSWERS: {"users, roles and privileges", "check of the shards of app.pkpart"}
+    }
+
+
+@pytest.mark.parametrize("options", [(), ("--batch-rows=2",)])
+def test_a_table_that_trips_the_circuit_breaker_is_read_in_small_pages(sql, import_cratedb, options):
+    fetches = itertools.count()
+
+    def change(statement, answer):
+        is_large = statement.startswith("SELECT _id") and not statement.endswith("LIMIT 1")
+        is_late = statement.startswith("FETCH") and next(fetches) > 0
+        return _refuse("CircuitBreakingException[Data too large]") if is_large or is_late else answer
+
+    with play_cratedb(change) as port:
+        for _ in range(2):
+            assert import_cratedb(port, *_only("plainpart"), *options) == 0
+    assert sql("SELECT id FROM app.plainpart ORDER BY 1") == [[1], [2], [3]]
+
+
+def test_a_row_that_pages_repeat_does_not_stand_for_a_missing_one(sql, import_cratedb, capsys):
+    def change(statement, answer):
+        if statement.startswith("SELECT _id") and len((page := json.loads(answer))["rows"]) == 2:
+            return json.dumps({**page, "rows": [page["rows"][1]] * 2})
+        return _refuse("No cursor named c") if statement.startswith("FETCH") else answer
+
+    with play_cratedb(change) as port:
+        assert import_cratedb(port, *_only("plainpart"), "--batch-rows=2") == 1
+    assert "order of their _id" in capsys.readouterr().out
+
+
+def test_an_analyzer_with_a_hidden_token_filter_is_listed_until_the_user_creates_it(sql, import_cratedb, capsys):
+    def change(statement, answer):
+        if "routines" in statement:
+            answer = answer.replace('"rows":[', '"rows":[[null,false,null,"{}","own_few",null,"TOKEN_FILTER",null],')
+        return answer.replace("asciifolding", "own_few").replace('"auto"', '"own"').replace("'auto'", "'own'")
+
+    with play_cratedb(change) as port:
+        for options in (("--dry-run",), (), ()):
+            assert import_cratedb(port, *_only("articles"), *options) == 0
+            output = capsys.readouterr().out
+            assert "analyzer own: CrateDB does not show the options of own_few" in output
+            assert options or "index options of app.articles.title" in output
+        sql("DROP TABLE app.articles")
+        sql("CREATE ANALYZER own (TOKENIZER whitespace)")
+        assert import_cratedb(port, *_only("articles")) == 0
+    assert "analyzer" not in capsys.readouterr().out
+
+
+def test_a_read_only_table_whose_definition_is_refused_gets_advice(import_cratedb, capsys):
+    def change(statement, answer):
+        answer = answer.replace('"read_only":false', '"read_only":true')
+        return _refuse("it is read-only") if statement.startswith("SHOW") else answer
+
+    with play_cratedb(change) as port:
+        import_cratedb(port, *_only("tasks"), "--dry-run")
+    assert '"blocks.write" instead' in capsys.readouterr().out.partition("Will fail:")[2]
+
+
+def test_a_user_who_may_not_copy_privileges_is_told_what_is_needed(sql, import_cratedb, monkeypatch, capsys):
+    sql("CREATE USER mover WITH (password = 'hush')")
+    sql("GRANT AL, DDL, DML TO mover")
+    monkeypatch.setenv("CRATEPY_PASSWORD", "hush")
+    with play_cratedb() as port:
+        assert import_cratedb(port, *_only("tasks"), "--user=mover") == 1
+        assert "needs GRANT ALL" in capsys.readouterr().err
+        sql("GRANT ALL TO mover")
+        assert import_cratedb(port, *_only("tasks"), "--user=mover") == 0
 
 
 def test_nothing_is_written_to_a_cratedb_that_is_named_as_the_target(capsys):

@@ -3,7 +3,8 @@
 import psycopg
 import pytest
 
-from tests.imports.reports import ANSWERS, read_lists
+from cratepy.server.cli.commands.client import NodeClient
+from tests.imports.reports import ANSWERS, INSERTS, read_lists
 
 SOURCE = """
 CREATE ANALYZER shouted (TOKENIZER whitespace, TOKEN_FILTERS (lowercase, few WITH (type = 'stop', stopwords = ['oh'])));
@@ -45,6 +46,68 @@ def test_analyzers_functions_blocks_and_the_owners_of_views_are_kept(source_node
 
     assert import_cratedb(source_node.http_port, "--schema=shop") == 1
     assert "days: it exists already and was not changed, but 3 rows stand for 2" in capsys.readouterr().out
+
+
+def test_blocks_and_replicas_arrive_although_each_step_is_interrupted(
+    source_node, cluster, import_cratedb, monkeypatch, capsys
+):
+    with psycopg.connect(source_node.dsn, autocommit=True, dbname="cold") as source:
+        source.execute("""
+            CREATE TABLE days (day int PRIMARY KEY) CLUSTERED INTO 1 SHARDS PARTITIONED BY (day);
+            INSERT INTO days VALUES (1), (2);
+            ALTER TABLE days PARTITION (day = 1) SET (number_of_replicas = 0, "blocks.write" = true);
+            ALTER TABLE days SET ("blocks.metadata" = true, "blocks.read_only" = true)
+        """)
+    request, seen = NodeClient.request, set()
+
+    def interrupt_once(client, path, body=None, **options):
+        reply = request(client, path, body, **options)
+        if options.get("statement", "").startswith(("ALTER TABLE", "CREATE OR REPLACE")) and body not in seen:
+            seen.add(body)
+            raise KeyboardInterrupt
+        return reply
+
+    monkeypatch.setattr(NodeClient, "request", interrupt_once)
+    while (status := import_cratedb(source_node.http_port, "--schema=cold")) == 130:
+        pass
+    assert (status, read_lists(capsys.readouterr().out)) == (0, {})
+    for catalog in ("tables", "table_partitions"):
+        query = (
+            f"SELECT table_name, number_of_replicas, settings['blocks'] FROM information_schema.{catalog} "
+            "WHERE table_schema = 'cold' ORDER BY 1, 2"
+        )
+        assert cluster.nodes[0].sql(query)["rows"] == source_node.sql(query)["rows"]
+
+    cluster.nodes[0].sql('ALTER TABLE cold.days RESET ("blocks.read_only")')  # A finished table is the user's.
+    assert import_cratedb(source_node.http_port, "--schema=cold") == 0
+    query = "SELECT settings['blocks']['read_only'] FROM information_schema.tables WHERE table_schema = 'cold'"
+    assert cluster.nodes[0].sql(query)["rows"] == [[False]]
+
+
+def test_other_tables_of_the_same_names_do_not_pass_for_copies(source_node, connect, import_cratedb, capsys):
+    with psycopg.connect(source_node.dsn, autocommit=True, dbname="taken") as source:
+        source.execute("""
+            CREATE TABLE alike (id int PRIMARY KEY, seen timestamptz, body text INDEX USING FULLTEXT);
+            CREATE TABLE other (id int PRIMARY KEY); CREATE VIEW shown AS SELECT 1 AS id;
+            CREATE USER guest; GRANT DQL ON TABLE other TO guest
+        """)
+    target = connect(dbname="taken")
+    target.execute("""
+        CREATE TABLE alike (id int NOT NULL, seen bigint, body text);
+        CREATE TABLE other (salary int); CREATE TABLE shown (id int)
+    """)
+    assert import_cratedb(source_node.http_port, "--schema=taken") == 1
+    assert read_lists(capsys.readouterr().out) == {
+        INSERTS: {"primary key of taken.alike"},
+        ANSWERS: {
+            "type of taken.alike.seen",
+            "index options of taken.alike.body",
+            "view taken.shown",
+            'GRANT DQL ON TABLE "taken"."other" TO "guest"',
+        },
+        "Failed": {"table taken.other"},
+    }
+    assert target.execute("SELECT ident FROM sys.privileges WHERE grantee = 'guest'").fetchall() == []
 
 
 def test_a_foreign_schema_keeps_cents_and_bits(source_node, connect):

@@ -46,7 +46,8 @@ def _import_cratedb(options: argparse.Namespace, client: NodeClient) -> None:
     with contextlib.closing(CrateSource(options.source, password=os.environ.get("CRATEPW", ""))) as source:
         cluster = read_cluster(source, schemas=options.schema, excluded=options.exclude)
         if options.dry_run:
-            print_plan([*cluster.tables, *cluster.views], cluster.omissions, cluster.failures)
+            unknown = [analyzer for analyzer in cluster.analyzers.values() if not isinstance(analyzer, str)]
+            print_plan([*cluster.tables, *cluster.views], [*cluster.omissions, *unknown], cluster.failures)
             return
         source.require_other_than(client)
         target = Target(client, compatibility="cratedb")

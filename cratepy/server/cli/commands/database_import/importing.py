@@ -147,6 +147,9 @@ def _import_table(move: Move[Table, View], target: Target, table: Table) -> int:
 
 def _create_views(move: Move[Table, View], target: Target) -> None:
     """Create the views in rounds, because one may read another, until a round adds none."""
+    for view in move.views:
+        if view.kind == "view" and view.name in target.relations and view.name not in target.earlier_views:
+            target.omit(Consequence.ANSWERS, f"view {view.name}: a table has its name")
     pending = [view for view in move.views if view.name not in target.relations]
     while pending:
         refusals = [(view, reason) for view in pending if (reason := move.create_view(view))]

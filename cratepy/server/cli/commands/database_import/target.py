@@ -20,7 +20,7 @@ class TableFailed(RequestFailed):
 
 
 class RowsDiffer(RequestFailed):
-    """A table does not have the same rows in both databases. ``columns`` has those that are known to differ."""
+    """A table does not have the same rows in both databases. ``columns`` has those whose rules may be the cause."""
 
     def __init__(self, message: str, columns: Sequence[str] = ()) -> None:
         super().__init__(message)
@@ -35,8 +35,10 @@ class Target:
         self.omissions: list[Omission] = []
         for setting in (f"compatibility = {compatibility}", "TIME ZONE 'UTC'", "statement_timeout = 0"):
             self.run(f"SET {setting}")
-        listed = self.run("SELECT table_schema, table_name FROM information_schema.tables")
-        self.relations = {RelationName(*row) for row in listed}
+        listed = self.run("SELECT table_schema, table_name, table_type FROM information_schema.tables")
+        self.relations = {RelationName(schema, name) for schema, name, _ in listed}
+        #: The views that existed before this run.
+        self.earlier_views = {RelationName(schema, name) for schema, name, kind in listed if kind == "VIEW"}
 
     def run(self, statement: str) -> list[Any]:
         """Run a statement and return its rows."""

@@ -10,7 +10,7 @@ from typing import Any, Final
 from cratepy.model.catalog.names import BLOB_SCHEMA, DEFAULT_SCHEMA, SYSTEM_SCHEMAS, RelationName, quoted_name
 from cratepy.server.cli.commands.client import RequestFailed
 from cratepy.server.cli.commands.database_import.cratedb.definitions import Clause, Definition, parse_definition
-from cratepy.server.cli.commands.database_import.cratedb.literals import format_options, format_value
+from cratepy.server.cli.commands.database_import.cratedb.literals import format_value
 from cratepy.server.cli.commands.database_import.cratedb.roles import Roles, read_roles
 from cratepy.server.cli.commands.database_import.cratedb.routines import format_analyzers, format_function
 from cratepy.server.cli.commands.database_import.cratedb.source import CrateSource
@@ -28,8 +28,10 @@ class Table:
     name: RelationName
     definition: Definition
     partitioned_by: Sequence[str]
-    #: ``PARTITION (…) SET (…)`` for each partition whose replicas or blocks are not the table's.
-    partition_changes: Sequence[str]
+    #: The SQL of the replicas and blocks that are not the table's, by ``PARTITION (…)`` and by name.
+    partition_settings: Mapping[str, Mapping[str, str]]
+    #: The partition's identifier and the number of each shard, if the table is partitioned.
+    partition_shards: frozenset[tuple[str, int]]
     #: True if the table or one of its partitions has a block.
     is_read_only: bool
     #: The text that stands for each clause which the import has changed or left out.
@@ -51,7 +53,7 @@ class Cluster:
     """What is to be created, what is left out, and the tables that cannot be read."""
 
     #: The statements that create analyzers and functions, by ``name`` and by ``schema.name(types)``.
-    analyzers: dict[str, str] = field(default_factory=dict)
+    analyzers: dict[str, str | Omission] = field(default_factory=dict)
     functions: dict[str, str] = field(default_factory=dict)
     tables: list[Table] = field(default_factory=list)
     views: list[View] = field(default_factory=list)
@@ -109,7 +111,7 @@ def _add_tables(cluster: Cluster, source: CrateSource, relations: Mapping[Relati
                 cluster.omit(Consequence.HARMLESS, f"shards of {name}: all partitions get the table's number")
         elif row["table_type"] != "VIEW":
             cluster.omit(Consequence.ANSWERS, f"{row['table_type'].lower()} table {name}")
-    if any("PRIMARY KEY" not in table.definition.text for table in cluster.tables):
+    if any(not table.definition.primary_key for table in cluster.tables):
         cluster.omit(Consequence.ANSWERS, "_id: the rows of a table without a primary key get new ones")
 
 
@@ -120,22 +122,29 @@ def _read_table(source: CrateSource, row: Any, partitions: Sequence[Any]) -> Tab
         raise TableFailed("it is closed, or has a closed partition. Open it with ALTER TABLE … OPEN")
     try:
         definition = parse_definition(source.read_definition(name))
+    except TableFailed as error:
+        if _list_settings(row).get("blocks.read_only"):  # CrateDB then refuses SHOW CREATE TABLE.
+            raise TableFailed(f'{error}. Protect it by "blocks.write" instead of "blocks.read_only"') from error
+        raise
     except (ValueError, RecursionError) as error:
         raise TableFailed(f"the result of SHOW CREATE TABLE has an unknown form: {error}") from error
     if reason := find_invalid_name(name, definition.column_names):
         raise TableFailed(reason)
-    changes = []
+    changes = {}
     for partition in partitions:
         if settings := dict(sorted(_list_settings(partition).items() - _list_settings(row).items())):
             values = ", ".join(
                 f"{_quote_path(path)} = {format_value(value)}" for path, value in partition["values"].items()
             )
-            changes.append(f"PARTITION ({values}) SET ({format_options(settings)})")
+            changes[f"PARTITION ({values})"] = {setting: format_value(value) for setting, value in settings.items()}
     return Table(
         name=name,
         definition=definition,
         partitioned_by=row["partitioned_by"] or (),
-        partition_changes=changes,
+        partition_settings=changes,
+        partition_shards=frozenset(
+            (part["partition_ident"], number) for part in partitions for number in range(part["number_of_shards"])
+        ),
         is_read_only=any(True in _list_settings(part).values() for part in (row, *partitions)),
     )
 

@@ -68,6 +68,12 @@ class Definition:
     def column_names(self) -> list[str]:
         return [column.path[0] for column in self.columns if len(column.path) == 1]
 
+    @property
+    def primary_key(self) -> set[str]:
+        """The SQL of the key's columns, which is empty without a key."""
+        found = re.search(r"\bPRIMARY KEY \(", "(" + _mask(self.text[1:]))
+        return {self.text[start:end].strip() for start, end in _split_list(self.text, found.end())} if found else set()
+
     def format(self, replacements: Mapping[Clause, str]) -> str:
         """Return the text with some clauses replaced. A clause takes those within it along."""
         pieces, position = [], 0

@@ -9,8 +9,9 @@ from typing import Final
 from cratepy.model.catalog.names import RelationName, quoted_name
 from cratepy.server.cli.commands.client import RequestFailed
 from cratepy.server.cli.commands.database_import.cratedb.catalog import Cluster, Table, View
-from cratepy.server.cli.commands.database_import.cratedb.definitions import Kind, parse_definition
-from cratepy.server.cli.commands.database_import.cratedb.relaxing import describe_omission, relax_table
+from cratepy.server.cli.commands.database_import.cratedb.definitions import parse_definition
+from cratepy.server.cli.commands.database_import.cratedb.existing import list_differences
+from cratepy.server.cli.commands.database_import.cratedb.relaxing import relax_table
 from cratepy.server.cli.commands.database_import.cratedb.roles import create_roles, grant_privileges
 from cratepy.server.cli.commands.database_import.cratedb.rows import TableRows
 from cratepy.server.cli.commands.database_import.cratedb.source import CrateSource
@@ -20,8 +21,6 @@ from cratepy.server.cli.commands.database_import.target import Target
 
 #: These ask for nodes of the old cluster, without which a new partition would get no shards.
 _NODE_FILTERS: Final = ("routing.allocation.require.", "routing.allocation.include.")
-#: The source's definition has these, but a table that existed before the import may not.
-_COMPARED_KINDS: Final = (Kind.DEFAULT, Kind.GENERATED, Kind.NOT_NULL, Kind.CHECK)
 
 
 class CrateMove:
@@ -36,6 +35,7 @@ class CrateMove:
         self._source = source
         self._target = target
         self._batch_rows = batch_rows
+        self._equal_tables: set[RelationName] = set()
 
     @contextlib.contextmanager
     def prepare(self) -> Iterator[None]:
@@ -46,14 +46,18 @@ class CrateMove:
         )
         for kind, statements in (("analyzer", cluster.analyzers), ("function", cluster.functions)):
             for name, statement in statements.items():
-                if [kind, name] not in existing:
+                if [kind, name] in existing:
+                    continue
+                if isinstance(statement, Omission):
+                    target.omissions.append(statement)
+                else:
                     target.attempt(statement, Consequence.ANSWERS, f"{kind} {name}")
         create_roles(cluster.roles, target)
         yield
-        missing = {*self.failures, *(table.name for table in self.tables)} - target.relations
+        failed = {*self.failures, *(table.name for table in self.tables)} - self._equal_tables
         # A view on another view can be created only if the owner of that one may read its tables.
         later = {(view.name.schema, view.name.name) for view in self.views if view.name not in target.relations}
-        grant_privileges([each for each in cluster.roles.privileges if each.name not in later], target, missing=missing)
+        grant_privileges([each for each in cluster.roles.privileges if each.name not in later], target, failed=failed)
 
     def format_definition(self, table: Table) -> str:
         return table.definition.format(table.replacements)
@@ -65,30 +69,51 @@ class CrateMove:
         return relax_table(table, error, self._target)
 
     def complete_table(self, table: Table, temporary: RelationName) -> None:
-        """Rename the table, and then give it the late settings, because a block could forbid the renaming."""
+        """Give the table its late settings and its name. The blocks come last, because they can forbid both.
+
+        Until it has them, an empty view tells the next run that this table is the import's own, and may be changed.
+        """
         target = self._target
+        self._apply_settings(table, temporary, blocks=False)
+        if table.is_read_only:
+            marker = self._name_marker(table)
+            target.run(f"CREATE OR REPLACE VIEW {quote_relation(marker)} AS SELECT 1 AS unfinished WHERE false")
+            target.relations.add(marker)
         target.run(f"ALTER TABLE {quote_relation(temporary)} RENAME TO {quoted_name(table.name.name)}")
-        alter = f"ALTER TABLE {quote_relation(table.name)}"
-        settings = table.definition.late_settings
-        for name in sorted(settings, reverse=True):  # The blocks come last, and read_only after write.
-            subject = f"setting {name} on {table.name}"
-            if name.startswith(_NODE_FILTERS):
-                target.omit(Consequence.HARMLESS, f"{subject}: it names nodes of the old cluster")
-            else:
-                target.attempt(f"{alter} SET ({quoted_name(name)} = {settings[name]})", _judge_setting(name), subject)
-        for change in table.partition_changes:
-            target.attempt(f"{alter} {change}", Consequence.ANSWERS, f"settings of {table.name} {change}")
+        self._apply_pending_blocks(table)
+        self._equal_tables.add(table.name)
+
+    def _name_marker(self, table: Table) -> RelationName:
+        return RelationName(table.name.schema, f"importing_blocks_{make_digest(self.source_id, table.name.name)}")
+
+    def _apply_pending_blocks(self, table: Table) -> None:
+        if (marker := self._name_marker(table)) in self._target.relations:
+            self._apply_settings(table, table.name, blocks=True)
+            self._target.run(f"DROP VIEW {quote_relation(marker)}")
+
+    def _apply_settings(self, table: Table, copy: RelationName, *, blocks: bool) -> None:
+        """Set either the blocks or the other late settings, first of the table and then of its partitions."""
+        for partition, settings in {"": table.definition.late_settings, **table.partition_settings}.items():
+            for name, value in settings.items():
+                if name.startswith("blocks.") != blocks:
+                    continue
+                subject = f"setting {name} on {table.name} {partition}".rstrip()
+                if name.startswith(_NODE_FILTERS):
+                    self._target.omit(Consequence.HARMLESS, f"{subject}: it names nodes of the old cluster")
+                else:
+                    alter = f"ALTER TABLE {quote_relation(copy)} {partition} SET ({quoted_name(name)} = {value})"
+                    self._target.attempt(alter, _judge_setting(name), subject)
 
     def compare_table(self, table: Table) -> int:
         count = TableRows(table, self._source, self._target, copy=table.name, batch_rows=self._batch_rows).compare()
+        self._apply_pending_blocks(table)
         ((statement,),) = self._target.run(f"SHOW CREATE TABLE {quote_relation(table.name)}")
         existing = parse_definition(statement)
-        present = {(clause.kind, clause.subject) for clause in existing.clauses}
-        for clause in table.definition.clauses:
-            if clause.kind in _COMPARED_KINDS and (clause.kind, clause.subject) not in present:
-                self._target.omissions.append(describe_omission(table, clause, "the existing table lacks it"))
+        self._target.omissions += list_differences(table, existing)
+        self._equal_tables.add(table.name)
         for name in table.definition.late_settings.keys() - existing.late_settings.keys():
-            self._target.omit(_judge_setting(name), f"setting {name} on {table.name}: the existing table lacks it")
+            if table.definition.late_settings[name] != "false":
+                self._target.omit(_judge_setting(name), f"setting {name} on {table.name}: the existing table lacks it")
         return count
 
     def create_view(self, view: View) -> str | None:
@@ -121,4 +146,4 @@ class CrateMove:
 
 
 def _judge_setting(name: str) -> Consequence:
-    return Consequence.ANSWERS if name.startswith("blocks.") else Consequence.HARMLESS
+    return Consequence.ANSWERS if name.startswith(("blocks.", "number_of_replicas")) else Consequence.HARMLESS

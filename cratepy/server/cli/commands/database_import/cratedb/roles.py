@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+import contextlib
+from collections.abc import Collection, Iterator, Sequence
 from typing import Any, NamedTuple
 
 from cratepy.model.catalog.names import RelationName, quoted_name
+from cratepy.server.cli.commands.client import RequestFailed
 from cratepy.server.cli.commands.database_import.cratedb.literals import format_options
 from cratepy.server.cli.commands.database_import.cratedb.source import CrateSource
 from cratepy.server.cli.commands.database_import.names import is_excluded
@@ -63,6 +65,18 @@ def read_roles(source: CrateSource, *, schemas: Sequence[str], excluded: Sequenc
     )
 
 
+@contextlib.contextmanager
+def _advising_on_privileges() -> Iterator[None]:
+    """Say what the importing user needs. The import has to end, since a GRANT without its DENY would open too much."""
+    try:
+        yield
+    except RequestFailed as error:
+        if not str(error).startswith(("MissingPrivilegeException", "SchemaUnknownException")):
+            raise
+        raise RequestFailed(f"{error}. To copy users and privileges, --user needs GRANT ALL in cratepy") from error
+
+
+@_advising_on_privileges()
 def create_roles(roles: Roles, target: Target) -> None:
     """Create the missing users and roles, and give them their settings and memberships."""
     if not roles.users and not roles.roles:
@@ -84,12 +98,14 @@ def create_roles(roles: Roles, target: Target) -> None:
             target.attempt(grant, Consequence.ANSWERS, grant)
 
 
-def grant_privileges(privileges: Sequence[Privilege], target: Target, *, missing: Collection[RelationName] = ()) -> None:
-    """Apply the privileges. ``missing`` has the tables that the import could not complete.
+@_advising_on_privileges()
+def grant_privileges(privileges: Sequence[Privilege], target: Target, *, failed: Collection[RelationName] = ()) -> None:
+    """Apply the privileges. ``failed`` has the tables that the import has not found equal.
 
-    Such a table cannot get its DENY, and its rows may lie under a temporary name. Grants that would open it therefore
-    wait for the next run.
+    If such a table does not exist, it cannot get its DENY, and its rows may lie under a temporary name. Grants that
+    would open it therefore wait for the next run. If it exists, it may have unrelated rows, and so gets no GRANT.
     """
+    missing = {*failed} - target.relations
     unprotected = [
         denial
         for denial in privileges
@@ -102,5 +118,7 @@ def grant_privileges(privileges: Sequence[Privilege], target: Target, *, missing
         ]
         if privilege.state == "GRANT" and opened:
             target.omit(Consequence.ANSWERS, f"{statement}: it waits for {opened[0].format()}, whose table has failed")
+        elif privilege.state == "GRANT" and privilege.scope == "TABLE" and RelationName(*privilege.name) in failed:
+            target.omit(Consequence.ANSWERS, f"{statement}: its table has failed")
         else:
             target.attempt(statement, Consequence.ANSWERS, statement)

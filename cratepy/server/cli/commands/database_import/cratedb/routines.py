@@ -9,6 +9,7 @@ from typing import Any, Final
 from cratepy.model.catalog.names import quoted_name
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.server.cli.commands.database_import.cratedb.literals import format_options
+from cratepy.server.cli.commands.database_import.reporting import Consequence, Omission
 
 #: The key of each kind of component in an analyzer's JSON, with its routine type and its clause.
 _COMPONENTS: Final = (
@@ -18,8 +19,11 @@ _COMPONENTS: Final = (
 )
 
 
-def format_analyzers(routines: Sequence[Mapping[str, Any]]) -> dict[str, str]:
-    """Return the statement for each custom analyzer. CrateDB lists its custom components in rows of their own."""
+def format_analyzers(routines: Sequence[Mapping[str, Any]]) -> dict[str, str | Omission]:
+    """Return the statement for each custom analyzer, or the reason why it is not known.
+
+    CrateDB lists custom components in rows of their own, but gives ``{}`` as the definition of a token filter.
+    """
     known = {
         (row["routine_type"], row["routine_name"]): json.loads(row["routine_definition"])
         for row in routines
@@ -28,15 +32,22 @@ def format_analyzers(routines: Sequence[Mapping[str, Any]]) -> dict[str, str]:
     return {name: _format_analyzer(name, known) for kind, name in known if kind == "ANALYZER"}
 
 
-def _format_analyzer(name: str, known: Mapping[tuple[str, str], Mapping[str, Any]]) -> str:
+def _format_analyzer(name: str, known: Mapping[tuple[str, str], Mapping[str, Any]]) -> str | Omission:
     settings = dict(known["ANALYZER", name])
     base = settings.pop("type", "custom")
     elements = []
     for key, kind, clause in _COMPONENTS:
         if names := settings.pop(key, None):
+            parts = [names] if isinstance(names, str) else names
+            if hidden := [part for part in parts if known.get((kind, part)) == {}]:
+                return Omission(
+                    Consequence.ANSWERS,
+                    f"analyzer {name}: CrateDB does not show the options of {', '.join(hidden)}. Create the analyzer "
+                    "in cratepy before its tables are copied",
+                )
             components = [
                 quoted_name(part) + (f" WITH ({format_options(known[kind, part])})" if known.get((kind, part)) else "")
-                for part in ([names] if isinstance(names, str) else names)
+                for part in parts
             ]
             elements.append(clause.format(", ".join(components)))
     if settings:

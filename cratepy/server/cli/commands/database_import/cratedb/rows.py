@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import array
 import contextlib
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
 from typing import Any, Final, TypeAlias
 
 import msgspec
@@ -20,9 +20,9 @@ from cratepy.server.cli.commands.client import NodeClient, RequestFailed
 from cratepy.server.cli.commands.database_import.cratedb.catalog import Table
 from cratepy.server.cli.commands.database_import.cratedb.digests import RowDigests
 from cratepy.server.cli.commands.database_import.cratedb.scanning import CRATEDB_IMPORT_PAGE_BYTES, scan
-from cratepy.server.cli.commands.database_import.cratedb.source import CrateSource
+from cratepy.server.cli.commands.database_import.cratedb.source import CrateSource, ScanFailed
 from cratepy.server.cli.commands.database_import.names import quote_relation
-from cratepy.server.cli.commands.database_import.reporting import report
+from cratepy.server.cli.commands.database_import.reporting import Consequence, report
 from cratepy.server.cli.commands.database_import.target import RowsDiffer, TableFailed, Target
 
 #: Resuming takes 12 bytes of memory for each row that is there already. A larger table is copied from its start.
@@ -43,11 +43,47 @@ class TableRows:
         self._copy = quote_relation(copy)
         self._batch_rows = batch_rows
         self._digests = RowDigests(table)
+        self._reads_by_id = False
         self._positions = source.read_positions(table.name)
+        self._require_all_shards()
         self._count = source.count_rows(table.name, is_read_only=table.is_read_only)
 
     def copy(self) -> int:
         """Copy the rows that the target lacks, and return the number of all. Raise RowsDiffer or TableFailed."""
+        return self._run_with_fallback(self._copy_and_compare)
+
+    def compare(self) -> int:
+        """Return the number of rows. Raise RowsDiffer or TableFailed."""
+        return self._run_with_fallback(lambda: self._require(self._sum(self._read_source("read"))[1]))
+
+    def _require_all_shards(self) -> None:
+        """Raise TableFailed if a partition lacks a shard. CrateDB silently skips it, in queries and in count(*)."""
+        table = self._table
+        if self._positions is not None:
+            if missing := table.partition_shards - self._positions.keys():
+                raise TableFailed(f"CrateDB lacks {len(missing):,} of its primary shards. See sys.health there")
+        elif table.partition_shards:
+            self._target.omit(
+                Consequence.ANSWERS,
+                f"check of the shards of {table.name}: it needs DQL on sys.shards. CrateDB hides the rows of a "
+                "partition's unavailable shards",
+            )
+
+    def _run_with_fallback(self, step: Callable[[], int]) -> int:
+        """Run a step that reads the source, and once more with pages by ``_id`` if the scan fails.
+
+        Behind a cursor, CrateDB loads up to 500,000 rows at a time, whatever FETCH asks for, which can trip its circuit
+        breaker. A proxy can also lose the cursor.
+        """
+        try:
+            return step()
+        except ScanFailed as error:
+            report(f"{self._table.name}: reading it in pages by _id, which is slower, because of: {error}")
+        self._reads_by_id = True
+        return step()
+
+    def _copy_and_compare(self) -> int:
+        self._target.run(f"REFRESH TABLE {self._copy}")
         ((present,),) = self._target.run(f"SELECT count(*) FROM {self._copy}")
         if 0 < present <= CRATEDB_IMPORT_RESUMED_ROWS_MAX:
             report(f"{self._table.name}: {present:,} rows were there already")
@@ -59,10 +95,6 @@ class TableRows:
         if present:
             self._target.run(f"DELETE FROM {self._copy}")
         return self._require(self._copy_missing(_Multiset(())))
-
-    def compare(self) -> int:
-        """Return the number of rows. Raise RowsDiffer or TableFailed."""
-        return self._require(self._sum(self._read_source("read"))[1])
 
     def _copy_missing(self, present: _Multiset) -> int:
         """Insert the source's rows whose hashes are not present, and return the source's checksum."""
@@ -123,9 +155,12 @@ class TableRows:
         """Yield all rows of the source. Raise TableFailed if they are not as many as it counts, or have changed."""
         table, total = self._table, 0
         has_points = any(column.type == "GEO_POINT" and len(column.path) == 1 for column in table.definition.columns)
-        pages = self._source.read_rows(
-            table.name, count=self._count, has_points=has_points, batch_rows=self._batch_rows
-        )
+        if self._reads_by_id:
+            pages = self._source.read_rows_by_id(table.name, batch_rows=self._batch_rows)
+        else:
+            pages = self._source.read_rows(
+                table.name, count=self._count, has_points=has_points, batch_rows=self._batch_rows
+            )
         with contextlib.closing(pages):
             for page in pages:
                 total += len(page.rows)

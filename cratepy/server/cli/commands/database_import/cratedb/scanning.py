@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import json
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
@@ -9,12 +10,13 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from cratepy import limits
-from cratepy.server.cli.commands.client import NodeClient
+from cratepy.server.cli.commands.client import NodeClient, RequestFailed
+from cratepy.server.cli.commands.database_import.target import TableFailed
 
 #: The size that a page of rows or an INSERT should have as JSON.
 CRATEDB_IMPORT_PAGE_BYTES: Final = 2 * limits.MIB
 #: The rows of the first page, whose size is not known yet.
-_FIRST_PAGE_ROWS: Final = 100
+_FIRST_PAGE_ROWS: Final = 16
 
 
 class Page(NamedTuple):
@@ -38,11 +40,41 @@ def scan(client: NodeClient, query: str, *, batch_rows: int) -> Iterator[Page]:
         query_exactly(client, f"DECLARE c NO SCROLL CURSOR WITH HOLD FOR {query}")
         count = min(_FIRST_PAGE_ROWS, batch_rows)
         while (page := query_exactly(client, f"FETCH {count} FROM c")).rows:
-            fitting = CRATEDB_IMPORT_PAGE_BYTES * len(page.rows) // len(msgspec.json.encode(page.rows))
-            count = max(1, min(fitting, 4 * count, batch_rows))
+            count = _size_next_page(page, batch_rows)
             yield page
         query_exactly(client, "CLOSE c")
         query_exactly(client, "COMMIT")
     except BaseException:
         client.end_session()  # This frees the cursor in any state. CrateDB has no ROLLBACK.
         raise
+
+
+def query_after_id(client: NodeClient, table: str, last_id: str, count: int) -> Page:
+    """Return the rows that follow an ``_id``, with theirs as the first column."""
+    return query_exactly(client, f"SELECT _id, * FROM {table} WHERE _id > ? ORDER BY _id LIMIT {count}", args=[last_id])
+
+
+def scan_by_id(client: NodeClient, table: str, *, batch_rows: int) -> Iterator[Page]:
+    """Yield the rows of a table without a cursor. That needs little memory, but each page searches the whole table."""
+    last_id, count = "", min(_FIRST_PAGE_ROWS, batch_rows)
+    while True:
+        try:
+            page = query_after_id(client, table, last_id, count)
+        except RequestFailed as error:
+            if count == 1 or "CircuitBreakingException" not in str(error):
+                raise
+            count //= 2
+            continue
+        if not page.rows:
+            return
+        ids = [last_id, *(row[0] for row in page.rows)]
+        # Otherwise a repeated row could make up for a missed one in the count.
+        if any(left >= right for left, right in itertools.pairwise(ids)):
+            raise TableFailed("its rows have not arrived in the order of their _id")
+        last_id, count = ids[-1], _size_next_page(page, batch_rows)
+        yield page
+
+
+def _size_next_page(page: Page, batch_rows: int) -> int:
+    fitting = CRATEDB_IMPORT_PAGE_BYTES * len(page.rows) // len(msgspec.json.encode(page.rows))
+    return max(1, min(fitting, 4 * len(page.rows), batch_rows))

@@ -14,7 +14,13 @@ from urllib.parse import unquote, urlsplit
 from cratepy.model.catalog.names import RelationName
 from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.server.cli.commands.client import NodeClient, RequestFailed
-from cratepy.server.cli.commands.database_import.cratedb.scanning import Page, query_exactly, scan
+from cratepy.server.cli.commands.database_import.cratedb.scanning import (
+    Page,
+    query_after_id,
+    query_exactly,
+    scan,
+    scan_by_id,
+)
 from cratepy.server.cli.commands.database_import.names import quote_relation
 from cratepy.server.cli.commands.database_import.target import TableFailed
 
@@ -23,6 +29,10 @@ CRATEDB_IMPORT_TIMEOUT_S: Final = 600.0
 #: A table with at most so many rows is read by one query instead of a cursor.
 CRATEDB_IMPORT_SMALL_ROWS: Final = 500
 _LIMIT_MAX: Final = 2**31 - 1
+
+
+class ScanFailed(TableFailed):
+    """CrateDB has refused to return a table's rows by one query or cursor. It may still return them in pages."""
 
 
 class CrateSource:
@@ -60,19 +70,23 @@ class CrateSource:
         (row,) = self._query(f"SHOW CREATE TABLE {quote_relation(table)}")
         return str(*row.values())
 
-    def read_positions(self, table: RelationName) -> dict[tuple[str, int], int]:
-        """Return the last sequence number of each shard, which every write raises, if the user may see them."""
+    def read_positions(self, table: RelationName) -> dict[tuple[str, int], int] | None:
+        """Return the last sequence number of each available primary shard, which every write raises.
+
+        Return None if the user may not read ``sys.shards``.
+        """
         with contextlib.suppress(TableFailed):
             shards = self._query(
                 "SELECT schema_name, table_name, partition_ident, id, num_docs, size, seq_no_stats FROM sys.shards "
                 f'WHERE "primary" AND schema_name IN ({quote_literal(table.schema)})'
             )
             return {
-                (shard["partition_ident"], shard["id"]): (shard["seq_no_stats"] or {}).get("max_seq_no", -1)
+                (shard["partition_ident"], shard["id"]): position
                 for shard in shards
                 if shard["table_name"] == table.name
+                and (position := (shard["seq_no_stats"] or {}).get("max_seq_no")) is not None
             }
-        return {}
+        return None
 
     def count_rows(self, table: RelationName, *, is_read_only: bool) -> int:
         """Make the acknowledged writes visible, and count the rows. A read-only table may refuse the first."""
@@ -87,20 +101,23 @@ class CrateSource:
     def read_rows(
         self, table: RelationName, *, count: int, has_points: bool, batch_rows: int
     ) -> Generator[Page, None, None]:
-        """Yield the rows of a table that should have ``count``, in any order.
+        """Yield the rows of a table that should have ``count``, in any order. Raise ScanFailed.
 
         Without a LIMIT, CrateDB reads a point from its column store, which has rounded it.
         """
         name = quote_relation(table)
-        with self._naming_errors():
+        with self._naming_errors(ScanFailed):
             if count <= min(CRATEDB_IMPORT_SMALL_ROWS, batch_rows):
-                query = f"SELECT _id, * FROM {name} WHERE _id > ? ORDER BY _id LIMIT {count + 1}"
-                page = query_exactly(self._client, query, args=[""])
+                page = query_after_id(self._client, name, "", count + 1)
                 if len(page.rows) == count:  # It lacks a row whose key is the empty string.
                     yield page
                     return
             limit = f" LIMIT {count + 1}" if has_points and count < _LIMIT_MAX else ""
             yield from scan(self._client, f"SELECT * FROM {name}{limit}", batch_rows=batch_rows)
+
+    def read_rows_by_id(self, table: RelationName, *, batch_rows: int) -> Generator[Page, None, None]:
+        with self._naming_errors():
+            yield from scan_by_id(self._client, quote_relation(table), batch_rows=batch_rows)
 
     def _query(self, statement: str) -> list[dict[str, Any]]:
         with self._naming_errors():
@@ -108,8 +125,10 @@ class CrateSource:
         return [dict(zip(page.columns, row, strict=True)) for row in page.rows]
 
     @contextlib.contextmanager
-    def _naming_errors(self) -> Iterator[None]:
+    def _naming_errors(self, refusal: type[TableFailed] = TableFailed) -> Iterator[None]:
         try:
             yield
+        except TableFailed:
+            raise
         except RequestFailed as error:
-            raise (TableFailed if error.status else RequestFailed)(f"CrateDB at {self.address}: {error}") from error
+            raise (refusal if error.status else RequestFailed)(f"CrateDB at {self.address}: {error}") from error

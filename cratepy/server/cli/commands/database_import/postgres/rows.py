@@ -91,7 +91,10 @@ class TableRows:
                 for column in self._table.columns
                 if self._sum_source(condition, [column]) != self._sum_target(condition, [column])
             ]
-            raise RowsDiffer(f"the values of {', '.join(names) or 'some rows'} differ from PostgreSQL's", names)
+            message = f"the values of {', '.join(names) or 'some rows'} differ from PostgreSQL's"
+            # An expression is not the cause if its inputs may differ too, as after an UPDATE in PostgreSQL.
+            are_generated = all(column.generated for column in self._table.columns if column.name in names)
+            raise RowsDiffer(message, names if are_generated else ())
 
     def _sum_source(self, condition: str, columns: Sequence[Column]) -> tuple[int, str | None]:
         row = _join_texts([f'{_format_value(column, is_source=True)} COLLATE "C"' for column in columns])

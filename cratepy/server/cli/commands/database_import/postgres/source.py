@@ -14,6 +14,7 @@ import asyncpg
 from cratepy import limits
 from cratepy.outbound.database_client import DatabaseAddress, connect
 from cratepy.server.cli.commands.client import RequestFailed
+from cratepy.server.cli.commands.database_import.target import TableFailed
 
 POSTGRES_VERSION_MIN: Final = 13
 #: Each query has a transaction with these settings, because a pool may give the session to the application afterwards.
@@ -58,7 +59,8 @@ class Source:
             return self._runner.run(request)
         except (OSError, ValueError, asyncpg.PostgresError, asyncpg.InterfaceError) as error:
             reason = str(error) or type(error).__name__
-            raise RequestFailed(f"PostgreSQL at {self.address.host}:{self.address.port}: {reason}") from error
+            failure = TableFailed if isinstance(error, asyncpg.InsufficientPrivilegeError) else RequestFailed
+            raise failure(f"PostgreSQL at {self.address.host}:{self.address.port}: {reason}") from error
 
 
 @contextlib.contextmanager
