@@ -110,6 +110,26 @@ def test_other_tables_of_the_same_names_do_not_pass_for_copies(source_node, conn
     assert target.execute("SELECT ident FROM sys.privileges WHERE grantee = 'guest'").fetchall() == []
 
 
+def test_a_view_never_keeps_the_privileges_of_an_importer_who_cannot_give_it_away(
+    source_node, connect, import_cratedb, monkeypatch, capsys
+):
+    with psycopg.connect(source_node.dsn, autocommit=True, dbname="lent") as source:
+        source.execute("CREATE USER author; CREATE VIEW v AS SELECT 1 AS n; ALTER VIEW v OWNER TO author")
+    target = connect()
+    target.execute("CREATE USER porter WITH (password = 'hush'); GRANT ALL TO porter")
+    owners = "SELECT owner FROM information_schema.views WHERE table_schema = 'lent'"
+    try:
+        with monkeypatch.context() as patch:
+            patch.setenv("CRATEPY_PASSWORD", "hush")
+            assert import_cratedb(source_node.http_port, "--schema=lent", "--user=porter") == 0
+        assert target.execute(owners).fetchall() == []
+    finally:
+        target.execute("DROP USER porter")
+    assert read_lists(capsys.readouterr().out) == {ANSWERS: {"view lent.v"}}
+    assert import_cratedb(source_node.http_port, "--schema=lent") == 0
+    assert target.execute(owners).fetchall() == [("author",)]
+
+
 def test_a_foreign_schema_keeps_cents_and_bits(source_node, connect):
     """Like CrateDB for every numeric, the node reports no scale for NUMERIC(10), whose column is then replaced."""
     source_node.sql("CREATE TABLE till.bills (amount numeric(10), flags bit(4))")

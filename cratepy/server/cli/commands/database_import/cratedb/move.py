@@ -137,11 +137,13 @@ class CrateMove:
         if owner is None or owner in ("crate", self._target.client.user):
             return None
         try:
-            self._target.run(f"ALTER VIEW {view} OWNER TO {quoted_name(owner)}")
+            reply = self._target.client.sql(f"ALTER VIEW {view} OWNER TO {quoted_name(owner)}")
         except RequestFailed as error:
             if not error.status:
                 raise
             return f"it cannot get its owner {owner}: {error}"
+        if reply.get("warnings"):  # OWNER TO only warns if it has no effect.
+            return f"it cannot get its owner {owner}. That needs such a user, and an import by the superuser"
         return None
 
 
