@@ -123,6 +123,7 @@ def test_an_index_compares_each_type_as_a_scan_does(tmp_path: Path) -> None:
     samples = {
         "char(3)": ("a", "a  ", "a!", "b"),
         "varchar(9)": ("", "a", "abcdefgh", "abcdefghi", "é"),
+        "text": ("a" * 300, "a" * 300 + "b"),  # An index cannot tell these apart.
         "ip": ("9.0.0.1", "10.0.0.1", "::1"),
         "real": ("0.1", "-0", "0", "Infinity", "NaN"),
         "numeric": ("9", "10", "10.00", "-1e30"),
