@@ -15,6 +15,7 @@ from cratepy import limits
 from cratepy.errors import BadCopyData
 from cratepy.model.plan.copy_format import CopyFormat
 from cratepy.model.settings.client_encodings import find_copy_encoding
+from cratepy.protocols.postgres.copy_columns import ColumnSplitter
 from cratepy.types.memory_checks import reserve_for_parsing
 
 #: The longest row of COPY FROM STDIN.
@@ -36,7 +37,7 @@ class CopyInput(Protocol):
     def unfinished_bytes(self) -> int:
         """The bytes that are kept of a row whose end has not arrived."""
 
-    def feed(self, data: bytes) -> list[Row]:
+    def feed(self, data: bytes) -> Sequence[Row]:
         """Add a chunk of data and return the rows that it completes. Raise BadCopyData if it is malformed."""
 
     def end(self) -> list[Row]:
@@ -70,10 +71,7 @@ class _LineInput:
         self._quote = copy_format.quote.encode()
         self._is_csv = copy_format.name == "csv"
         self._csv = _CsvFields(copy_format, self._columns) if self._is_csv else None
-        #: Data without these characters can simply be split at the delimiters.
-        self._marks: tuple[bytes, ...] = (b"\\", b"\r", self._quote) if self._is_csv else (b"\\", b"\r")
-        if copy_format.force_not_null:
-            self._marks = (b"",)  # matches any data, which turns the fast path off
+        self._splitter = ColumnSplitter(copy_format, len(columns))
         #: The first row decides whether rows end with LF (or CRLF) or with CR, as in PostgreSQL. Empty until then.
         self._line_end = b""
         quoted = _quoted_pattern(copy_format)
@@ -86,7 +84,7 @@ class _LineInput:
     def unfinished_bytes(self) -> int:
         return len(self._rest) + self._pending_bytes
 
-    def feed(self, data: bytes) -> list[Row]:
+    def feed(self, data: bytes) -> Sequence[Row]:
         """Add a chunk of data and return the rows that it completes. Raise BadCopyData if it is malformed."""
         if self._encoding is not None:
             data = self._encoding.decode(data, self._stream).encode()
@@ -96,15 +94,17 @@ class _LineInput:
             self._line_end = first["end"][-1:]
         if len(data) > 2 * limits.COPY_STREAM_BYTES and self._line_end and self._line_end in data:
             reserve_for_parsing("a row of COPY", data, self._delimiter + self._line_end)
-        lines = data.split(self._line_end) if self._line_end else [data]
-        self._rest = lines.pop()
+        end = data.rfind(self._line_end) + 1 if self._line_end else 0
+        self._rest = data[end:]
         if len(self._rest) > COPY_STREAM_ROW_BYTES_MAX:
             raise BadCopyData(f"a row has more than {COPY_STREAM_ROW_BYTES_MAX} bytes")
-        if self._pending_lines or self._is_in_header or self._has_ended or any(mark in data for mark in self._marks):
-            return self._parse_lines(lines)
-        # Fast path: no value is quoted or escaped.
-        null, rows = self._null, [line.split(self._delimiter) for line in lines]
-        return [[None if value == null else value for value in row] if null in row else [*row] for row in rows]
+        if not end:
+            return []
+        is_at_row = not (self._pending_lines or self._is_in_header or self._has_ended)
+        # More than this has a very long row, of which the splitter would make several copies.
+        if is_at_row and end <= 4 * limits.COPY_STREAM_BYTES and (rows := self._splitter.split(data[:end])) is not None:
+            return rows
+        return self._parse_lines(data.split(self._line_end)[:-1])
 
     def end(self) -> list[Row]:
         """Return a last row that had no line end. Raise BadCopyData if the data stops inside a value."""

@@ -35,9 +35,11 @@ from cratepy.protocols.postgres.binary import (
     UPPER_INCLUDED,
     UPPER_INFINITE,
 )
+from cratepy.protocols.postgres.copy_columns import TextColumn
 from cratepy.protocols.postgres.oids import BYTEA_OID, JSONB_OID, PARAMETER_TYPES
 from cratepy.protocols.postgres.repeated_binds import RepeatedColumn
-from cratepy.types.arrow import JSON_KINDS, from_arrow
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import JSON_KINDS, from_arrow, stored_type
 from cratepy.types.data_types import (
     CATALOG_ID_KINDS,
     JSON_TEXT_KINDS,
@@ -101,6 +103,7 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
 
     It returns `ObjectTexts` for objects, and otherwise a list. Two kinds of a RepeatedColumn are read in one step
     instead: most fixed-width binary values without NULLs give a NumPy array, and short texts give an Arrow array.
+    The same holds for the numbers, times and texts of a TextColumn.
     """
     decode = _items_decoder(data_type, declared_oid, is_binary=is_binary)
     kind = data_type.kind
@@ -111,6 +114,8 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
     is_text = kind == TypeKind.TEXT and declared_oid not in (BYTEA_OID, JSONB_OID)
 
     def decode_column(column: Sequence[bytes | None] | RepeatedColumn) -> ParameterColumn:
+        if isinstance(column, TextColumn) and (values := _decode_text_array(column.array, data_type)) is not None:
+            return values
         if not isinstance(column, RepeatedColumn):
             return decode(column)
         if is_text:
@@ -123,6 +128,29 @@ def column_decoder(data_type: DataType, declared_oid: int, *, is_binary: bool) -
         return numbers.tolist() if kind == TypeKind.REAL else numbers
 
     return decode_column
+
+
+def _decode_text_array(array: pa.BinaryArray, data_type: DataType) -> ParameterColumn | None:
+    """Decode values in the text format in one step. Return None for other types, and for unusual or invalid values."""
+    try:
+        texts = array.cast(pa.string())
+        if data_type.kind == TypeKind.TEXT:
+            return texts
+        if data_type.is_timestamp:
+            found = try_cast_column(texts, TEXT, with_micros(data_type) if data_type.has_micros else data_type)
+        elif data_type.kind == TypeKind.DOUBLE:
+            found = texts.cast(pa.float64())
+            found = None if pc.is_finite(found).false_count else found
+        elif data_type.is_integer and not pc.ascii_is_decimal(pc.ascii_ltrim(texts, "-")).false_count:
+            found = texts.cast(stored_type(data_type))  # Without that test, it would read 0xFFFFFFFF as -1.
+        else:
+            return None
+    except pa.ArrowInvalid:
+        return None
+    if found is None:
+        return None
+    numbers = found if data_type.kind == TypeKind.DOUBLE else found.cast(pa.int64())
+    return numbers.to_pylist() if numbers.null_count else numbers.to_numpy()
 
 
 def count_dimensions(data: bytes, data_type: DataType, *, is_binary: bool) -> int:

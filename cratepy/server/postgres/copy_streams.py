@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from operator import itemgetter
 from typing import Any, Final
 
 import trio
@@ -22,6 +21,7 @@ from cratepy.model.plan.parameter_columns import ParameterColumns
 from cratepy.model.plan.plans import CopyStreamPlan, InsertPlan
 from cratepy.protocols.postgres import encoder
 from cratepy.protocols.postgres.changed_values import describe_changed_texts
+from cratepy.protocols.postgres.copy_columns import ColumnarRows
 from cratepy.protocols.postgres.copy_input import Row, copy_input
 from cratepy.protocols.postgres.copy_output import BinaryOutput, LineOutput, copy_output
 from cratepy.protocols.postgres.messages import CopyMessage, Flush, FrontendMessage, Sync, UnreadableMessage
@@ -36,6 +36,7 @@ COPY_STREAM_ROWS: Final = 10_000
 #: Waits for the client's next message and returns it. It is given the bytes that the caller holds and could write, and
 #: those of an unfinished row. If memory is short, it returns a Flush to have the former written.
 NextMessage = Callable[[int, int], Awaitable[FrontendMessage]]
+_Column = Sequence[bytes | None]
 
 
 async def copy_to_client(plan: CopyStreamPlan, session: Session, client: ClientSocket) -> Result:
@@ -173,7 +174,7 @@ class _CopyWriter:
         header = int(self._plan.format.has_header)
         return f"COPY {self._plan.table}, {'row' if self._plan.format.name == 'binary' else 'line'} {row + header}"
 
-    async def _write(self, read: Callable[[], list[Row]]) -> None:
+    async def _write(self, read: Callable[[], Sequence[Row]]) -> None:
         """Call ``read`` on a worker thread and insert its rows into the table.
 
         Raises BadCopyData for malformed data, or for a row with the wrong number of values after inserting the rows
@@ -184,7 +185,8 @@ class _CopyWriter:
         except BadCopyData as error:
             raise BadCopyData(f"{error.message} (after {self._describe_position(self._count)})") from error
         width = len(self._plan.columns)
-        other = next((index for index, row in enumerate(rows) if len(row) != width), len(rows))
+        unchecked = () if isinstance(rows, ColumnarRows) else rows
+        other = next((index for index, row in enumerate(unchecked) if len(row) != width), len(rows))
         for start in range(0, other, COPY_STREAM_ROWS):
             part = rows[start : min(start + COPY_STREAM_ROWS, other)]
             await self._write_batch(part, self._count)
@@ -198,18 +200,15 @@ class _CopyWriter:
             )
             raise BadCopyData(f"{what} ({self._describe_position(self._count + 1)})")
 
-    async def _write_batch(self, rows: list[Row], before: int) -> None:
+    async def _write_batch(self, rows: Sequence[Row], before: int) -> None:
         """Decode and insert one batch of rows. ``before`` is the number of earlier rows, for error messages.
 
         If the COPY skips errors, rejected rows are left out and the first error is remembered. Otherwise the error of
         the first rejected row is raised, and the rows before it stay inserted.
         """
         compiled = await self._insert.prepare(self._session)
-        values, refused = await trio.to_thread.run_sync(self._decode, rows)
-        self._warn_about_times(rows, compiled.parameter_types)
-        if self._plan.format.name != "binary":
-            await trio.to_thread.run_sync(self._warn_about_changes, rows, compiled.parameter_types)
-        indexes = [index for index in range(len(rows)) if index not in refused]
+        values, refused = await trio.to_thread.run_sync(self._decode, rows, compiled.parameter_types)
+        indexes = [index for index in range(len(rows)) if index not in refused] if refused else range(len(rows))
         stops = not self._plan.format.skips_errors
         if stops and refused:
             indexes = indexes[: min(refused)]
@@ -232,34 +231,40 @@ class _CopyWriter:
             raise refused[first].with_message(message)
         self._first_error = self._first_error or message
 
-    def _warn_about_times(self, rows: list[Row], types: Sequence[DataType]) -> None:
+    def _warn_about_times(self, columns: Sequence[_Column], types: Sequence[DataType]) -> None:
         """Add a warning for each timestamp column whose first value is a number that gives an implausible time."""
-        for index, name in enumerate(self._plan.columns if self._plan.format.name != "binary" else ()):
+        for index, name in enumerate(self._plan.columns):
             if not types[index].is_timestamp or name in self._doubted_columns:
                 continue
-            first = next((value for row in rows if (value := row[index])), b"")
+            first = next(filter(None, columns[index]), b"")
             if first.isdigit():
                 from cratepy.execution.external.files.formats.implausible_times import describe_implausible_times
 
                 if warning := describe_implausible_times(name, [first.decode()], suggests_options=False):
                     self._doubted_columns[name] = warning
 
-    def _warn_about_changes(self, rows: list[Row], types: Sequence[DataType]) -> None:
-        """Add a warning for each column that does not keep a value exactly. Runs on a worker thread."""
+    def _warn_about_changes(self, columns: Sequence[_Column], types: Sequence[DataType]) -> None:
+        """Add a warning for each column that does not keep a value exactly."""
         for index, name in enumerate(self._plan.columns):
             if name not in self._doubted_columns:
-                if change := describe_changed_texts(map(itemgetter(index), rows), types[index]):
+                if change := describe_changed_texts(columns[index], types[index]):
                     self._doubted_columns[name] = f"Column {name} of {self._plan.table}: {change}"
 
-    def _decode(self, rows: list[Row]) -> tuple[Sequence[Sequence[Any]], dict[int, CrateError]]:
-        """Decode rows into parameter values.
+    def _decode(
+        self, rows: Sequence[Row], types: Sequence[DataType]
+    ) -> tuple[Sequence[Sequence[Any]], dict[int, CrateError]]:
+        """Decode rows into parameter values, and warn of those that are doubtful.
 
         Return the values of the valid rows, and the error of each invalid row by index. Runs on a worker thread.
         """
         formats = (int(self._plan.format.name == "binary"),)
+        given: Sequence[_Column] = rows.columns if isinstance(rows, ColumnarRows) else list(zip(*rows, strict=True))
+        if self._plan.format.name != "binary":
+            self._warn_about_times(given, types)
+            self._warn_about_changes(given, types)
         try:
             decoders = self._insert.make_column_decoders(formats)
-            columns = [decode(column) for decode, column in zip(decoders, zip(*rows, strict=True), strict=True)]
+            columns = [decode(column) for decode, column in zip(decoders, given, strict=True)]
             return ParameterColumns(columns, len(rows)), {}
         except CrateError:
             pass  # the loop below finds the invalid rows
