@@ -43,6 +43,8 @@ _POSITION_BITS: Final = 24
 _POSITION: Final = (1 << _POSITION_BITS) - 1
 #: A sorted block gets a hash index once it has been bisected this often, which has cost about as much as the index.
 _BISECTIONS_MAX: Final = 128
+#: How often the position of a number is estimated before the remaining rows are bisected.
+_ESTIMATES_MAX: Final = 6
 #: With fewer keys than this for each block that they may be in, searching for one key after the other is faster.
 _KEYS_PER_BLOCK_MIN: Final = 8
 #: The masks of a group of boxes take memory in proportion to the square of this number.
@@ -175,10 +177,20 @@ class _BlockKeys:
         block = self._block
         read, rows = block.readers.get(source) or block.reader(source, data_type), block.row_count
         # Distinct integers are at least one apart, so this is the last possible position, and exact without gaps.
-        last = min(number - read(0), rows - 1)
-        if last < 0 or read(last) == number:
-            return max(last, -1)
-        at = bisect_left(range(rows), number, 0, last, key=read)
+        lowest: int = read(0)
+        first, last = 0, min(number - lowest, rows - 1)
+        if last < 0 or (found := read(last)) <= number:
+            return last if last >= 0 and found == number else -1
+        # A shard has an even sample of a sequence's numbers, so their density leads to a row in about four reads.
+        at, density = last, last / (found - lowest)
+        for _ in range(_ESTIMATES_MAX):
+            at += int((number - found) * density) or (1 if found < number else -1)
+            if not first <= at < last:
+                break
+            if (found := read(at)) == number:
+                return at
+            first, last = (at + 1, last) if found < number else (first, at)
+        at = bisect_left(range(rows), number, first, last, key=read)
         return at if read(at) == number else -1
 
     def _bisect(self, key: Key) -> int:

@@ -232,6 +232,18 @@ def test_only_the_exact_text_of_an_id_finds_its_row(count: int, tmp_path: Path) 
         assert shard.get([right] * count + [row_id], ["c3"]) == [(70,)] * count + [None], row_id
 
 
+@pytest.mark.parametrize("power", [1, 2, 5])
+def test_ascending_numbers_are_found_however_they_are_spread(power: int, tmp_path: Path) -> None:
+    definition = table((("id", BIGINT),), primary_key=("id",))
+    keys = {number**power for number in random.Random(1).sample(range(-2_000, 2_000), 1_000)}
+    shard = open_shard(tmp_path, definition=definition)
+    shard.write(batch_of([(key,) for key in sorted(keys)], definition))
+    shard.build_segment()
+    assert not has_id_file(shard)
+    for wanted in {key + step for key in keys for step in (-1, 0, 1)}:
+        assert shard.get([str(wanted)], ["c1"]) == [(wanted,) if wanted in keys else None]
+
+
 METRICS = table(
     (("series", TEXT), ("time", TIMESTAMP), ("day", TIMESTAMP), ("metric", BIGINT)),
     primary_key=("series", "time", "day"),
