@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import tempfile
 from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
 from functools import partial
@@ -564,6 +565,10 @@ class ExecutionService:
             case _:
                 pass
 
+    def refresh_nowait(self, tables: Collection[str]) -> bool:
+        """Make all acknowledged writes to some tables visible and return True, or return False if that must wait."""
+        return self._writes.refresh_nowait(tables)
+
     async def _refresh(self, plan: RefreshPlan) -> Result:
         return await self._writes.refresh(plan)
 
@@ -581,6 +586,10 @@ class ExecutionService:
             return Result(columns=plan.columns, batches=list(rows.result.partitions[0]))
 
         async def start(query: QueryPlan) -> Result:
+            inline = self._queries.inline
+            is_short = not job.is_stopped and inline.is_short(query)
+            if is_short and (done := inline.run_query(query, context, math.inf)) is not None:
+                return Result(columns=query.columns, batches=done.as_batches(query.columns) or [])
             return await self._queries.query(
                 job, query, context, state_version=self._cluster.state.version, on_end=lambda error, rows: None
             )

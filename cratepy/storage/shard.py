@@ -1046,6 +1046,10 @@ class Shard:
         self._maintainer.show_rows()
         self._merger.enforce_segment_limit()
 
+    def show_rows_nowait(self) -> bool:
+        """Do what :meth:`show_rows` does and return True, or return False if that needs a worker thread."""
+        return self._maintainer.show_rows_nowait()
+
     def build_segment(self) -> bool:
         """Refresh, and write all buffered rows as a segment. Return False if nothing was buffered.
 

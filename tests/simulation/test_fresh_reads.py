@@ -104,7 +104,8 @@ def test_a_key_is_fresh_in_any_plan(nodes: int) -> None:
             return stale
 
         await living[0].sql("SET read_own_writes = off")
-        with mock.patch.object(WriteService, "refresh", side_effect=AssertionError("a needless refresh")):
+        needless = mock.Mock(side_effect=AssertionError("a needless refresh"))
+        with mock.patch.multiple(WriteService, refresh=needless, refresh_nowait=needless):
             assert await list_stale(READS_BY_KEY) == []
         assert await list_stale(SCANS_FOR_KEYS) == []
 
@@ -197,7 +198,7 @@ def test_a_slow_refresh_is_awaited_within_the_timeout() -> None:
     async def script(node) -> None:
         await create_tables(node, refresh_ms=0)
         await node.sql("INSERT INTO t VALUES (1, 1)")
-        with mock.patch.object(WriteService, "refresh", refresh_slowly):
+        with mock.patch.multiple(WriteService, refresh=refresh_slowly, refresh_nowait=lambda *_: False):
             await node.sql("SET statement_timeout = '10s'")
             with trio.fail_after(11), pytest.raises(CrateError, match="timeout"):
                 await node.sql("SELECT n FROM t")
@@ -212,7 +213,8 @@ def test_after_a_failed_refresh_a_query_warns_and_a_write_fails() -> None:
         await create_tables(node, refresh_ms=600_000)
         session = open_session(node)
         await run(session, "INSERT INTO t VALUES (2, 2)")
-        with mock.patch.object(Shard, "show_rows", side_effect=CopiesBehind("a silent replica")):
+        fail = mock.Mock(side_effect=CopiesBehind("a silent replica"))
+        with mock.patch.multiple(Shard, show_rows=fail, show_rows_nowait=lambda _: False):
             rows, (warning,) = await run(session, "SELECT n FROM t")
             assert rows == []
             assert "a silent replica" in warning

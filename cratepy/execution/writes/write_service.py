@@ -11,7 +11,8 @@ module wires the components together. A write passes through these layers:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import partial
 from typing import Any, Final
 
 import trio
@@ -65,7 +66,7 @@ from cratepy.model.plan.plans import (
 )
 from cratepy.resources.scheduler import limit_threads
 from cratepy.runtime.clock import Clock
-from cratepy.runtime.tasks import run_in_turns
+from cratepy.runtime.tasks import run_concurrently, run_in_turns
 from cratepy.shards.primary.durability import Durability
 from cratepy.shards.primary.primary_routing import newer_than, wait_for_routing, wait_until_reopened
 from cratepy.shards.primary.remote_writes import RemoteWrites
@@ -92,6 +93,10 @@ from cratepy.storage.store import ShardStore
 OPTIMIZE_TIMEOUT_S: Final = 6 * 3600.0
 #: A refresh waits for the replicas of this many shards at once. After the loss of a node, each waits for the master.
 REFRESH_WAITS_MAX: Final = 32
+#: The shards that one statement may refresh on the event loop, at about a tenth of a millisecond each.
+INLINE_REFRESHES_MAX: Final = 16
+#: The refresh of a statement with more shards than this is a job, which can be stopped.
+INLINE_CHECKED_SHARDS_MAX: Final = 256
 #: Asks a node to perform an action on shards, and returns the shards that it does not have.
 _Ask = Callable[[str, list[tuple[str, int]]], Awaitable[list[tuple[str, int]]]]
 
@@ -294,6 +299,25 @@ class WriteService:
 
         return await self._on_all_shards(plan.tables, ask, is_implicit=plan.is_implicit)
 
+    def refresh_nowait(self, tables: Collection[str]) -> bool:
+        """Do an implicit :meth:`refresh` of tables and partitions and return True, or return False if it must wait.
+
+        It need not wait if each of a few shards has its only copy on this node.
+        """
+        state, shards = self._cluster.state, list[tuple[str, int]]()
+        for uuid in tables:
+            table = state.tables.get(uuid)
+            if table is None or table.definition.partitioned_by or len(shards) > INLINE_CHECKED_SHARDS_MAX:
+                return False
+            for routing in table.routing:
+                copy = self._store.shard(uuid, routing.shard)
+                if copy is None or copy.is_sealed or copy.global_checkpoint is not None or not copy.is_primary:
+                    return False
+                if self._list_started_copies(uuid, routing.shard) != [copy.allocation_id]:
+                    return False
+                shards.append((uuid, routing.shard))
+        return self._cluster.has_master and not self._refresh_inline(shards)
+
     async def optimize(self, plan: OptimizePlan) -> Result:
         """Refresh the tables, then merge the segments of all started copies of their shards, and wait for that.
 
@@ -384,16 +408,15 @@ class WriteService:
             missing: list[tuple[str, int]] = []
 
             async def collect(
-                node_id: str, shards: list[tuple[str, int]], state: ClusterState, missing: list[tuple[str, int]]
+                state: ClusterState, missing: list[tuple[str, int]], asked: tuple[str, list[tuple[str, int]]]
             ) -> None:
+                node_id, shards = asked
                 for uuid, shard in await ask(node_id, shards):
                     primary = state.tables[uuid].routing[shard].primary
                     if primary is not None and primary.node_id == node_id:
                         missing.append((uuid, shard))
 
-            async with trio.open_nursery() as nursery:
-                for node_id, shards in sorted(by_node.items()):
-                    nursery.start_soon(collect, node_id, shards, state, missing)
+            await run_concurrently(sorted(by_node.items()), partial(collect, state, missing))
             if not missing:
                 warnings = [f"skipped {len(skipped)} unavailable shards, such as {first}" for first in skipped[:1]]
                 return Result(rowcount=len(tables), warnings=tuple(warnings))
@@ -473,9 +496,9 @@ class WriteService:
         """
         if request.is_implicit and not await self._wait_until_current(request.shards):
             return Counted(missing=request.shards)
-        stale = list(filter(self._may_be_stale, request.shards)) if request.is_implicit else request.shards
+        stale = self._refresh_inline(request.shards) if request.is_implicit else request.shards
         refresh = Shard.show_rows if request.is_implicit else Shard.refresh
-        missing = await self._run_on_local_shards(stale, self._store.shard, refresh, self._threads)
+        missing = await self._run_on_local_shards(stale, self._store.shard, refresh, self._threads) if stale else []
 
         async def wait_for_replicas(shard: tuple[str, int]) -> None:
             copy = self._store.shard(*shard)
@@ -483,7 +506,8 @@ class WriteService:
                 missing.append(shard)
 
         refreshed = sorted(set(request.shards).difference(missing))
-        await run_in_turns(refreshed, wait_for_replicas, tasks=min(len(refreshed), REFRESH_WAITS_MAX))
+        replicated = sum(copy.global_checkpoint is not None for copy in self._list_primaries(refreshed))
+        await run_in_turns(refreshed, wait_for_replicas, tasks=min(max(replicated, 1), REFRESH_WAITS_MAX))
         if not request.is_implicit:
             return Counted(missing=missing)
         copies = [name for shard in refreshed for name in self._list_started_copies(*shard)]
@@ -495,25 +519,33 @@ class WriteService:
         A node that wakes from a freeze may have lost them to their replicas, and a sealed one may have a successor.
         """
 
-        def list_primaries() -> list[Shard]:
-            return [copy for shard in shards if (copy := self._store.shard(*shard)) is not None]
-
         def are_unsealed(_state: ClusterState) -> bool:
-            return not any(copy.is_sealed for copy in list_primaries())
+            return not any(copy.is_sealed for copy in self._list_primaries(shards))
 
         if not await wait_for_routing(self._cluster, are_unsealed, timeout_s=limits.WRITE_RETRY_MAX_S):
             return False
-        if not self._cluster.may_read_by_key and any(copy.global_checkpoint is not None for copy in list_primaries()):
+        has_replicas = any(copy.global_checkpoint is not None for copy in self._list_primaries(shards))
+        if has_replicas and not self._cluster.may_read_by_key:
             try:
                 await self._cluster.wait_lease()
             except NoMaster:
                 return False
         return True
 
-    def _may_be_stale(self, shard: tuple[str, int]) -> bool:
-        """Return False if the shard's primary is here and shows all its rows, which spares a trip to a thread."""
-        copy = self._store.shard(*shard)
-        return copy is None or copy.has_unrefreshed_changes
+    def _list_primaries(self, shards: Sequence[tuple[str, int]]) -> list[Shard]:
+        return [copy for shard in shards if (copy := self._store.shard(*shard)) is not None]
+
+    def _refresh_inline(self, shards: Sequence[tuple[str, int]]) -> list[tuple[str, int]]:
+        """Refresh the primaries for which that needs no thread, and return the shards that may still be stale."""
+        stale, attempts = [], 0
+        for shard in shards:
+            if (copy := self._store.shard(*shard)) is None:
+                stale.append(shard)
+            elif copy.has_unrefreshed_changes:
+                attempts += 1
+                if attempts > INLINE_REFRESHES_MAX or not copy.show_rows_nowait():
+                    stale.append(shard)
+        return stale
 
     async def _on_update_indexes(self, _source: str, request: UpdateIndexes) -> Counted:
         """Update the indexes of the requested local shards, and reply with those that are missing on this node."""

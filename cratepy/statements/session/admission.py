@@ -48,8 +48,9 @@ def admit(
 ) -> Preparation | None:
     """Return None if the statement may run at once, or else what to await first. Raise a CrateError to refuse it.
 
-    This changes nothing, so a caller that cannot wait may leave the statement to one that can. With ``is_refreshed``,
-    the statement has to see the earlier writes of all clients. ``is_export`` marks the query of COPY TO STDOUT.
+    This changes nothing, apart from a refresh that needs no waiting, so a caller that cannot wait may leave the
+    statement to one that can. With ``is_refreshed``, the statement has to see the earlier writes of all clients.
+    ``is_export`` marks the query of COPY TO STDOUT.
     """
     session.check_temporary_relations()
     if session.transaction_status == "E" and type(compiled.plan) is not plans.TransactionPlan:
@@ -62,6 +63,14 @@ def admit(
     unseen = _find_unseen_writes(session, bound, is_refreshed=is_refreshed) if bound.scanned_tables else []
     if bound.scanned_tables and (bound.stores_result or is_export) and session.serves_client:
         unseen += [(set(), uuid) for uuid in _list_refreshing_tables(session.services.cluster.state, bound)]
+    if (
+        unseen
+        and settings.refreshes_inline
+        and session.services.execution.refresh_nowait(dict.fromkeys([uuid for _, uuid in unseen]))
+    ):
+        for refreshed, uuid in unseen:
+            refreshed.add(uuid)
+        unseen = []
     if unseen or settings.dump_mode == DUMP:
         return partial(_prepare, session, compiled, bound, unseen, is_export=is_export)
     return None

@@ -188,6 +188,11 @@ class SessionSettings:
             if name != ROLE and (name not in ("datestyle", "intervalstyle") or self._has_styles):
                 self.set(name, value)
 
+    @property
+    def refreshes_inline(self) -> bool:
+        """Return True unless the session has closed the access path ``event_loop``."""
+        return AccessPath.EVENT_LOOP not in self._values.get(CLOSED_PATHS, "").split(", ")
+
     def list_ignored(self) -> list[str]:
         """Return a warning for each current value that is not obeyed."""
         return [warning for name, text in self._values.items() if (warning := explain_ignored_value(name, text))]

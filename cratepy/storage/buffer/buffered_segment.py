@@ -55,6 +55,8 @@ _SAMPLED_ROWS: Final = 16
 _PIECE_ROWS: Final = 4_096
 #: A piece of fewer rows is made again with the rows that follow it.
 _PIECE_ROWS_MIN: Final = 512
+#: The rows of a range whose indexes grow with it (:mod:`cratepy.storage.index.growing`).
+GROWING_ROWS_MAX: Final = 1_024
 
 _T = TypeVar("_T")
 #: A column, and a function that converts some of its values and also returns the size of the result.
@@ -94,6 +96,10 @@ class BufferedBlock:
         self.encoded_bytes = 0
         #: True once the node's cache may have a sorted index of these rows.
         self.has_index = False
+        #: A short range, which the next refresh will extend, keeps its indexes here by signature. One that it has
+        #: inherited covers only its first rows.
+        self.keeps_indexes = self.row_count <= GROWING_ROWS_MAX
+        self.indexes: dict[str, Any] = {}
         self.buffer = buffer
         self._layout = layout
         self._cache = cache

@@ -58,6 +58,11 @@ class BufferPublisher:
         #: What queries have tested in the last two heads.
         self._tested: list[set[tuple[str, str | None]]] = []
 
+    @property
+    def has_slow_work(self) -> bool:
+        """Return True if the next refresh will encode columns or evict cache entries."""
+        return bool(self.reads.read_at) or len(self._replaced_keys) >= _EVICTED_TOGETHER
+
     def extend(
         self, ranges: Sequence[LiveRange], buffer: WriteBuffer, *, end: int, head_end: int, dead: BitMap, layout: Layout
     ) -> tuple[LiveRange, ...]:
@@ -124,6 +129,8 @@ class BufferPublisher:
                 replaced.insert(0, segments.pop().block)
                 first = replaced[0].first
             block = BufferedBlock(buffer, first=first, end=stop, layout=layout, cache=self._cache, reads=self.reads)
+            if replaced and block.keeps_indexes:
+                block.indexes = replaced[0].indexes.copy()
             reads = self._list_recent_reads()
             # A column that cannot be encoded must not hide the others. The scan that reads it gets the error.
             with suppress(Exception):
@@ -145,12 +152,13 @@ class BufferPublisher:
         """Record that scans now read other ranges, and return the keys whose cache entries are to be evicted."""
         heads = {live.segment.head for live in after if isinstance(live.segment, HeadSegment)}
         self.reads.encoded_bytes = sum(map(_measure, after)) + sum(head.labels.held_bytes for head in heads)
+        is_due = len(self._replaced_keys) >= _EVICTED_TOGETHER or bool(before and not after)
         kept = {live.segment.key for live in after}
         read = (live.segment.key for live in before if _measure(live) or live.deletes or _has_index(live))
         self._replaced_keys.update(key for key in read if key not in kept)
         earlier_heads = {live.segment.head for live in before if isinstance(live.segment, HeadSegment)}
         self._replaced_keys.update(head.identity for head in earlier_heads - heads)
-        if after and len(self._replaced_keys) < _EVICTED_TOGETHER:
+        if not is_due:
             return set()
         evicted, self._replaced_keys = self._replaced_keys, set()
         return evicted

@@ -100,6 +100,11 @@ class ChangeTracker:
         self._pinned: Sequence[Snapshot] = ()
         self._logs: dict[str, _RemovalLog] = {}
 
+    @property
+    def logs_removals(self) -> bool:
+        """Return True if a refresh has to read the rows that it removes."""
+        return bool(self._logs)
+
     def pin(self, sources: Iterable[str]) -> Snapshot:
         """Return the current snapshot, keep it for a while, and log the removals in these columns from now on."""
         with self.lock:

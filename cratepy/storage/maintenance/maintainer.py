@@ -23,14 +23,14 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from typing import Final
 
 from pyroaring import BitMap
 
 from cratepy import limits
-from cratepy.errors import CircuitBreaking, CopiesBehind, DiskFull, SegmentBuildFailed
+from cratepy.errors import CircuitBreaking, CopiesBehind, CrateError, DiskFull, SegmentBuildFailed, StaleRouting
 from cratepy.runtime.loop_priority import LOOP_PRIORITY
 from cratepy.storage import recovery
 from cratepy.storage.buffer.buffered_segment import LiveRange
@@ -59,6 +59,8 @@ TRANSLOG_FLUSH_BYTES: Final = 512 * limits.MIB
 REFRESHED_BUFFER_AGE_S: Final = 300.0
 #: A write of fewer rows may run on the event loop, so it avoids building a segment or flushing for as long as it can.
 _MAINTENANCE_BATCH_ROWS: Final = 256
+#: A refresh on the event loop shows at most this many new operations.
+INLINE_REFRESH_OPERATIONS_MAX: Final = 1_024
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +192,42 @@ class ShardMaintainer:
             core.visibility.required_seq_no = max(core.visibility.required_seq_no, core.history.max_seq_no)
             raise
 
+    def show_rows_nowait(self) -> bool:
+        """Do what :meth:`show_rows` does and return True, or return False if that would wait or take long."""
+        core = self._core
+        with ExitStack() as held:
+            for lock in (self._turn_lock, core.maintenance_lock):
+                if not lock.acquire(blocking=False):
+                    return False
+                held.callback(lock.release)
+            if not core.write_lock.try_acquire():
+                return False
+            held.callback(core.write_lock.release)
+            if not self._is_refresh_short():
+                return False
+            try:
+                self._run_refresh(partial(self._publish_buffers, has_write_lock=True), core.clock.monotonic())
+            except (CrateError, StaleRouting):
+                return False  # The caller repeats the refresh on a thread, and handles its error there.
+        return True
+
+    def _is_refresh_short(self) -> bool:
+        """Return True if a refresh would read no row, and wait for no disk or replica. Call with all locks."""
+        core = self._core
+        if core.is_idle or not core.health.is_open or core.builds.problem is not None:
+            return False
+        state, seq_no, checkpoint = core.state, core.history.max_seq_no, core.role.global_checkpoint
+        return (
+            seq_no - core.visibility.seq_no <= INLINE_REFRESH_OPERATIONS_MAX
+            and (core.log.synced[1] >= seq_no or not core.layout.is_synchronous)
+            and (checkpoint is None or checkpoint.seq_no >= seq_no)
+            and state.frozen is None
+            and state.active.head is None
+            and len(state.segments) <= limits.SEGMENTS_MAX
+            and not (state.active.is_empty or self._is_segment_due(state))
+            and not (core.change_tracker.logs_removals or core.publisher.has_slow_work)
+        )
+
     def refresh_for_search(self) -> None:
         """Show all acknowledged rows to a search, or raise the errors of :meth:`show_rows`.
 
@@ -248,13 +286,14 @@ class ShardMaintainer:
                 return self._build_locked()
         return self._publish_buffers()
 
-    def _publish_buffers(self, *, may_delete: bool = True) -> bool | None:
+    def _publish_buffers(self, *, may_delete: bool = True, has_write_lock: bool = False) -> bool | None:
         """Show the buffered rows to scans, also those of a frozen buffer. Return True if there was anything new.
 
         Without ``may_delete``, do nothing and return None if the active buffer has replaced or deleted an older row.
         """
         core = self._core
-        with core.write_lock:
+        write_lock: AbstractContextManager[None] = nullcontext() if has_write_lock else core.write_lock
+        with write_lock:
             state, layout, seq_no = core.state, core.layout, core.history.max_seq_no
             if core.visibility.seq_no == seq_no:
                 return False
@@ -279,7 +318,7 @@ class ShardMaintainer:
                 )
                 segments = segment_files.with_deletes(segments, change.deletes)
         self._sync_up_to(seq_no)
-        with core.write_lock:
+        with write_lock:
             for change in changes:
                 change.buffer.record_refresh(change.deletes, change.dead, now=core.clock.monotonic())
             del active.frozen_deletes[:replaced]

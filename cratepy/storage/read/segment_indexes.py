@@ -21,10 +21,12 @@ from cratepy.storage.chunks.column_cache import ColumnCache
 from cratepy.storage.head.head_segment import HeadSegment
 from cratepy.storage.index.building import build_sections, estimate_build_bytes
 from cratepy.storage.index.entries import IndexedBlock
+from cratepy.storage.index.growing import ADDED_ROWS_MAX, GrowingIndex, Key
 from cratepy.storage.index.index_file import open_index
-from cratepy.storage.index.keys import WORD_BYTES, Form
+from cratepy.storage.index.keys import INDEX_TEXT_BYTES_MAX, WORD_BYTES, Form
 from cratepy.storage.index.sorted_index import SortedIndex
 from cratepy.storage.index.specs import IndexSpec, KeyPart, list_declared
+from cratepy.storage.read.lookup import open_cells
 from cratepy.storage.segment.blocks import Layout
 from cratepy.storage.segment.segment import Segment
 from cratepy.storage.segment.time_slice import TimeSlice
@@ -70,9 +72,15 @@ def find_index(
         index = stored.file.load(open_index)
         stored.is_verified = True
         return index
+    if isinstance(segment, BufferedSegment):
+        kept: GrowingIndex | None = segment.block.indexes.get(spec.signature)
+        if kept is not None and kept.row_count == segment.rows:
+            return kept.whole
     key = (segment.key, spec.signature)
     found: SortedIndex | None = cache.indexes.find(key)
     if found is None and (at_once or _is_built_on_demand(segment, spec, layout)):
+        if isinstance(segment, BufferedSegment) and segment.block.keeps_indexes and _can_grow(spec):
+            return _grow_index(segment.block, spec, layout)
         found = cache.indexes.get(key, partial(build_in_memory, segment.blocks, spec, layout))
     return found
 
@@ -112,14 +120,43 @@ def stores_indexes(rows: int) -> bool:
 
 def build_in_memory(blocks: Sequence[IndexedBlock], spec: IndexSpec, layout: Layout) -> tuple[SortedIndex, int]:
     """Build the index of adjacent blocks, and return it with its size in bytes."""
-    rows = sum(block.row_count for block in blocks)
     if isinstance(blocks[0], BufferedBlock):
         blocks[0].has_index = True
+    index = _build(blocks, spec, layout)
+    return index, index.size_bytes
+
+
+def _build(blocks: Sequence[IndexedBlock], spec: IndexSpec, layout: Layout) -> SortedIndex:
+    rows = sum(block.row_count for block in blocks)
     spend_bytes(sum(_estimate_build_ns(block, part) for block in blocks for part in spec.parts))
     with LEDGER.accounts[Use.MERGES].hold_nowait(estimate_build_bytes(rows, spec)):
         sections = run_to_fill_cache(lambda: list(build_sections(blocks, spec, layout)))
-    index = SortedIndex(sections, has_elements=spec.has_elements)
-    return index, index.size_bytes
+    return SortedIndex(sections, has_elements=spec.has_elements)
+
+
+def _can_grow(spec: IndexSpec) -> bool:
+    """Return True if each row has one key, which is quickly made from its values."""
+    return not spec.has_elements and all(part.source and part.form in (Form.INTEGER, Form.TEXT) for part in spec.parts)
+
+
+def _grow_index(block: BufferedBlock, spec: IndexSpec, layout: Layout) -> SortedIndex:
+    """Return the index of a short range, for which only the rows since its last index are read if they are few."""
+    index = block.indexes.get(spec.signature) or GrowingIndex(SortedIndex((), has_elements=False), 0)
+    if rows := range(block.first + index.row_count, block.end):
+        keys = _read_keys(block, rows, spec, layout) if len(index.added) + len(rows) <= ADDED_ROWS_MAX else None
+        index = index.add_rows(keys) if keys else GrowingIndex(_build([block], spec, layout), block.row_count)
+        block.indexes[spec.signature] = index
+    return index.whole
+
+
+def _read_keys(block: BufferedBlock, rows: range, spec: IndexSpec, layout: Layout) -> list[Key] | None:
+    """Return the keys of some rows of a range's buffer, or None if a text is too long to be told apart."""
+    spend_bytes(len(rows) * len(spec.parts) * (_COMPUTED_VALUE_NS + block.raw_bytes // block.row_count))
+    keys = []
+    for holder, position in map(block.buffer.locate, rows):
+        values = [open_cells(holder, part.source, layout)(position) for part in spec.parts]
+        keys.append(tuple([words for words, _ in spec.key_range(values)]))
+    return None if any(len(words) * WORD_BYTES > INDEX_TEXT_BYTES_MAX for key in keys for words in key) else keys
 
 
 def _estimate_build_ns(block: IndexedBlock, part: KeyPart) -> int:

@@ -51,6 +51,10 @@ class TupleRow(msgspec.Struct, frozen=True):
         """True if the row holds an object, which nodes without ``Capability.TRANSLOG_FORMAT_2`` would misread."""
         return bytes in map(type, self.values)
 
+    def decode_values(self) -> list[Any]:
+        """Return the values as a read of the row would, with its objects parsed."""
+        return [_decode_object(value) if type(value) is bytes else value for value in self.values]
+
     def batch(self) -> pa.RecordBatch:
         """Convert the row to a one-row Arrow batch."""
         return tuples_to_batch(self.schema, [self.values])

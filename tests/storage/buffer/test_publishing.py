@@ -306,6 +306,29 @@ def test_a_search_that_needs_fresh_rows_fails_only_if_a_silent_replica_hides_ack
     assert scanned(shard, ["_id"]) == [("first",), ("second",)]
 
 
+def test_a_refresh_without_waiting_shows_only_synced_and_replicated_rows(tmp_path: Path) -> None:
+    shard = open_shard(tmp_path)
+    shard.write(insert({"first": (1, "x")}))
+    assert not shard.show_rows_nowait()
+    shard.sync()
+    assert shard.show_rows_nowait()
+    checkpoint = GlobalCheckpoint(on_wanted=lambda: None)
+    checkpoint.start_tracking(shard.last_seq_no)
+    shard.replication.set_global_checkpoint(checkpoint)
+    shard.write(delete("first"))
+    shard.write(insert({"second": (2, "x")}))
+    shard.sync()
+    assert not shard.show_rows_nowait()
+    assert not shard.is_maintenance_deferred
+    checkpoint.advance(shard.last_seq_no)
+    for lock in (shard._core.maintenance_lock, shard._core.write_lock):
+        with lock:
+            assert not shard.show_rows_nowait()
+    assert shard.visible_seq_no == 0
+    assert shard.show_rows_nowait()
+    assert scanned(shard, ["_id"]) == [("second",)]
+
+
 def test_searches_fail_while_a_periodic_refresh_cannot_show_the_rows(tmp_path: Path) -> None:
     def fail(*_arguments: object, **_options: object) -> None:
         raise MemoryError

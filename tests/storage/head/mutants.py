@@ -62,7 +62,9 @@ MUTANTS: Final[dict[str, Patch]] = {
         SegmentOrder, "locate", lambda locate, order, rows: locate(SegmentOrder(np.sort(order.rows)), rows)
     ),
     "a refresh beside a build deletes rows": _wrap(
-        ShardMaintainer, "_publish_buffers", lambda publish, maintainer, **_: publish(maintainer)
+        ShardMaintainer,
+        "_publish_buffers",
+        lambda publish, maintainer, may_delete=True, **options: publish(maintainer, **options),
     ),
     "a replica gets the record of the file": _replace(shard_log, "encode_for_replica", lambda encoded, _: encoded.body),
     "a new file does not define its series": _wrap(ShardLog, "roll", _keep_series_across_files),
