@@ -93,7 +93,8 @@ class ChangeSender:
         if (rows := insert.build_rows(context, (context.parameters,), lambda _: [])) is None:
             return None
         row_id, row = rows.at(0)
-        if sum(map(value_bytes, row.values)) > SENT_CHANGE_BYTES_MAX:
+        # A primary of an earlier version would take the text of an object for the value of ``excluded``.
+        if row.has_objects or sum(map(value_bytes, row.values)) > SENT_CHANGE_BYTES_MAX:
             return None
         shard_key = insert.shard_key_of(self._cluster.state, row_id, row)
         return RowWrites(definition=layout.definition, kind="insert", ids=(row_id,), shards=(shard_key,), rows=row)

@@ -6,7 +6,7 @@ without having written anything.
 
 An update or upsert qualifies if its primary is on this node and its plan compiles to a
 :class:`~cratepy.execution.writes.rows.program.RowChange`. If a concurrent write changes the row first, the general path
-reads it again.
+reads it again. An UPDATE for which the general path has found a single row continues here too.
 """
 
 from __future__ import annotations
@@ -30,6 +30,7 @@ from cratepy.storage.rows.tuple_rows import TupleRow
 
 NEEDS_COLUMNS: Final = Declined("a column, an expression or a value needs the general path")
 MUST_WAIT: Final = Declined("the row's primary is not on this node, or cannot take it at once")
+_CHANGED: Final = Declined("the row has changed since the search")
 
 
 class SingleRowChanges:
@@ -67,13 +68,28 @@ class SingleRowChanges:
     def _update(
         self, plan: UpdatePlan, layout: TableLayout, context: StatementContext
     ) -> PendingWrite | Declined | None:
+        if not derive(plan, is_by_one_key):
+            return None
         if (change := derive(plan, _compile_row_update, layout)) is None:
-            return NEEDS_COLUMNS if is_by_one_key(plan) else None
+            return NEEDS_COLUMNS
         row_id = self._key_reads.single_id(plan.find, context)
         return NEEDS_COLUMNS if row_id is None else self.begin_change(change, row_id, None, context)
 
+    def begin_found(
+        self, plan: UpdatePlan, layout: TableLayout, row_id: str, seen: tuple[int, int], context: StatementContext
+    ) -> PendingWrite | None:
+        """Do what :meth:`begin` does for a row that a search has found, if it still has the version ``seen``."""
+        if (change := derive(plan, _compile_row_update, layout)) is None:
+            return None
+        return run_path(AccessPath.SINGLE_WRITES, context, self.begin_change, change, row_id, None, context, seen)
+
     def begin_change(
-        self, change: RowChange, row_id: str, proposed: TupleRow | None, context: StatementContext
+        self,
+        change: RowChange,
+        row_id: str,
+        proposed: TupleRow | None,
+        context: StatementContext,
+        seen: tuple[int, int] | None = None,
     ) -> PendingWrite | Declined:
         """Read a row from its local primary and write the changed row, or insert ``proposed`` if it does not exist.
 
@@ -93,6 +109,8 @@ class SingleRowChanges:
         if (rows := copy.get_nowait((row_id,), ("_seq_no", "_primary_term", *layout.schema.names))) is None:
             return MUST_WAIT
         (found,) = rows
+        if seen is not None and (found is None or found[:2] != seen):
+            return _CHANGED
         if found is None and proposed is None:
             return pending_local_write(self._primary, copy, copy.position, 0, resolve_as_not_written)
         write = self._router.write_local_row_nowait
@@ -101,7 +119,7 @@ class SingleRowChanges:
                 write(definition, copy, "insert", row_id, proposed, _retry_if_rejected, primary_term=term) or MUST_WAIT
             )
         seq_no, seen_term, *before = found
-        changed = change.apply(context, before, None if proposed is None else proposed.values)
+        changed = change.apply(context, before, None if proposed is None else proposed.decode_values())
         if changed is None:
             return NEEDS_COLUMNS
         expected = seq_no, seen_term
@@ -148,5 +166,7 @@ def is_by_one_key(plan: UpdatePlan | DeletePlan) -> bool:
 
 
 def _compile_row_update(plan: UpdatePlan, layout: TableLayout) -> RowChange | None:
-    """Compile an UPDATE by one key into a change of a single row, or return None if it does not qualify."""
-    return compile_row_change(update_changes(plan), layout) if is_by_one_key(plan) else None
+    """Compile an UPDATE into a change of a single row, or return None if it does not qualify."""
+    if plan.returning or (layout.partitioned_by and not layout.key):  # Only a key tells the partition of an id.
+        return None
+    return compile_row_change(update_changes(plan), layout)

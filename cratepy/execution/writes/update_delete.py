@@ -14,6 +14,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -140,6 +141,14 @@ class UpdateDeleteExecutor:
         async def change(found: FoundRows) -> UpdateOutcome:
             nonlocal changed, read
             candidates = await self._candidates(plan, found)
+            # A later failure has to report the rows that were changed before it, which only the updater does.
+            if len(found.ids) == 1 and not (read or candidates.computed):
+                begin = partial(
+                    self._singles.begin_found, plan, self._layout(plan), found.ids[0], found.seen[0], context
+                )
+                if await try_single_row_write(begin):
+                    changed = read = 1
+                    return UpdateOutcome(written={0})
             outcome = await self._updater.update(
                 candidates, changes, context, wants_rows=bool(plan.returning), sizer=sizer
             )

@@ -215,7 +215,7 @@ class PrimaryWriter:
 
         Nothing is done with ASYNC durability. Waiters are notified as usual.
         """
-        if copy.is_synchronous:
+        if copy.is_synchronous and copy.synced_position < position:
             try:
                 self._store.when_durable(copy, position, _ignore_sync_result)
             except TooManyRequests:

@@ -237,7 +237,7 @@ def test_an_update_that_loses_a_race_reads_the_row_again(
 
             monkeypatch.setattr(Shard, "get", old_once)
             assert (await writes.update(update(by_key(1), ("a", literal("x", TEXT))), context())).rowcount == 1
-            assert ways.taken == 1
+            assert (ways.taken, len(seen)) == (2, 3), "the row is found again, and then read and written as a tuple"
             monkeypatch.setattr(Shard, "get", read)
             assert cluster.rows()[1] == (1, "x", 50)
 

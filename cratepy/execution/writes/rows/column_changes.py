@@ -103,7 +103,7 @@ def restart_if_widened(error: CrateError, planned: tuple[ColumnDefinition, ...],
 def has_widened(planned: tuple[ColumnDefinition, ...], layout: TableLayout) -> bool:
     """Return True if one of the planned columns, or one of its keys, has been widened since planning."""
     pairs = ((old.type, layout.by_oid.get(old.oid, old).type) for old in planned)
-    return any(find_widened(old, new) or _has_gained_type(old, new) for old, new in pairs)
+    return any(find_widened(old, new) or _has_gained_type(old, new) for old, new in pairs if old is not new)
 
 
 def _has_gained_type(planned: DataType, current: DataType) -> bool:

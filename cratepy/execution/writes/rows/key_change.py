@@ -157,7 +157,7 @@ class BoundChange:
     def list_values(self, row: NewRow) -> Sequence[Any]:
         """Return the SQL values of a row, as a read of it would."""
         if isinstance(row, TupleRow):
-            return row.values
+            return row.decode_values()
         pairs = zip(self.layout.columns, row.columns, strict=True)
         return [from_arrow(array, column.type)[0] for column, array in pairs]
 

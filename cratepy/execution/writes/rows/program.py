@@ -69,6 +69,7 @@ from cratepy.resources.work_budget import NeedsWorkerThread, WorkBudget
 from cratepy.storage.rows.missing_values import fill_missing, stored_field
 from cratepy.storage.rows.tuple_rows import TupleRow, TupleRows
 from cratepy.support.records import dataclass
+from cratepy.types.canonical_strings import json_text
 from cratepy.types.casts import convert
 from cratepy.types.data_types import BOOLEAN, DOUBLE, TEXT, UNDEFINED, DataType, Field, TypeKind
 from cratepy.types.input_casts import convert_parameter
@@ -281,7 +282,7 @@ def insert_program(
 class RowChange:
     """An UPDATE or ON CONFLICT DO UPDATE compiled for the single-row path.
 
-    Every column of the table must support that path.
+    Every column of the table must support that path, or be an object that no assignment changes.
     """
 
     layout: TableLayout
@@ -290,6 +291,8 @@ class RowChange:
     #: Generated columns, then checks.
     steps: tuple[RowStep, ...]
     required: tuple[int, ...]
+    #: The indexes of the objects in the row, which are encoded after the steps have read them.
+    objects: tuple[int, ...]
 
     def apply(
         self, context: StatementContext, before: Sequence[Any], proposed: Sequence[Any] | None = None
@@ -314,6 +317,11 @@ class RowChange:
                 row[position] = None if value is None else fit(value)
             for step in self.steps:
                 step(row, context)
+            for position in self.objects:
+                if row[position] is not None:
+                    row[position] = json_text(row[position]).encode()
+                    if len(row[position]) > limits.WRITE_INLINE_BYTES:
+                        return None
         except _FALLBACK_ERRORS:
             return None
         for position in self.required:
@@ -617,9 +625,11 @@ def compile_row_change(changes: Changes, layout: TableLayout) -> RowChange | Non
         assignments.append((layout.position_by_name[item.name], expression, fit))
     generated, given = changes.select_generated(layout)
     steps = _compile_row_steps(generated, changes.checks, given, layout)
-    if steps is None or None in fits.values():
+    objects = tuple(position for position, fit in enumerate(fits.values()) if fit is None)
+    if steps is None or any(layout.columns[position].type.kind is not TypeKind.OBJECT for position in objects):
         return None
-    return RowChange(layout=layout, assignments=tuple(assignments), steps=steps, required=required_positions(layout))
+    required = required_positions(layout)
+    return RowChange(layout=layout, assignments=tuple(assignments), steps=steps, required=required, objects=objects)
 
 
 def _compile_row_steps(
