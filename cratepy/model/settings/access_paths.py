@@ -69,7 +69,7 @@ class AccessPath(StrEnum):
         "The statement runs in a task, and its scans on a thread.",
     )
     KEY_READS = (
-        "key_reads", _READS, "sql.plan.direct_reads, sql.plan.lookups.key_leaves, execution.scan.key_reads",
+        "key_reads", _READS, "sql.plan.direct_reads, sql.plan.key_leaves, execution.scan.key_reads",
         "Rows by primary key, alone or within any query",
         "The table is scanned, and **a scan sees only the last refresh**.",
     )

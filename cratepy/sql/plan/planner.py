@@ -87,7 +87,7 @@ from cratepy.sql.plan.explain import (
     tree_text,
 )
 from cratepy.sql.plan.formatting import expression_text
-from cratepy.sql.plan.lookups.key_leaves import split_key_reads
+from cratepy.sql.plan.key_leaves import split_key_reads
 from cratepy.sql.plan.lookups.parts import KeySplit
 from cratepy.sql.plan.materialized import Definition, list_in_reading_order, plan_materialized, put_key_conditions_first
 from cratepy.sql.plan.optimizer import Optimized, Step, optimize

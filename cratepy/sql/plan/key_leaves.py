@@ -39,9 +39,9 @@ from cratepy.model.plan.walk import (
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.direct_reads import as_key_leaf, names_whole_key
-from cratepy.sql.plan.lookups.named_keys import find_named_tables, is_bounded, passes_keys
 from cratepy.sql.plan.lookups.parts import KeySplit
 from cratepy.sql.plan.lookups.tracing import Path, find_scans, list_join_links, replace_at
+from cratepy.sql.plan.named_keys import find_named_tables, is_bounded, passes_keys
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import BOOLEAN
 
