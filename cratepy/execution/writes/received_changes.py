@@ -92,7 +92,7 @@ class ChangeReceiver:
         if (change := self._bind(request, copy)) is None:
             return _UNDECIDED
         found = copy.get_nowait(write.ids, change.sources)
-        (stored,) = found or await run_in_thread(copy.get, write.ids, change.sources)
+        (stored,) = found or await run_in_thread(copy.get, write.ids, change.sources, None)
         if copy.definition.version != write.definition_version:
             return _UNDECIDED  # The row may have a column that was not read.
         row: NewRow | Declined | None = None

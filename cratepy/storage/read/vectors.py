@@ -204,7 +204,7 @@ def _search_index(
     rows, distances = _search_graphs(any_block, source, target, max(candidates, _CANDIDATES))
     found = []
     for number, (block, allowed) in blocks.items():
-        stored = rows - segment.starts[block.index]
+        stored: np.ndarray = rows - segment.starts[block.index]
         positions = (stored if block.selection is None else block.selection.searchsorted(stored)).clip(
             0, block.row_count - 1
         )
