@@ -128,3 +128,37 @@ def test_an_old_server_is_told_the_required_version(import_postgres, monkeypatch
     monkeypatch.setattr(limits, "POSTGRES_VERSION_MIN", 99)
     assert import_postgres("--dry-run") == 1
     assert "needs PostgreSQL 99 or later" in capsys.readouterr().err
+
+
+def test_sequences_go_on_after_rows_that_arrived_before_their_table_was_copied(
+    postgres_database, import_postgres, connect, monkeypatch
+):
+    postgres_database.execute("""
+        CREATE SCHEMA late; CREATE SEQUENCE late.shared;
+        CREATE TABLE late.t (id serial, a int DEFAULT nextval('late.shared'), b int DEFAULT nextval('late.shared'))
+    """)
+    request, insert = NodeClient.request, "INSERT INTO late.t DEFAULT VALUES RETURNING id, a + b"
+
+    def write_first(client, path, body=None, **options):
+        if b"CREATE FOREIGN TABLE" in body:
+            postgres_database.execute(insert)
+        return request(client, path, body, **options)
+
+    monkeypatch.setattr(NodeClient, "request", write_first)
+    assert import_postgres() == 0
+    assert connect().execute(insert).fetchall() == postgres_database.execute(insert).fetchall()
+
+
+def test_a_reader_is_told_of_a_forbidden_table_and_of_an_existing_one_without_its_key(
+    postgres_database, cluster, connect, capsys
+):
+    postgres_database.execute("""
+        CREATE SCHEMA partly; CREATE TABLE partly.a (n int); CREATE TABLE partly.b (id int PRIMARY KEY);
+        CREATE USER reader; GRANT USAGE ON SCHEMA partly TO reader; GRANT SELECT ON partly.b TO reader
+    """)
+    connect().execute("CREATE TABLE partly.b (id int)")
+    source = f"postgresql://reader:hush@127.0.0.1:{postgres_database.info.port}/{postgres_database.info.dbname}"
+    status = main(["import-postgres", source, f"--url=127.0.0.1:{cluster.nodes[0].http_port}"])
+    postgres_database.execute("DROP OWNED BY reader; DROP USER reader")
+    lists = read_lists(capsys.readouterr().out)
+    assert (status, lists["Failed"], lists[INSERTS]) == (1, {"table partly.a"}, {"primary key of partly.b"})

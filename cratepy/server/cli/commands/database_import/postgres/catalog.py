@@ -64,8 +64,9 @@ _CONSTRAINTS: Final = """
     WHERE conrelid = $1 AND contype = $2::text::"char" AND to_jsonb(c) ->> 'conenforced' IS DISTINCT FROM 'false'
     ORDER BY 1
 """
+#: The join with the sequence itself reports a missing privilege before anything is copied.
 _SEQUENCE: Final = """
-    SELECT format_type(seqtypid, NULL) AS type_name, seqincrement, last_value, is_called,
+    SELECT format_type(seqtypid, NULL) AS type_name, seqincrement,
         format('INCREMENT BY %s MINVALUE %s MAXVALUE %s START WITH %s', seqincrement, seqmin, seqmax, seqstart)
             AS options,
         (SELECT count(*) FROM pg_depend LEFT JOIN pg_attrdef d ON (d.tableoid, d.oid) = (classid, objid)
@@ -104,14 +105,12 @@ _TOKEN: Final = re.compile(r"""'[^']*'|(?:::)?(?:"[^"]*"|[\w$.])+""")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Counter:
-    """A sequence and its position."""
+    """The definition of a sequence."""
 
     name: RelationName
     type_name: str
     options: str
     increment: int
-    last_value: int
-    is_called: bool
     #: Its ``nextval`` call as PostgreSQL prints it in a default, or None if several objects use the sequence.
     only_use: str | None
     kind: str = "sequence"
@@ -243,8 +242,6 @@ class _CatalogReader:
             type_name=row["type_name"],
             options=row["options"],
             increment=row["seqincrement"],
-            last_value=row["last_value"],
-            is_called=row["is_called"],
             only_use=row["call"] if row["users"] <= 1 else None,
         )
 

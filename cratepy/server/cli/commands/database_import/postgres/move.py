@@ -43,15 +43,19 @@ class PostgresMove:
         self._client.sql(f"CREATE SERVER {self._server} FOREIGN DATA WRAPPER postgres_fdw {_format_options(place)}")
         try:
             self._client.sql(f"CREATE USER MAPPING FOR CURRENT_USER SERVER {self._server} {_format_options(login)}")
-            self._create_types_and_sequences()
+            counters = self._create_types_and_sequences()
             yield
+            for counter in counters:  # The copied rows may have taken further numbers.
+                self._advance(quote_relation(counter.name), counter)
         except KeyboardInterrupt:
             self._client.close()  # This cancels the running statement.
             raise
         finally:
             self._client.sql(drop)
 
-    def _create_types_and_sequences(self) -> None:
+    def _create_types_and_sequences(self) -> list[Counter]:
+        """Create the types and the sequences, and return the sequences that cratepy has accepted."""
+        created = []
         for name, definition in self._database.types.items():
             if self._client.sql(f"SELECT to_regtype({quote_literal(name)}) IS NULL")["rows"][0][0]:
                 self._target.attempt(f"CREATE TYPE {name} AS {definition}", Consequence.ANSWERS, f"type {name}")
@@ -60,16 +64,23 @@ class PostgresMove:
             create = f"CREATE SEQUENCE IF NOT EXISTS {name} AS {counter.type_name} {counter.options}"
             if self._target.attempt(create, Consequence.INSERTS, f"sequence {counter.name}"):
                 self._advance(name, counter)
+                created.append(counter)
+        return created
 
     def _advance(self, sequence: str, counter: Counter) -> None:
-        """Give a sequence PostgreSQL's position, unless it has already handed out later numbers."""
-        ((last_value, is_called),) = self._client.sql(f"SELECT last_value, is_called FROM {sequence}")["rows"]
-        if not is_called or (counter.last_value - last_value) * counter.increment > 0:
-            self._client.sql(f"SELECT setval({quote_literal(sequence)}, {counter.last_value}, {counter.is_called})")
+        """Give a sequence PostgreSQL's current position, unless it has already handed out later numbers."""
+        query = "SELECT last_value, is_called FROM "
+        ((position, is_used),) = self._source.fetch(query + quote_relation(counter.name))
+        ((last_value, is_called),) = self._client.sql(query + sequence)["rows"]
+        if not is_called or (position - last_value) * counter.increment > 0:
+            self._client.sql(f"SELECT setval({quote_literal(sequence)}, {position}, {is_used})")
 
     def compare_table(self, table: Table) -> int:
         target = quote_relation(table.name)
         count = TableRows(table, self._source, self._client, target=target).compare()
+        keys = self._list_names("SELECT conname FROM pg_constraint WHERE contype = 'p' AND conrelid", target)
+        if table.key and not keys:
+            self._target.omit(Consequence.INSERTS, f"primary key of {table.name}: the existing table lacks it")
         computed = self._list_names("SELECT attname FROM pg_attribute WHERE atthasdef AND attrelid", target)
         for column in table.columns:
             if (column.default or column.generated) and column.name not in computed:
