@@ -69,8 +69,9 @@ _INDEXES: Final = """
     FROM pg_index JOIN pg_class ON oid = indexrelid
     WHERE indrelid = $1 AND indisvalid AND NOT indisprimary AND NOT indisexclusion ORDER BY 1
 """
+#: The join with the sequence itself reports a missing privilege before anything is copied.
 _SEQUENCE: Final = """
-    SELECT format_type(seqtypid, NULL) AS type_name, seqincrement, last_value, is_called,
+    SELECT format_type(seqtypid, NULL) AS type_name, seqincrement,
         format('INCREMENT BY %s MINVALUE %s MAXVALUE %s START WITH %s', seqincrement, seqmin, seqmax, seqstart)
             AS options,
         (SELECT count(*) FROM pg_depend LEFT JOIN pg_attrdef d ON (d.tableoid, d.oid) = (classid, objid)
@@ -109,14 +110,12 @@ _TOKEN: Final = re.compile(r"""'[^']*'|(?:::)?(?:"[^"]*"|[\w$.])+""")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Counter:
-    """A sequence and its position."""
+    """The definition of a sequence."""
 
     name: RelationName
     type_name: str
     options: str
     increment: int
-    last_value: int
-    is_called: bool
     #: Its ``nextval`` call as PostgreSQL prints it in a default, or None if several objects use the sequence.
     only_use: str | None
     kind: str = "sequence"
@@ -260,8 +259,6 @@ class _CatalogReader:
             type_name=row["type_name"],
             options=row["options"],
             increment=row["seqincrement"],
-            last_value=row["last_value"],
-            is_called=row["is_called"],
             only_use=row["call"] if row["users"] <= 1 else None,
         )
 
