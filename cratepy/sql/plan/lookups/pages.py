@@ -102,8 +102,9 @@ def _find_deciding_keys(order: tuple[SortKey, ...], rows: Relation, estimates: E
     ``ORDER BY orders.id, lines.place`` is decided by the orders, because no two of them have the same id.
     """
     ids = output_ids(rows)
-    own = tuple(takewhile(lambda key: isinstance(key.expression, Column) and key.expression.id in ids, order))
-    return own if own == order or _is_unique(rows, column_ids(*(key.expression for key in own)), estimates) else None
+    leading = tuple(takewhile(lambda key: isinstance(key.expression, Column) and key.expression.id in ids, order))
+    leading_ids = column_ids(*(key.expression for key in leading))
+    return leading if leading == order or _is_unique(rows, leading_ids, estimates) else None
 
 
 def _is_unique(rows: Relation, ids: Set[int], estimates: Estimates) -> bool:
