@@ -17,6 +17,7 @@ STATEMENTS: Final = (
     ) CLUSTERED BY (id) INTO 1 SHARDS WITH (number_of_replicas = 0, column_policy = 'dynamic')""",
     "ALTER TABLE orders ADD COLUMN extra['weight'] INT",
     "COMMENT ON TABLE orders IS 'Open orders'",
+    "CREATE INDEX ON orders (id)",
     "INSERT INTO orders (item, extra) VALUES ('tea', {size = 1}), ('milk', {size = 2})",
     "DELETE FROM orders WHERE id = 2",
     """CREATE TABLE events (day INT, v INT) CLUSTERED INTO 1 SHARDS PARTITIONED BY (day)

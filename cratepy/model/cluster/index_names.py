@@ -39,8 +39,8 @@ def name_indexes(state: ClusterState, table: TableDefinition) -> TableDefinition
     indexes = list(table.sorted_indexes)
     for position, index in enumerate(indexes):
         if not index.name or index.name in taken:
-            own = {other.name for other in indexes}
-            name = _choose_name(table.name.name, "_".join(name_index_columns(index)), taken | own)
+            siblings = {other.name for other in indexes}
+            name = _choose_name(table.name.name, "_".join(name_index_columns(index)), taken | siblings)
             indexes[position] = replace(index, name=name)
     return replace(table, sorted_indexes=tuple(indexes))
 

@@ -80,6 +80,9 @@ NEEDS = {
     "UPDATE t SET a = 'x' FROM u WHERE u.id = t.id": "DML doc.t, DQL doc.u",
     "MERGE INTO t USING u ON u.id = t.id WHEN MATCHED THEN DELETE": "DML doc.t, DQL doc.t, DQL doc.u",
     "WITH gone AS (DELETE FROM t) SELECT * FROM u": "DML doc.t, DQL doc.u",
+    # Without DDL, these two give a notice. tests/privileges checks that they then change nothing.
+    "CREATE INDEX ON t (id)": "",
+    "DROP INDEX i": "",
     "COMMENT ON TABLE t IS 'x'": "DDL doc.t",
     "COMMENT ON VIEW v IS 'x'": "DDL doc.v",
     "CREATE SEQUENCE n": "DDL doc",
