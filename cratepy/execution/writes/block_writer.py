@@ -349,7 +349,7 @@ class BlockWriter:
         Return the columns that must first be added or widened, and the started write, or None if nothing was written.
         """
         grown = fill()
-        if grown or block.errors or assign_partition_shards(block, self._cluster.state):
+        if grown or block.errors or block.returning_errors or assign_partition_shards(block, self._cluster.state):
             return grown, None
         writes = _make_row_writes(program, block)
         return grown, self._router.start_local_write(
@@ -375,6 +375,8 @@ class BlockWriter:
         """
         if started is None:
             await self._assign_shards(block)
+        if block.returning_errors:
+            await self._check_returning(block)
         outcome = BlockOutcome(block.count, block.layout, dict(block.errors))
         good = block.good_rows()
         block_rows: Sequence[int] = range(block.count) if good is None else good.tolist()
@@ -422,6 +424,15 @@ class BlockWriter:
             pending = sorted([*gone, *dropped])
             writes = take_rows(valid, np.array(pending, np.int64))
         raise VersionConflict(f"Rows of {program.table} were deleted by other writers again and again")
+
+    async def _check_returning(self, block: RowBlock) -> None:
+        """Raise the error of RETURNING for a row that an upsert would insert, because no row has its key yet."""
+        ids = list(ids_at(block.ids, range(block.count)))
+        firsts = {key: row for row, key in reversed(list(enumerate(ids)))}
+        rows = sorted(row for row in block.returning_errors if firsts[ids[row]] == row)
+        candidates = Candidates(definition=block.layout.definition, ids=ids, shards=block.shards.tolist())
+        if (row := await self._updater.find_first_missing(candidates, rows)) is not None:
+            raise block.returning_errors[row]
 
     async def rehearse_upserts(self, program: WriteProgram, block: RowBlock, context: StatementContext) -> None:
         """Give the first row whose DO UPDATE would fail its error, before any row of the block is written."""

@@ -58,7 +58,7 @@ from cratepy.execution.writes.schema_evolution import definition_of
 from cratepy.execution.writes.sent_changes import ChangeSender
 from cratepy.execution.writes.single_changes import SingleRowChanges, is_by_one_key
 from cratepy.execution.writes.updater import Candidates, Decision, ReadRows, UpdateOutcome, Updater
-from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, TableDefinition
 from cratepy.model.catalog.subcolumns import Subcolumn
 from cratepy.model.catalog.table_blocks import check_blocks
 from cratepy.model.cluster.commands import DropPartitions
@@ -71,7 +71,7 @@ from cratepy.model.cluster.partitions import (
 from cratepy.model.cluster.routing import key_text, shards_of
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import DeletePlan, QueryPlan, StatementContext, UpdatePlan, key_read
-from cratepy.model.plan.relations import RowCount, Scan
+from cratepy.model.plan.relations import Item, RowCount, Scan
 from cratepy.plan_analysis.partition_pruning import whole_partitions
 from cratepy.resources import bulk
 from cratepy.storage.segment.shredding import shred
@@ -189,16 +189,18 @@ class UpdateDeleteExecutor:
 
         async def remove(found: FoundRows) -> UpdateOutcome:
             nonlocal deleted, read
-            if plan.returning and (
-                errors := await compute_inline_or_in_thread(
-                    context, try_returning, self._engine, plan.returning, found.columns, len(found.ids), context
-                )
-            ):
-                raise _error_with_row_count(errors, changed=deleted)
+            if plan.returning:
+                columns = found.columns | {SYSTEM_COLUMN_IDS["_id"]: pa.array(found.ids, pa.string())}
+                if errors := await compute_inline_or_in_thread(
+                    context, try_returning, self._engine, plan.returning, columns, len(found.ids), context
+                ):
+                    raise _error_with_row_count(errors, changed=deleted)
             candidates = await self._candidates(plan, found)
             # A delete by key removes whichever row has the key now. A search or RETURNING refers to the version seen.
             is_by_key = read_by_key is not None and read_by_key.filter is None and not plan.returning
-            outcome = await self._delete(candidates, context, is_by_key=is_by_key and not plan.expects_version)
+            outcome = await self._delete(
+                candidates, context, is_by_key=is_by_key and not plan.expects_version, returning=plan.returning
+            )
             deleted += len(outcome.written)
             if plan.returning and outcome.written:
                 again = {position for piece in outcome.pieces for position in piece.positions}
@@ -295,7 +297,9 @@ class UpdateDeleteExecutor:
             await batches.aclose()
         return uuids
 
-    async def _delete(self, candidates: Candidates, context: StatementContext, *, is_by_key: bool) -> UpdateOutcome:
+    async def _delete(
+        self, candidates: Candidates, context: StatementContext, *, is_by_key: bool, returning: tuple[Item, ...] = ()
+    ) -> UpdateOutcome:
         """Delete the candidate rows, rechecking the WHERE for any that changed since the search saw them.
 
         With ``is_by_key``, rows are deleted whatever their version. If the statement expects a version, a changed row
@@ -345,6 +349,13 @@ class UpdateDeleteExecutor:
                 await lost.record([candidates.ids[position] for position in conflicts])
                 newer = (await self._updater.read_and_decide(candidates, conflicts, outcome, recheck)).rows
                 pending = newer.positions
+                if returning:
+                    columns = newer.columns | newer.list_system_columns(candidates.ids, returning)
+                    if errors := await compute_inline_or_in_thread(
+                        context, try_returning, self._engine, returning, columns, len(pending), context
+                    ):
+                        outcome.errors.update({pending[row]: error for row, error in errors.items()})
+                        return outcome
                 if not pending:
                     return outcome
                 expected.update(zip(pending, newer.versions, strict=True))

@@ -293,6 +293,16 @@ class Updater:
                         await lost.record([candidates.ids[position] for position in conflicts])
         return outcome
 
+    async def find_first_missing(self, candidates: Candidates, positions: list[int]) -> int | None:
+        """Return the first of these positions whose candidate has no row."""
+        while positions:
+            stored = await self._read_rows(candidates, positions, UpdateOutcome(), must_be_durable=True, may_stop=True)
+            count = len(positions) - stored.unread_count
+            if missing := set(positions[:count]).difference(stored.positions):
+                return min(missing)
+            positions = positions[count:]
+        return None
+
     async def find_first_failure(
         self, candidates: Candidates, changes: Changes, context: StatementContext, proposed: Mapping[int, pa.Array]
     ) -> tuple[int, CrateError] | None:
@@ -378,7 +388,8 @@ class Updater:
             found = await compute_inline_or_in_thread(
                 context, self._filter_by_condition, changes.condition, found, candidates.ids, others, context, errors
             )
-        given = _take_columns(others, found.positions) | found.list_system_columns(candidates.ids, changes.assignments)
+        items = (*changes.assignments, *changes.returning)
+        given = _take_columns(others, found.positions) | found.list_system_columns(candidates.ids, items)
         if changes.query is not None and found.positions:
             found, given = await self._add_subquery_values(changes, found, given, context, errors)
         if not found.positions:

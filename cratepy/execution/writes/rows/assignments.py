@@ -29,6 +29,7 @@ from cratepy.execution.writes.rows.row_expressions import evaluate, try_returnin
 from cratepy.execution.writes.rows.steps import add_generated, check_columns, run_checks
 from cratepy.functions.exact_values import raw_value
 from cratepy.model.catalog.inferred_types import is_inferred_at, takes_raw_values, types_by_keys
+from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS
 from cratepy.model.plan.expressions import Column, Expression, Literal, Parameter, SubqueryValue, strip_casts
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
@@ -134,7 +135,9 @@ def apply_changes(
     run_checks(block, changes.checks, engine, context, shown=layout.columns)
     reject_truncated_fractions(changes.returning, block.columns, layout, block.errors)
     if changes.returning and not block.errors:
-        block.errors.update(try_returning(engine, changes.returning, block.columns, count, context))
+        # Unlike its other system columns, a row keeps its id.
+        kept = {key: array for key, array in columns.items() if key == SYSTEM_COLUMN_IDS["_id"]}
+        block.errors.update(try_returning(engine, changes.returning, block.columns | kept, count, context))
     return block, grown
 
 

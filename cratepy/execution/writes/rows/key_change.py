@@ -26,6 +26,7 @@ from cratepy.model.plan.plans import InsertPlan, StatementContext, UpdatePlan, k
 from cratepy.model.plan.relations import Item, Project
 from cratepy.model.plan.walk import column_ids, subexpressions
 from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed
+from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.resources.work_budget import spend_work
 from cratepy.storage.rows.tuple_rows import TupleRow
@@ -58,6 +59,8 @@ class KeyChange(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
 def find_key_change(plan: UpdatePlan | InsertPlan, layout: TableLayout) -> KeyChange | None:
     """Return the change of a plan, or None unless it depends only on one row and may be computed more than once."""
+    if any(may_fail(item.expression) for item in plan.returning):
+        return None  # The primary would write the row before RETURNING has been tried.
     if isinstance(plan, UpdatePlan):
         read = key_read(plan.find)
         if read is None or plan.find.subplans or len(read.keys) != 1 or read.may_find_several or read.is_by_id:

@@ -56,7 +56,7 @@ from cratepy.execution.writes.rows.value_lists import convert_integers, convert_
 from cratepy.functions.evaluate import evaluate_expression
 from cratepy.functions.exact_values import has_raw_form, raw_value
 from cratepy.model.catalog.names import RelationName
-from cratepy.model.catalog.schema import ColumnDefinition
+from cratepy.model.catalog.schema import SYSTEM_COLUMN_IDS, ColumnDefinition
 from cratepy.model.catalog.sequences import SequenceDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.state import ClusterState
@@ -234,11 +234,14 @@ class WriteProgram:
         shown = [column for column in map(block.layout.find, self.targets) if column is not None]
         run_checks(block, self.checks, engine, context, shown=shown)
         reject_truncated_fractions(self.returning, block.columns, block.layout, block.errors)
-        # With ON CONFLICT, it is not known yet whether these are the rows to return.
-        if self.returning and self.conflict is None and not block.errors:
-            if errors := try_returning(engine, self.returning, block.columns, block.count, context):
-                raise errors[min(errors)]
         set_ids(block, take_ids)
+        if self.returning and not block.errors:
+            columns, key = block.columns, SYSTEM_COLUMN_IDS["_id"]
+            if any(key in column_ids(item.expression) for item in self.returning):
+                columns = columns | {key: pa.array(list(block.ids), pa.string())}
+            block.returning_errors = try_returning(engine, self.returning, columns, block.count, context)
+            if block.returning_errors and self.conflict is None:
+                raise block.returning_errors[min(block.returning_errors)]
 
 
 def insert_program(

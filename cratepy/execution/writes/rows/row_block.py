@@ -91,6 +91,8 @@ class RowBlock:
     conflicts: dict[tuple[str, Keys, str], list[int]] = field(default_factory=dict)
     #: The statement's warnings for its client, to which the conversion of these rows adds.
     warnings: dict[str, None] = field(default_factory=dict)
+    #: The errors that RETURNING would raise for the rows of an upsert, which count only if those are inserted.
+    returning_errors: dict[int, CrateError] = field(default_factory=dict)
     #: For each sub-column of a key, by oid and path: the objects that were last parsed for it, and its values.
     key_values: dict[tuple[int, Keys], tuple[pa.Array, pa.Array]] = field(default_factory=dict)
     #: Those of the errors that come from a partition which takes no rows. They do not make the other rows fail.

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TypeVar, TypeVarTuple
+from typing import Final, TypeVar, TypeVarTuple
 
 import pyarrow as pa
 
@@ -19,7 +19,7 @@ from cratepy.execution.engine.engine import PYTHON_ROWS_MAX, Engine
 from cratepy.execution.rows.batch_expressions import evaluate_items
 from cratepy.functions.registry import declaration_of, is_scalar
 from cratepy.model.catalog.schema import SYSTEM_COLUMNS
-from cratepy.model.plan.expressions import Call, Column, Expression, Parameter
+from cratepy.model.plan.expressions import Call, Case, Cast, Column, Expression, Parameter
 from cratepy.model.plan.plans import StatementContext
 from cratepy.model.plan.relations import Item
 from cratepy.model.plan.walk import referenced_columns, replace_subexpressions, subexpressions
@@ -31,6 +31,8 @@ from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import is_undetermined
 from cratepy.types.memory_checks import reserve
 
+#: The ids of the items that :func:`try_returning` makes, which lie above those of all columns.
+_TRIED_IDS: Final = 3 << 29
 _Result = TypeVar("_Result")
 _Arguments = TypeVarTuple("_Arguments")
 
@@ -114,18 +116,31 @@ def try_returning(
 ) -> dict[int, CrateError]:
     """Return the errors that RETURNING would raise for rows, so that the statement can fail before it writes them.
 
-    An item is left out if it reads a system column, which only the write decides, or must not be evaluated twice.
+    If an item must not be evaluated twice, or reads a system column that ``columns`` lacks because only the write
+    decides it, its operands are tried instead. For ``o['n'] + _version``, that is the key as a number.
     """
-    tried = tuple(
-        item
-        for item in items
-        if may_fail(item.expression)
-        and not is_volatile(item.expression)
-        and not any(column.name in SYSTEM_COLUMNS for column in referenced_columns((item,)).values())
-    )
+    tried: list[Item] = []
+    pending = [item.expression for item in items]
+    while pending:
+        if not may_fail(expression := pending.pop()):
+            continue
+        read = (part for part in subexpressions(expression) if isinstance(part, Column))
+        if not is_volatile(expression) and all(part.id in columns or part.name not in SYSTEM_COLUMNS for part in read):
+            tried.append(Item(_TRIED_IDS + len(tried), "", expression))
+        elif isinstance(expression, Cast) and not expression.is_try:
+            pending.append(expression.argument)
+        elif isinstance(expression, Case):
+            pending.append(expression.branches[0].condition)
+        elif isinstance(expression, Call) and not _may_skip_arguments(expression.function):
+            pending += expression.arguments
     errors: dict[int, CrateError] = {}
-    evaluate(engine, tried if count else (), columns, count, context, errors)
+    evaluate(engine, tuple(tried) if count else (), columns, count, context, errors)
     return errors
+
+
+def _may_skip_arguments(function: str) -> bool:
+    """Return False if all arguments of the function are evaluated, unlike those of ``coalesce`` or OR."""
+    return function not in ("_array", "_map", "concat") and is_scalar(function) and declaration_of(function).takes_null
 
 
 def _evaluate_bisecting(
