@@ -67,3 +67,8 @@ def test_values_round_trip_through_every_copy_format_and_http(cluster, connect, 
         [None, None, "[1]"],
         ["\\xff", "02:00:00", '{"a": 2, "b": 1}'],
     ]
+
+
+def test_a_cast_pads_and_cuts_an_untyped_parameter(connect):
+    query = "SELECT %t::char(3), %t::varchar(2), %t::char(2)[], 'a'::char(3) = %t::char(3)"
+    assert connect().execute(query, ("a", "abc", ["a", "abc"], "a")).fetchone() == ("a  ", "ab", ["a ", "ab"], True)

@@ -97,6 +97,10 @@ def analyze_cast(a: ExpressionAnalyzer, node: tree.CastNode) -> Expression:
     target = cast_target(a.context, operand, target, has_precision=bool(node.type.arguments))
     if isinstance(operand, Parameter) and innermost(target).has_micros:
         operand = keep_micros(a.context, operand)
+    is_untyped = isinstance(operand, Parameter) and operand.type.kind == TypeKind.UNDEFINED
+    if is_untyped and node.type.arguments and innermost(target).kind in CHARACTER_KINDS:
+        # Binding a value neither pads nor cuts it, so "$1::char(8)" has to remain a cast.
+        operand = cast_to(a.context, operand, with_element(target, TEXT))
     if target == NUMERIC and is_key_number(a.context, operand):
         return Cast(operand, NUMERIC)  # The result is an ordinary numeric, whose quotients keep their fractions.
     cast = _build_cast(a, node, operand, target)
