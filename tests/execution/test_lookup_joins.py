@@ -59,6 +59,8 @@ _PAGES: Final = (
     ),
     ("orders", f"SELECT c.id, sum(total) FROM {_JOINED} GROUP BY 1 ORDER BY 1 LIMIT 3 OFFSET 1"),
     ("customers", f"SELECT o.id FROM {_JOINED} WHERE c.id % 3 <> 0 ORDER BY total LIMIT 4"),
+    ("orders", f"SELECT email, count(*) FROM {_JOINED} GROUP BY c.id, email ORDER BY email LIMIT 3"),
+    ("orders", f"SELECT c.id, (SELECT count(*) {_OWN}) FROM customers c ORDER BY upper(email) LIMIT 3"),
 )
 _WRITES: Final = (
     "UPDATE lines SET product = product FROM orders o WHERE o.id = order_id AND o.customer = 7",
@@ -184,6 +186,18 @@ def test_keys_select_partitions_and_shards(monkeypatch: pytest.MonkeyPatch) -> N
         with mock.patch.object(sources, "_read_scan", wraps=sources._read_scan) as scan:
             assert await shop.run(text) == [(4,)]
         assert {len(call.args[1]) for call in scan.call_args_list} == {1}
+
+    run_script(script)
+
+
+def test_padded_keys_reach_an_index(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def script(node: Any) -> None:
+        shop = Shop(node, monkeypatch)
+        await shop.run("CREATE TABLE parts (n int, code char(6)) CLUSTERED INTO 1 SHARDS")
+        await shop.run("INSERT INTO parts SELECT n, 'c' || n / 2 FROM generate_series(1, 2100) g (n)")
+        await shop.run("CREATE INDEX ON parts (code)")
+        await trio.sleep(15)
+        assert await shop.compare("SELECT b.n FROM parts a JOIN parts b USING (code) WHERE a.n = 7 ORDER BY 1") == 3
 
     run_script(script)
 

@@ -34,10 +34,14 @@ class LookupQueries:
         if self.chance.random() < 0.12:
             key, having = f"a.{pick(('id', 'id', 'num'))}", optional(f" HAVING count(*) > {pick((0, 1))}")
             text = f"SELECT {key} AS c0, count({aliases[-1]}.id) AS c1 FROM {tables} WHERE {where} GROUP BY 1"
+            if self.chance.random() < 0.4:  # Only the order's own column is returned, because it has ties.
+                text = f"SELECT a.alt AS c0 FROM {tables} WHERE {where} GROUP BY {key}, a.alt"
+                return f"{text}{pick(('', having))} ORDER BY 1 LIMIT 3", ("integer",)
             return f"{text}{pick(('', having))} ORDER BY {pick(('1', '1', '2, 1'))} LIMIT 3", ("integer", "bigint")
         if self.chance.random() < 0.6:
             first = pick(("a", "a", *aliases))
-            order = [*pick(([], [f"{first}.num DESC"], [f"{first}.alt"])), f"{first}.id{pick(('', ' DESC'))}"]
+            leading = (f"{first}.num DESC", f"{first}.alt", f"coalesce({first}.num, 1)", f"{first}.id > 3, a.alt")
+            order = [*pick(([], [pick(leading)], [pick(leading)])), f"{first}.id{pick(('', ' DESC'))}"]
             order += [str(number + 1) for number in range(len(values))]
             text += f" ORDER BY {', '.join(order)} LIMIT {pick((1, 2, 3, 5))} OFFSET {pick((0, 0, 1, 4))}"
         return text, ["integer"] * len(values)

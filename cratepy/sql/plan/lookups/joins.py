@@ -66,7 +66,7 @@ from cratepy.types.data_types import BIGINT, BOOLEAN, DataType, TypeKind, array_
 
 #: A query with more operators has no lookups, because the search for each of them walks the whole tree.
 LOOKUP_OPERATORS_MAX: Final = 96
-#: Apart from integers and timestamps, the kinds whose lists every executor tests by a hash.
+#: Apart from integers, timestamps and ``char(n)``, the kinds whose lists every executor tests by a hash.
 _KEY_KINDS: Final = frozenset({TypeKind.TEXT, TypeKind.UUID, TypeKind.DATE})
 
 
@@ -154,9 +154,9 @@ class _Planner:
     def _push_limit(self, limit: Limit, first: PageInput, wanted: Expression) -> Relation:
         """Limit an input of which every row gives a result. If it gives exactly one, the OFFSET moves too."""
         if first.may_repeat:
-            early = Limit(first.sort_rows(), wanted)
+            early = Limit(first.sort_rows(self._split.unused_ids), wanted)
         else:
-            early, limit = replace(limit, child=first.sort_rows()), replace(limit, offset=None)
+            early, limit = replace(limit, child=first.sort_rows(self._split.unused_ids)), replace(limit, offset=None)
         if early.count is not None and not isinstance(early.count, Literal):
             early = replace(early, count=self._start_page(early.count))
         return replace_at(limit, first.path, self.limit_early(early))
@@ -182,7 +182,7 @@ class _Planner:
         assert limit.count is not None
         assert isinstance(limit.child, Sort)
         count = self._start_page(wanted)
-        rows, _ = self._keep(Limit(first.sort_rows(), count))
+        rows, _ = self._keep(Limit(first.sort_rows(self._split.unused_ids), count))
         page, _ = self._keep(replace_at(limit, first.path, rows))
         self._split.steps.append(
             PageEnd(value_slot=count.slot, input_slot=rows.number, page_slot=page.number, count=limit.count)
@@ -303,6 +303,6 @@ def _may_run_first(rows: Relation) -> bool:
 
 def _are_listable(key: DataType, value: DataType) -> bool:
     """Return True if the values of one type can be listed as keys of the other, as they are."""
-    if key.is_timestamp:
+    if key.is_timestamp or key.kind is TypeKind.CHARACTER:
         return key == value
     return key.kind == value.kind and (key.is_integer or key.kind in _KEY_KINDS)

@@ -7,16 +7,19 @@ turns out to be full, and is otherwise computed again from more orders.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Set
+from collections.abc import Iterable, Iterator
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from cratepy.model.plan.expressions import Column, SortKey
+from msgspec.structs import replace
+
+from cratepy.model.plan.expressions import Column, Expression, SortKey
 from cratepy.model.plan.relations import (
     ASOF,
     Aggregation,
     Apply,
     Filter,
+    Item,
     Join,
     Limit,
     Project,
@@ -26,10 +29,19 @@ from cratepy.model.plan.relations import (
     children,
 )
 from cratepy.model.plan.unique_keys import UniqueKeyProver
-from cratepy.model.plan.walk import column_ids, map_keys, output_ids, substitute
+from cratepy.model.plan.walk import (
+    column_ids,
+    count_nodes,
+    item_reference,
+    map_keys,
+    output_ids,
+    substitute,
+    with_items,
+)
+from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.join_keys import find_equi_join_keys
-from cratepy.sql.plan.lookups.tracing import Path
+from cratepy.sql.plan.lookups.tracing import TRACED_NODES_MAX, Path
 
 #: For each kind of join, the input of which it returns every row, or the inputs of which it may drop some.
 _KEPT_SIDE: Final = {"left": 0, ASOF: 0, "right": 1}
@@ -46,23 +58,31 @@ class PageInput(NamedTuple):
     may_drop: bool = False
     may_repeat: bool = False
     is_joined: bool = False
-    #: True below a GROUP BY. Its groups stay whole only if ``order`` tells all rows apart.
-    is_grouped: bool = False
+    #: The keys of the highest GROUP BY above, if any. Its groups stay whole only if these tell all rows apart.
+    group_keys: tuple[Expression, ...] = ()
 
-    def sort_rows(self) -> Relation:
-        """Return the rows in their order."""
-        return Sort(self.rows, self.order) if self.order else self.rows
+    def sort_rows(self, unused_ids: Iterator[int]) -> Relation:
+        """Return the rows in their order. A key such as ``lower(name)`` becomes a further column."""
+        computed, keys = [], []
+        for key in self.order:
+            if isinstance(key.expression, Column):
+                keys.append(key)
+            else:
+                computed.append(item := Item(next(unused_ids), "key", key.expression))
+                keys.append(replace(key, expression=item_reference(item)))
+        return Sort(with_items(self.rows, computed), tuple(keys)) if keys else self.rows
 
 
 def list_page_inputs(limit: Limit, estimates: Estimates) -> Iterator[PageInput]:
     """Yield the inputs of joins and subqueries to which a LIMIT can be applied, from the top down."""
     top = limit.child
+    if isinstance(top, Sort) and not all(isinstance(key.expression, Column) for key in top.keys):
+        return  # No projection would remove the column that is added for such a key.
     found: PageInput | None = (
         PageInput((0, 0), top.child, top.keys) if isinstance(top, Sort) else PageInput((0,), top, ())
     )
     while found is not None:
-        ordered_ids = column_ids(*(key.expression for key in found.order))
-        if found.is_joined and (not found.is_grouped or _is_unique(found.rows, ordered_ids, estimates)):
+        if found.is_joined and (not found.group_keys or _is_unique(found.rows, found.group_keys, estimates)):
             yield found
         found = _step_down(found, estimates)
 
@@ -73,16 +93,21 @@ def _step_down(above: PageInput, estimates: Estimates) -> PageInput | None:
     match step := above.rows:
         case Project(items=items) | Aggregation(keys=items) if items:
             values = {item.id: item.expression for item in items}
-            above = above._replace(order=map_keys(above.order, lambda key: substitute(key, values)))
+            above = above._replace(
+                order=map_keys(above.order, lambda key: substitute(key, values)),
+                group_keys=tuple(
+                    values.get(key.id, key) if isinstance(key, Column) else key for key in above.group_keys
+                ),
+            )
             if isinstance(step, Aggregation):
-                above = above._replace(is_grouped=True, may_repeat=True)
+                above = above._replace(group_keys=above.group_keys or tuple(values.values()), may_repeat=True)
         case Filter():
             above = above._replace(may_drop=True)
         case Apply():
             above = above._replace(is_joined=True)
         case Join(kind=kind) if kind in _KEPT_SIDE:
             indexes, other = (_KEPT_SIDE[kind],), 1 - _KEPT_SIDE[kind]
-            equated = {key.id for pair in find_equi_join_keys(step) if isinstance(key := pair[other], Column)}
+            equated = [pair[other] for pair in find_equi_join_keys(step)]
             may_repeat = above.may_repeat or not _is_unique(children(step)[other], equated, estimates)
             above = above._replace(is_joined=True, may_repeat=may_repeat)
         case Join(kind=kind) if kind in _FILTERED_SIDES:
@@ -97,17 +122,22 @@ def _step_down(above: PageInput, estimates: Estimates) -> PageInput | None:
 
 
 def _find_deciding_keys(order: tuple[SortKey, ...], rows: Relation, estimates: Estimates) -> tuple[SortKey, ...] | None:
-    """Return the leading keys that are columns of ``rows``, or None if the other keys could reorder those rows.
+    """Return the leading keys that need only ``rows``, or None if the other keys could reorder those rows.
 
     ``ORDER BY orders.id, lines.place`` is decided by the orders, because no two of them have the same id.
     """
     ids = output_ids(rows)
-    leading = tuple(takewhile(lambda key: isinstance(key.expression, Column) and key.expression.id in ids, order))
-    leading_ids = column_ids(*(key.expression for key in leading))
-    return leading if leading == order or _is_unique(rows, leading_ids, estimates) else None
+
+    def is_computable(key: SortKey) -> bool:
+        is_small = count_nodes(key.expression, up_to=TRACED_NODES_MAX) < TRACED_NODES_MAX
+        return is_small and frozenset() < column_ids(key.expression) <= ids and not may_fail(key.expression)
+
+    leading = tuple(takewhile(is_computable, order))
+    return leading if leading == order or _is_unique(rows, [key.expression for key in leading], estimates) else None
 
 
-def _is_unique(rows: Relation, ids: Set[int], estimates: Estimates) -> bool:
+def _is_unique(rows: Relation, keys: Iterable[Expression], estimates: Estimates) -> bool:
+    """Return True if those keys that are plain columns of the rows tell them apart. ``id / 10`` would not."""
     return UniqueKeyProver(
         lambda leaf, ids: isinstance(leaf, Scan) and estimates.has_key(leaf, ids), lambda _: set()
-    ).is_unique(rows, set(ids))
+    ).is_unique(rows, {key.id for key in keys if isinstance(key, Column)} & output_ids(rows))

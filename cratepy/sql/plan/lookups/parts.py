@@ -35,7 +35,7 @@ class KeySplit:
         self.named_tables: set[str] = set()
         self.scanned_tables: set[str] = set()
         self._slots = slots
-        self._ids = unused_ids(query)
+        self.unused_ids = unused_ids(query)
 
     @property
     def parts(self) -> dict[int, Relation]:
@@ -51,7 +51,7 @@ class KeySplit:
         one row more than ``rows_max``, which tells that there are too many.
         """
         stored: list[Expression] = list(map(reference, output_columns(rows)))
-        computed = [Item(next(self._ids), "key", value) for value in values if value not in stored]
+        computed = [Item(next(self.unused_ids), "key", value) for value in values if value not in stored]
         part = with_items(rows if rows_max is None else Limit(rows, Literal(rows_max + 1, BIGINT)), computed)
         stored += [item.expression for item in computed]
         return self.add_part(part, rows, RelationName("", "keys"), likely_rows), list(map(stored.index, values))
