@@ -16,7 +16,6 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from cratepy.errors import CrateError, StaleRouting
-from cratepy.execution.distributed.backoff import Backoff
 from cratepy.execution.distributed.key_inputs import KeyInputs
 from cratepy.execution.distributed.partition_rounds import plan_rounds
 from cratepy.execution.distributed.phases import NodeServices, read_local_inputs
@@ -33,6 +32,7 @@ from cratepy.model.plan.plans import Phase, QueryPlan, StatementContext, key_rea
 from cratepy.model.settings.access_paths import AccessPath, is_closed, is_forced, note_path
 from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies, is_replicated
+from cratepy.support.backoff import Backoff
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

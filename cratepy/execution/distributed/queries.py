@@ -27,7 +27,6 @@ from cratepy.errors import (
     ThinnedSamplesOverlap,
     drop_tracebacks,
 )
-from cratepy.execution.distributed.backoff import Backoff
 from cratepy.execution.distributed.fragment_host import FragmentHost
 from cratepy.execution.distributed.freshness import Freshness
 from cratepy.execution.distributed.inline_phases import InlinePhases
@@ -73,6 +72,7 @@ from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.tasks import run_in_thread
 from cratepy.shards.lifecycle.searchable_copies import SearchableCopies
+from cratepy.support.backoff import Backoff
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

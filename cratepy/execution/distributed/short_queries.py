@@ -21,7 +21,6 @@ import trio
 from cratepy import limits
 from cratepy.errors import PeerUnavailable, RequestTimeout, StaleRouting
 from cratepy.execution.distributed import messages
-from cratepy.execution.distributed.backoff import Backoff
 from cratepy.execution.distributed.fragment_host import list_batches
 from cratepy.execution.distributed.inline_phases import InlinePhases
 from cratepy.execution.distributed.kept_fragments import encode_fragment
@@ -41,6 +40,7 @@ from cratepy.model.settings.access_paths import AccessPath, Declined, add_notes,
 from cratepy.plan_analysis.shard_pruning import merge_stages_on_sender
 from cratepy.protocols.node.capabilities import Capability
 from cratepy.runtime.future import Future
+from cratepy.support.backoff import Backoff
 
 if TYPE_CHECKING:
     from cratepy.cluster.service import ClusterService

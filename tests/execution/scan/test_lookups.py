@@ -7,12 +7,14 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, Final
+from unittest import mock
 
 import pytest
 import trio
 
 from cratepy.execution.scan.lookups import few_rows
 from cratepy.storage.chunks.unpacked_chunks import UnpackedChunks
+from cratepy.storage.index.sorted_index import Section
 from cratepy.storage.segment.stored_blocks import StoredBlock
 from cratepy.storage.shard import Shard
 from tests import effort
@@ -208,4 +210,32 @@ def test_a_table_with_an_index_is_read_in_place_unless_many_rows_match(monkeypat
         monkeypatch.delattr(StoredBlock, "execution_column")
         assert len(await node.sql("SELECT * FROM t WHERE owner = 700")) == 4
 
+    run_script(script)
+
+
+def test_a_long_list_is_not_searched_key_by_key_in_small_segments() -> None:
+    async def script(node: Process) -> None:
+        await load(node.sql, 100, shards=1)
+        for condition, count in {
+            f"o['code'] = ANY ({[f'c{-number}' for number in range(500)]})": 2,
+            f"owner = ANY ({[-number for number in range(500)]}) AND at > 0": 1,
+        }.items():
+            with mock.patch.object(Section, "locate", autospec=True, side_effect=Section.locate) as locate:
+                assert len(await node.sql(f"SELECT id FROM t WHERE {condition}")) == count
+            assert locate.call_count < 20
+
+    run_script(script)
+
+
+def test_one_fruitless_page_does_not_send_the_next_to_a_scan(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def script(node: Process) -> None:
+        await load(node.sql, 1_000, shards=1)
+        page = "SELECT id FROM t WHERE id % 7 = {} ORDER BY x LIMIT 1"
+        for remainder in (2, 3, 4, 5) * 2:  # From now on, all remainders share a plan.
+            await node.sql(page.format(remainder))
+        assert await node.sql(page.format(9)) == []
+        monkeypatch.delattr(Shard, "blocks")
+        assert await node.sql(page.format(6)) == [(6,)]
+
+    monkeypatch.setattr(few_rows, "WALK_WORK_NS_MAX", 1_000_000)
     run_script(script)

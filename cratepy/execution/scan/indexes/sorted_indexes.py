@@ -18,7 +18,7 @@ from cratepy.execution.scan.block_rows import BlockRows, row_count
 from cratepy.execution.scan.indexes.interface import Blocks, ScanRequest, Selection
 from cratepy.execution.scan.indexes.range_tests import has_small_dictionary, lists_strings
 from cratepy.execution.scan.lookups.plans import VERDICT_EXECUTIONS, LookupPlan, find_lookup_plan
-from cratepy.execution.scan.lookups.probes import Probe, Search, list_searches
+from cratepy.execution.scan.lookups.probes import Probe, Search, is_scan_faster, list_searches
 from cratepy.execution.scan.lookups.row_tests import mark_members
 from cratepy.model.settings.access_paths import AccessPath, Declined, is_closed, is_forced
 from cratepy.resources.work_budget import spend_bytes
@@ -48,7 +48,7 @@ def search_stored(request: ScanRequest, given: Blocks) -> Blocks | Declined | No
     block = given.parts[0].block
     if not block.layout.definition.sorted_indexes:
         return None
-    plan, searches = request.remember(_list_stored_searches, block)
+    plan, searches = request.remember(_list_stored_searches, given)
     if not searches:
         return None
     kept = _narrow(request, given, plan, searches)
@@ -79,9 +79,10 @@ def _is_untouched(rows: BlockRows) -> bool:
     return rows.positions is None and not rows.decided
 
 
-def _list_stored_searches(request: ScanRequest, block: LiveBlock) -> _Searches:
-    plan = find_lookup_plan(request.program, block.layout)
-    return plan, list(list_searches(plan, plan.choices, (AccessPath.STORED_INDEXES,), request.context))
+def _list_stored_searches(request: ScanRequest, given: Blocks) -> _Searches:
+    plan = find_lookup_plan(request.program, given.parts[0].block.layout)
+    rows = max([part.block.live.segment.rows for part in given.parts])
+    return plan, list(list_searches(plan, plan.choices, (AccessPath.STORED_INDEXES,), request.context, rows))
 
 
 def _list_adaptive_searches(request: ScanRequest, blocks: Sequence[LiveBlock]) -> _Searches:
@@ -92,7 +93,8 @@ def _list_adaptive_searches(request: ScanRequest, blocks: Sequence[LiveBlock]) -
     if not (is_sampled or plan.selective or is_forced(context)):
         return plan, ()
     paths = [path for path in (AccessPath.STORED_INDEXES, AccessPath.ADAPTIVE_INDEXES) if not is_closed(path, context)]
-    searches = [search for search in list_searches(plan, plan.choices, paths, context) if _list_adaptive(search)]
+    rows = max([block.live.segment.rows for block in blocks])
+    searches = [search for search in list_searches(plan, plan.choices, paths, context, rows) if _list_adaptive(search)]
     if is_forced(context):
         return plan, searches
     if is_sampled:
@@ -173,6 +175,8 @@ def _search_segment(
     segment, found = block.live.segment, []
     rows_max = math.inf if at_once else max(stored_rows, _SAMPLE_ROWS) // _SELECTIVE
     for probe in search.probes:
+        if is_scan_faster(probe.spec, len(probe.lookup.ranges), stored_rows):
+            return None
         try:
             index = find_index(segment, probe.spec, block.layout, block.cache, at_once=at_once)
         except SegmentDamaged as error:

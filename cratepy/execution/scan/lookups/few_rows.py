@@ -19,7 +19,7 @@ from cratepy import limits
 from cratepy.errors import CrateError, ShardFailed
 from cratepy.execution.engine.inputs import FragmentInput
 from cratepy.execution.rows.executor import RowInput
-from cratepy.execution.scan.lookups.plans import VERDICT_EXECUTIONS, LookupPlan, find_lookup_plan
+from cratepy.execution.scan.lookups.plans import LookupPlan, find_lookup_plan
 from cratepy.execution.scan.lookups.probes import Search, bind_order, list_searches
 from cratepy.execution.scan.lookups.row_tests import RowTests
 from cratepy.execution.scan.programs import ScanProgram
@@ -167,7 +167,8 @@ class _Lookup:
         plan, best = self._plan, None
         paths = self._paths if plan.has_adaptive else [p for p in self._paths if p is AccessPath.STORED_INDEXES]
         worthwhile = _ROWS_OF_ANY_SCAN + _ROWS_PER_BLOCK * sum([len(live.segment.blocks) for _, live in self._segments])
-        for search in list_searches(plan, plan.choices, paths, self._context):
+        mean_rows = sum([live.segment.rows for _, live in self._segments]) // len(self._segments)
+        for search in list_searches(plan, plan.choices, paths, self._context, mean_rows):
             keys = sum([probe.key_count for probe in search.probes])
             if (hits := self._search(search, min(rows_max, worthwhile + _ROWS_PER_KEY * keys))) is not None:
                 best, rows_max = hits, hits.row_count - 1
@@ -198,8 +199,7 @@ class _Lookup:
         """Read an index in order until ``count`` rows have passed the filter. Return None if that takes too long."""
         plan, context, key = self._plan, self._context, order.first_key
         spec, path = plan.indexes[order.key.number]
-        if plan.walks_skipped > 0:
-            plan.walks_skipped -= 1
+        if plan.walks.should_skip():
             return None
         if path not in self._paths or (key_range := bind_order(spec, order, context)) is None:
             return None
@@ -224,7 +224,7 @@ class _Lookup:
         for found in rounds:
             examined += sum([len(positions) for _, positions in found])
             if examined * row_ns > WALK_WORK_NS_MAX:
-                plan.walks_skipped = VERDICT_EXECUTIONS
+                plan.walks.record_failure()
                 return None
             rows, size = locate_rows([(*segments[number], positions.tolist()) for number, positions in found])
             if (total_size := total_size + size) > FETCHED_BYTES_MAX:
@@ -239,8 +239,9 @@ class _Lookup:
             if len(kept) >= count:
                 break
         if len(kept) > 4 * count + _ROWS_OF_ANY_SCAN:
-            plan.walks_skipped = VERDICT_EXECUTIONS  # Many rows have the same key, and a scan ranks them faster.
+            plan.walks.record_failure()  # Many rows have the same key, and a scan ranks them faster.
             return None
+        plan.walks.record_success()
         return _Found(kept, self._program.all_conditions, (path,), examined)
 
     def _open_indexes(

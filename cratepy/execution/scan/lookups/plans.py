@@ -16,6 +16,7 @@ from cratepy.storage.index.keys import Form
 from cratepy.storage.index.specs import IndexSpec, list_declared, make_spec
 from cratepy.storage.read.fetching import can_fetch
 from cratepy.storage.segment.blocks import Layout
+from cratepy.support.backoff import Backoff
 from cratepy.types.data_types import DataType
 
 #: The columns of one scan for which an adaptive index is considered.
@@ -63,8 +64,8 @@ class LookupPlan:
         # The rest only predicts what is worth trying. No result depends on it.
         #: True if an adaptive index has served the latest execution, or may exist from other statements.
         self.has_adaptive = self.has_entities and bool(self.choices.matches)
-        #: The executions that will not read an index in order, because that has passed over too many rows.
-        self.walks_skipped = 0
+        #: Keeps executions from reading an index in order while that passes over too many rows.
+        self.walks = Backoff()
         #: The numbers of the indexes that a sample has found selective, and the executions until the next sample.
         self.selective: frozenset[int] = frozenset()
         self.samples_skipped = 0

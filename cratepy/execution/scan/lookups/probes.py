@@ -22,7 +22,7 @@ from cratepy.plan_analysis.bounds import ORDERED_KINDS, Domain, compute_bounds, 
 from cratepy.plan_analysis.index_conditions import PART_ID, Choices, KeyMatch, OrderMatch, PartCondition, UnionMatch
 from cratepy.plan_analysis.restrictions import INEQUALITIES, Term, required_parts
 from cratepy.resources.work_budget import spend_work
-from cratepy.storage.index.keys import KeyRange, Lookup
+from cratepy.storage.index.keys import Form, KeyRange, Lookup
 from cratepy.storage.index.specs import IndexSpec, KeyPart
 from cratepy.types.data_types import TypeKind, innermost
 
@@ -30,6 +30,9 @@ _PART: Final = (PART_ID,)
 _NOTHING: Final = Domain(values=frozenset())
 #: The rough time in nanoseconds for encoding a key.
 _KEY_NS: Final = 1_500
+#: Searching a segment for one range of keys takes as long as scanning this many rows. A few ranges always pay.
+_ROWS_PER_RANGE: Final = 64
+_FEW_RANGES: Final = 256
 
 
 class Probe(msgspec.Struct, frozen=True):
@@ -54,16 +57,28 @@ class Search(msgspec.Struct, frozen=True):
 
 
 def list_searches(
-    plan: LookupPlan, choices: Choices, paths: Container[AccessPath], context: StatementContext
+    plan: LookupPlan, choices: Choices, paths: Container[AccessPath], context: StatementContext, segment_rows: int
 ) -> Iterator[Search]:
-    """Yield the searches that need only the indexes of some access paths, the most promising first."""
+    """Yield the searches that need only the indexes of some access paths, the most promising first.
+
+    None has so many keys that a scan of a segment with ``segment_rows`` rows would be faster.
+    """
     for match in choices.matches:
         if isinstance(match, UnionMatch):
-            search = _bind_union(plan, match, paths, context)
+            search = _bind_union(plan, match, paths, context, segment_rows)
         else:
-            search = _bind_key(plan, match, context) if plan.indexes[match.number].path in paths else None
+            search = _bind_key(plan, match, context, segment_rows) if plan.indexes[match.number].path in paths else None
         if search is not None:
             yield search
+
+
+def is_scan_faster(spec: IndexSpec, range_count: int, rows: int) -> bool:
+    """Return True if testing a segment's rows costs less than a search for each of so many ranges.
+
+    That is never assumed for numerics and the like, which a scan may compare with a list row by row.
+    """
+    is_many = range_count > max(_FEW_RANGES, rows // _ROWS_PER_RANGE)
+    return is_many and all(part.form is not Form.ORDER_KEY for part in spec.parts)
 
 
 def bind_order(spec: IndexSpec, order: OrderMatch, context: StatementContext) -> KeyRange | None:
@@ -82,12 +97,12 @@ def bind_order(spec: IndexSpec, order: OrderMatch, context: StatementContext) ->
 
 
 def _bind_union(
-    plan: LookupPlan, union: UnionMatch, paths: Container[AccessPath], context: StatementContext
+    plan: LookupPlan, union: UnionMatch, paths: Container[AccessPath], context: StatementContext, segment_rows: int
 ) -> Search | None:
     probes: list[Probe] = []
     decided = union.bit
     for branch in union.branches:
-        search = next(list_searches(plan, branch, paths, context), None)
+        search = next(list_searches(plan, branch, paths, context, segment_rows), None)
         if search is None:
             return None
         probes += search.probes
@@ -96,7 +111,7 @@ def _bind_union(
     return Search(probes, decided)
 
 
-def _bind_key(plan: LookupPlan, match: KeyMatch, context: StatementContext) -> Search | None:
+def _bind_key(plan: LookupPlan, match: KeyMatch, context: StatementContext, segment_rows: int) -> Search | None:
     """Use lists of values for as many parts as have them, and then a range of the next part."""
     spec, path = plan.indexes[match.number]
     domains: list[Domain] = []
@@ -108,6 +123,9 @@ def _bind_key(plan: LookupPlan, match: KeyMatch, context: StatementContext) -> S
             break
         count = domain.allows_null + (len(domain.alternatives) or 1 if domain.values is None else len(domain.values))
         if key_count * count > limits.LOOKUP_VALUES_MAX:
+            break
+        is_one_search = not domains and part.form is Form.INTEGER  # NumPy finds a list of integers all at once.
+        if not is_one_search and is_scan_faster(spec, key_count * count, segment_rows):
             break
         key_count *= count
         decided |= exact

@@ -17,7 +17,7 @@ class Backoff:
 
     def should_skip(self) -> bool:
         """Count an execution, and return True if it should not try the shortcut."""
-        if not self._skips_left:
+        if self._skips_left <= 0:  # Two threads may both have taken the last one.
             return False
         self._skips_left -= 1
         return True
