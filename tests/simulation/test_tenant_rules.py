@@ -17,6 +17,20 @@ _VIEWS = {
         f"cpu AS SELECT max(used) AS value {_OWN} AND {_RECENT}",
         "SELECT * FROM portal.cpu WHERE value > 90",
     ),
+    "ratio": (
+        f"cpu AS SELECT 100 * count(*) FILTER (WHERE used > 90) / count(*) AS value {_OWN} AND {_RECENT}",
+        "SELECT * FROM portal.cpu WHERE value > 90",
+    ),
+    "inventory": (
+        "cpu AS SELECT host, value FROM generate_series(1, 500) hosts (host) "
+        f"LEFT JOIN (SELECT 500 AS host, max(used) AS value {_OWN} AND {_RECENT}) latest USING (host)",
+        "SELECT value FROM portal.cpu WHERE value > 90",
+    ),
+    "function": (
+        "cpu AS SELECT value FROM promql('max_over_time(cpu_used[30s])', schema => 'metrics') "
+        "WHERE labels['tenant'] = current_user",
+        "SELECT * FROM portal.cpu WHERE value > 90",
+    ),
     "members": (
         "cpu AS SELECT c.* FROM metrics.cpu c WHERE c.tags['tenant'] IN (SELECT name FROM members "
         "WHERE name = current_user)",
@@ -102,5 +116,18 @@ def test_a_stopped_host_of_a_tenant_holds_up_no_alert_of_its_other_hosts() -> No
         await _send(scene, 40, west=line("west", 1))
         await _send(scene, 60, west=line("west", 99))
         assert await _observe(scene) == (["busy"], ["east"])
+
+    play(script)
+
+
+def test_a_lagging_agent_is_waited_for_if_the_view_shows_only_recent_rows() -> None:
+    async def script(scene: Scene) -> None:
+        view = f"cpu AS SELECT time, used {_OWN} AND time > now() - INTERVAL '20 seconds'"
+        query = f"SELECT count(*) AS value FROM portal.cpu WHERE {_RECENT} AND time <= now() HAVING count(*) = 0"
+        await _set_up(scene, view, query, ours="cpu,tenant=acme used=1")
+        start_ms = scene.world.living[0].statements.for_sessions.clock.wall_ms()
+        for step in range(12):
+            await _send(scene, 10, ours=f"cpu,tenant=acme used=1 {start_ms + 1_000 * step}000000")
+            assert (await _observe(scene))[0] == []
 
     play(script)

@@ -17,7 +17,7 @@ from typing import Final, NamedTuple
 import trio
 from msgspec.structs import replace
 
-from cratepy.errors import Condition, CrateError
+from cratepy.errors import Condition, CrateError, DivisionByZero, RowDivisionByZero
 from cratepy.execution.multi_step import collect_rows
 from cratepy.model.catalog.catalog_objects import RuleGroup
 from cratepy.model.catalog.names import RelationName, quoted_name
@@ -33,8 +33,8 @@ from cratepy.telemetry.alerts.senders import LateSender, Progress, Sender, combi
 
 #: The late senders that are examined for one table before the rules get their turn. They wait for the others meanwhile.
 SENDERS_EXAMINED_MAX: Final = 8
-#: The rows of a view that are compared if their number says nothing, as with an aggregate.
-VIEW_ROWS_COMPARED_MAX: Final = 100
+#: The rows of a view that are compared if their number says nothing, as with an aggregate or an outer join.
+VIEW_ROWS_COMPARED_MAX: Final = 10_000
 #: How long a finding about a stopped sender lasts: one without proof, and any other.
 SUSPICION_KEPT_MS: Final = 15_000
 FINDING_KEPT_MS: Final = 600_000
@@ -63,6 +63,13 @@ class _Finding(NamedTuple):
         return self.stopped_ms == sender.stopped_ms and is_recent(self.found_ms, now_ms, within_ms=kept_ms)
 
 
+class _Summary(NamedTuple):
+    """What a view shows. Its ``row_count`` is None if it divides by zero, as a ratio of no rows does."""
+
+    row_count: int | None
+    rows: Sequence[str] = ()
+
+
 class ViewedTable(NamedTuple):
     """A table that the owner of a rule may not read, and the views through which the rule reads it."""
 
@@ -89,7 +96,11 @@ def find_viewed_table(
 
     used = sorted({source for view in named for source in _list_sources(state, view)})
     views = tuple(filter(is_restricting, used))
-    return ViewedTable(name, views or tuple(view.name for view in state.views.values() if is_restricting(view.name)))
+    views = views or tuple(view.name for view in state.views.values() if is_restricting(view.name))
+    # The sources of a view lack the tables that it reads through promql().
+    definitions = filter(None, (state.views.get(str(view)) for view in used))
+    granted = (view.name for view in definitions if view.owner != owner)
+    return ViewedTable(name, views or tuple(view for view in granted if access.may("DQL", view.schema, view.name)))
 
 
 def _list_sources(state: ClusterState, view: RelationName) -> set[RelationName]:
@@ -155,36 +166,55 @@ class VisibleSenders:
             f"WHERE time >= {sender.newest_ms - sender.usual_age_ms} AND time <= {end_ms + LOOKBACK_MS} "
             f"GROUP BY 1 HAVING max(time) <= {end_ms})"
         )
-        async with aclosing(open_session(self._services, group, end_ms)) as session:
+        # At a later time, a view of the last seconds would show nothing of a sender that lags.
+        async with aclosing(open_session(self._services, group, sender.newest_ms + _RECEIPT_MS)) as session:
             without = await self._summarize(session, window, "false")
-            if await self._summarize(session, window, known) != without:
+            if (shown := await self._summarize(session, window, known, without)) != without:
+                if all(new == old or new.row_count is None for new, old in zip(shown, without, strict=True)):
+                    return _Visibility.SUSPECTED  # A view can fail on a row that it would not show.
                 # A view may also change by itself, as with random().
                 is_stable = await self._summarize(session, window, "false") == without
                 return _Visibility.VISIBLE if is_stable else _Visibility.SUSPECTED
             if (
                 sender.stopped_ms
                 and sender.has_more_series
-                and await self._summarize(session, window, stopped) != without
+                and await self._summarize(session, window, stopped, without) != without
             ):
                 return _Visibility.SUSPECTED
         return _Visibility.HIDDEN
 
-    async def _summarize(self, session: Session, window: str, series: str) -> list[object]:
-        """Return a value that changes with the rows of the views, if the table had only some series."""
+    async def _summarize(
+        self, session: Session, window: str, series: str, compared: Sequence[_Summary] = ()
+    ) -> list[_Summary]:
+        """Return what each view would show if the table had only some series.
+
+        Its rows are not read if their number already differs from that in ``compared``.
+        """
         state = self._services.cluster.state
-        summaries: list[object] = []
-        for view in self._table.views:
+        summaries = []
+        for index, view in enumerate(self._table.views):
             # The other tables of metrics must not grow between two runs.
             tables = filter(None, map(state.table, sorted(_list_sources(state, view))))
             conditions = {table.definition.name: window for table in tables if table.definition.column(SERIES_ID)}
             conditions[self._table.name] = f"{window} AND {series}"
-            name = quoted_name(view.schema, view.name)
-            ((count,),) = await _select(session, f"SELECT count(*) FROM {name}", conditions)
-            rows: Sequence[object] = ()
-            if count in range(1, VIEW_ROWS_COMPARED_MAX + 1):
-                rows = await _select(session, f"SELECT * FROM {name} LIMIT {VIEW_ROWS_COMPARED_MAX}", conditions)
-            summaries.append((count, await trio.to_thread.run_sync(_print_sorted, rows)))
+            summaries.append(await _summarize_view(session, view, conditions, compared[index] if compared else None))
         return summaries
+
+
+async def _summarize_view(
+    session: Session, view: RelationName, conditions: dict[RelationName, str], compared: _Summary | None
+) -> _Summary:
+    name = quoted_name(view.schema, view.name)
+    try:
+        ((count,),) = await _select(session, f"SELECT count(*) FROM {name}", conditions)
+        assert isinstance(count, int)
+        differs = compared is not None and compared.row_count not in (None, count)
+        if differs or not 0 < count <= VIEW_ROWS_COMPARED_MAX:
+            return _Summary(count)
+        rows = await _select(session, f"SELECT * FROM {name} LIMIT {VIEW_ROWS_COMPARED_MAX}", conditions)
+    except (DivisionByZero, RowDivisionByZero):
+        return _Summary(None)
+    return _Summary(count, await trio.to_thread.run_sync(_print_sorted, rows))
 
 
 def _print_sorted(rows: Sequence[object]) -> list[str]:
