@@ -101,13 +101,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
 def _build_parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="cratepy",
-        description="A shared-nothing distributed SQL database.",
         epilog=_FIRST_STEPS,
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     version = f"cratepy {__version__} (speaks CrateDB {CRATEDB_VERSION})"
     parser.add_argument("--version", "-v", action="version", version=version)
-    commands = parser.add_subparsers(dest="command", metavar="COMMAND")
+    title = "cratepy is a shared-nothing distributed SQL database with these commands"
+    commands = parser.add_subparsers(title=title, dest="command", metavar="COMMAND")
     start = commands.add_parser(
         "start",
         help="run one node in the foreground",
