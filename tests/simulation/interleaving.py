@@ -8,6 +8,8 @@ from typing import Any
 from unittest import mock
 
 from cratepy.execution.scan.row_reader import RowReader
+from cratepy.execution.writes.single_changes import SingleRowChanges
+from cratepy.execution.writes.update_delete import UpdateDeleteExecutor
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scripts import LocalNode
 
@@ -22,6 +24,26 @@ def before_first_read(node: Process | LocalNode, *statements: str) -> Iterator[N
             await node.sql(statement)
         return await read(*arguments, for_change=for_change, **options)
 
-    with mock.patch.object(RowReader, "read", interrupted):
+    # Nothing can come between the read and the write of a single local row, so it takes the path of several rows.
+    with (
+        mock.patch.object(RowReader, "read", interrupted),
+        mock.patch.object(SingleRowChanges, "begin_found", return_value=None),
+    ):
+        yield
+    assert not waiting
+
+
+@contextmanager
+def after_search(node: Process | LocalNode, *statements: str) -> Iterator[None]:
+    """Run statements of another client as soon as an UPDATE has found its rows, before it chooses a path for them."""
+    waiting, list_candidates = [statements], UpdateDeleteExecutor._candidates
+
+    async def interrupted(*arguments: Any) -> Any:
+        candidates = await list_candidates(*arguments)
+        for statement in waiting.pop() if waiting else ():
+            await node.sql(statement)
+        return candidates
+
+    with mock.patch.object(UpdateDeleteExecutor, "_candidates", interrupted):
         yield
     assert not waiting

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from cratepy.errors import VersionConflict
-from tests.simulation.interleaving import before_first_read
+from tests.simulation.interleaving import after_search, before_first_read
 from tests.simulation.nodes.node import Process
 from tests.simulation.nodes.scripts import LocalNode, fetch, lagging, run_local_script, run_script
 
@@ -47,10 +47,11 @@ def test_values_of_new_columns_keys_and_types_survive_every_kind_of_update(claus
     run_local_script(script, tmp_path)
 
 
-def test_a_column_added_after_a_resize_survives_an_update_that_began_before_it(tmp_path: Path) -> None:
+@pytest.mark.parametrize("interrupt", [before_first_read, after_search])
+def test_a_column_added_after_a_resize_survives_an_update_that_began_before_it(interrupt, tmp_path: Path) -> None:
     async def script(node: LocalNode) -> None:
         await create_table(node)
-        with before_first_read(node, "ALTER TABLE t SET (number_of_shards = 2)", "UPDATE t SET added = 5 WHERE id = 1"):
+        with interrupt(node, "ALTER TABLE t SET (number_of_shards = 2)", "UPDATE t SET added = 5 WHERE id = 1"):
             await node.sql(CHANGES[1])
         assert await fetch(node, f"SELECT v, added {ROW}") == [(2, 5)]
 
@@ -73,7 +74,8 @@ def test_a_handler_node_that_does_not_know_a_column_yet_keeps_its_value(clauses:
     run_script(script, nodes=2)
 
 
-def test_a_statement_fails_if_a_column_that_it_uses_is_dropped_or_renamed(tmp_path: Path) -> None:
+@pytest.mark.parametrize("interrupt", [before_first_read, after_search])
+def test_a_statement_fails_if_a_column_that_it_uses_is_dropped_or_renamed(interrupt, tmp_path: Path) -> None:
     swap = [f"ALTER TABLE t RENAME COLUMN {old} TO {new}" for old, new in (("v", "x"), ("w", "v"), ("x", "w"))]
     drop, touch = "ALTER TABLE t DROP COLUMN w", "UPDATE t SET inferred = 0.5 WHERE id = 1 AND d = 0"
 
@@ -85,7 +87,7 @@ def test_a_statement_fails_if_a_column_that_it_uses_is_dropped_or_renamed(tmp_pa
             ("UPDATE t SET v = 9 WHERE w > 0", [drop, touch], '"w" was dropped'),
         ):
             await create_table(node)
-            with before_first_read(node, *others), pytest.raises(VersionConflict, match=message):
+            with interrupt(node, *others), pytest.raises(VersionConflict, match=message):
                 await node.sql(change)
             assert await fetch(node, f"SELECT v {ROW}") == [(1,)]
 
