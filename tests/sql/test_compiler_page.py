@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from cratepy.execution.engine.constants import fold
 from cratepy.model.plan.plans import ExplainPlan
+from cratepy.model.settings.access_paths import CLOSED_PATHS, normalize_closed_paths
 from cratepy.sql.compiler import compile_text
 from cratepy.sql.parse.parser import parse
 from cratepy.sql.session_view import SessionView
@@ -30,7 +31,7 @@ def _explain(query: str, definitions: list[str]) -> dict[str, str]:
     (compiled,) = compile_text(
         f"EXPLAIN (VERBOSE, COSTS false) {query}",
         parameter_types=(),
-        session=SessionView(),
+        session=SessionView(settings={CLOSED_PATHS: normalize_closed_paths("lookup_joins")}),
         state=replace(cluster, tables=tables),
         handler_id="n1",
         fold=fold,
