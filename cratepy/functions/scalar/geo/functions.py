@@ -151,6 +151,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("geo_shape -> double"),
         row=area,
     ),
-    Declaration(name=SPLIT_AT_DATE_LINE, signatures=(), row=split_at_date_line, can_raise=False),
+    Declaration(name=SPLIT_AT_DATE_LINE, signatures=(), row=split_at_date_line),
     Declaration(name="geohash", signatures=signatures("geo_point -> text"), row=_geohash),
 )
