@@ -19,7 +19,7 @@ OPENING: Final = datetime(2024, 3, 1, tzinfo=UTC)
 SPAN_S: Final = 730 * 86_400
 
 _TABLES: Final = (
-    "customers (id {key} PRIMARY KEY, email text, phone text, name text, country text, visits integer)",
+    "customers (id {key} PRIMARY KEY, email text, phone text, name {sorted_text}, country text, visits integer)",
     "products (id {key} PRIMARY KEY, title text, price integer, tags text[])",
     "orders (id {key} PRIMARY KEY, reference text, customer_id {key}, created timestamptz, state text,"
     " total integer, address text, details {object})",
@@ -97,6 +97,8 @@ class Shop:
         """Fill in the parts of a statement that depend on the keys or on the server."""
         return sql.format(
             key="uuid" if self.has_uuids else "bigint",
+            # With another collation, PostgreSQL's index could not serve both a prefix and the order.
+            sorted_text='text COLLATE "C"' if is_postgres else "text",
             object="jsonb" if is_postgres else "object AS (coupon text, channel text)",
             coupon="details ->> 'coupon'" if is_postgres else "details['coupon']",
             has_tag="tags @> ARRAY[$1]" if is_postgres else "$1 = ANY(tags)",
