@@ -300,9 +300,9 @@ class WriteService:
         return await self._on_all_shards(plan.tables, ask, is_implicit=plan.is_implicit)
 
     def refresh_nowait(self, tables: Collection[str]) -> bool:
-        """Do an implicit :meth:`refresh` of tables and partitions and return True, or return False if it must wait.
+        """Make the tables' writes visible to scans without waiting. Return False if :meth:`refresh` is needed instead.
 
-        It need not wait if each of a few shards has its only copy on this node.
+        This works only for a few shards, each of which has its only copy on this node.
         """
         state, shards = self._cluster.state, list[tuple[str, int]]()
         for uuid in tables:

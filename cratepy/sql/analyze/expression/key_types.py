@@ -55,7 +55,7 @@ def write_objects_as_json(context: Context, value: Expression) -> Expression:
 def remove_key_types(
     context: Context, value: Expression, target: DataType, declared: DataType = UNDEFINED, *, is_stored: bool = False
 ) -> Expression:
-    """Prepare objects for a place of the type ``target``, by converting the numbers that will have no type there.
+    """Convert an object's NUMERIC and REAL keys to plain JSON numbers, unless ``target`` gives them the same type.
 
     An integer or a double in ``target`` counts as no type unless it is in ``declared`` too, since nothing casts to it.
     ``is_stored`` tells that the place is a column, whose dynamic objects infer the types of new keys.

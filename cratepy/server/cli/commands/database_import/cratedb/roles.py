@@ -100,7 +100,7 @@ def create_roles(roles: Roles, target: Target) -> None:
 
 @_advising_on_privileges()
 def grant_privileges(privileges: Sequence[Privilege], target: Target, *, failed: Collection[RelationName] = ()) -> None:
-    """Apply the privileges. ``failed`` has the tables that the import has not found equal.
+    """Repeat the source's privileges in the target. ``failed`` names the tables whose import has failed.
 
     If such a table does not exist, it cannot get its DENY, and its rows may lie under a temporary name. Grants that
     would open it therefore wait for the next run. If it exists, it may have unrelated rows, and so gets no GRANT.
