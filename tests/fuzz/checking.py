@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import random
 from collections import Counter
 from collections.abc import Iterator, Sequence
@@ -12,7 +13,7 @@ from tests.fuzz import times
 from tests.fuzz.analytical import AnalyticalQueries
 from tests.fuzz.closed_indexes import choose_closed
 from tests.fuzz.comparing import WRITE, Comparison, Failure
-from tests.fuzz.databases import TABLE_SETTINGS, Database, open_duckdb
+from tests.fuzz.databases import TABLE_SETTINGS, Database, Refused, open_duckdb
 from tests.fuzz.indexes import replace_indexes
 from tests.fuzz.lookups import LookupQueries
 from tests.fuzz.marks import plain
@@ -72,6 +73,8 @@ class Checker:
         self._rows: list[tuple[str, str]] = []
         self._is_forced = False
         self._kinds_seen: set[str] = set()
+        #: If a test sets this, it counts the statements that each rule of the planner has changed.
+        self.rule_counts: Counter[str] | None = None
 
     def check(self, seed: int, grammar: str, *, shrinks: bool) -> Failure | None:
         """Generate the statement for this seed and compare its answers. Return the failure, if any."""
@@ -88,6 +91,9 @@ class Checker:
         else:
             text, templates = self._generate(seed, grammar)
         comparisons = list(self._comparisons(seed, self.duckdb if " ASOF " in text else self.postgres, templates))
+        if self.rule_counts is not None:
+            with contextlib.suppress(Refused):
+                self.rule_counts.update({step for step, _ in self.ours[0].read(f"EXPLAIN VERBOSE {plain(text)}")})
         if grammar == LOOKUPS:
             self._without_lookups.forget_answers()
             comparisons.append(Comparison(self._without_lookups, self.ours[0]))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import random
+from collections import Counter
 from collections.abc import Iterable, Iterator
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 from cratepy.model.settings.access_paths import AccessPath
 from tests import effort
 from tests.fuzz import scalars, small_blocks
+from tests.fuzz.checking import Checker
 from tests.fuzz.dashboards.checking import DashboardChecker
 from tests.fuzz.fuzzer import DASHBOARDS, OPERANDS, SAMPLES, SCALARS, TYPED, Fuzzer
 from tests.fuzz.report import COLD_STATEMENTS, STATEMENTS
@@ -38,6 +40,18 @@ def assert_no_failures(fuzzer: Fuzzer, grammar: str, seeds: Iterable[int]) -> No
     fuzzer.counts.clear()
     failures = [str(failure) for seed in seeds if (failure := fuzzer.check(seed, grammar)) is not None]
     assert not failures, "\n\n".join(failures)
+
+
+def check_and_count_rules(fuzzer: Fuzzer, grammar: str, seeds: Iterable[int]) -> Counter[str]:
+    """Check the seeds, and return the number of statements in whose EXPLAIN VERBOSE each rule appears."""
+    checker = fuzzer.find_checker(grammar)
+    assert isinstance(checker, Checker)
+    counts = checker.rule_counts = Counter()
+    try:
+        assert_no_failures(fuzzer, grammar, seeds)
+    finally:
+        checker.rule_counts = None
+    return counts
 
 
 @pytest.mark.parametrize(
