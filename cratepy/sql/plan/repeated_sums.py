@@ -48,9 +48,9 @@ from cratepy.model.plan.walk import (
     substitute,
 )
 from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.repeatability import is_volatile_relation
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.materialized import Definition, list_in_reading_order
-from cratepy.sql.plan.repeatability import is_volatile_relation
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.sql.plan.unification import unify
 from cratepy.support.records import dataclass

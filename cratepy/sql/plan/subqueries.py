@@ -68,6 +68,7 @@ from cratepy.model.plan.walk import (
     with_items,
     with_output,
 )
+from cratepy.plan_analysis.repeatability import is_repeatable_relation, is_volatile_relation
 from cratepy.plan_analysis.subquery_effects import find_failing_operators, has_one_row_at_most, varies_by_outer_row
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.plan.decorrelation import (
@@ -79,7 +80,6 @@ from cratepy.sql.plan.decorrelation import (
 )
 from cratepy.sql.plan.predicates import merge_predicates
 from cratepy.sql.plan.recursive_steps import read_outer_rows_once
-from cratepy.sql.plan.repeatability import is_repeatable_relation, is_volatile_relation
 from cratepy.sql.plan.row_subqueries import compare_row, expand_row_subquery, is_row_operand
 from cratepy.support.records import dataclass
 from cratepy.types.data_types import BIGINT, BOOLEAN, INTEGER, TypeKind, array_of

@@ -51,9 +51,9 @@ from cratepy.model.plan.walk import (
     with_items,
 )
 from cratepy.plan_analysis.can_raise import may_fail
+from cratepy.plan_analysis.repeatability import is_volatile_relation
 from cratepy.plan_analysis.subquery_effects import operator_may_fail, subquery_may_fail
 from cratepy.plan_analysis.volatility import is_volatile
-from cratepy.sql.plan.repeatability import is_volatile_relation
 from cratepy.support.records import dataclass
 
 #: For each kind of join, the inputs that it never replaces by NULLs.

@@ -64,6 +64,7 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.plan_analysis.can_raise import may_fail
 from cratepy.plan_analysis.dependent_join import DependentJoinPushdown, sign_items
+from cratepy.plan_analysis.repeatability import is_volatile_relation
 from cratepy.plan_analysis.row_order import OrderColumns, OrderedRows
 from cratepy.plan_analysis.subquery_effects import fails_by_outer_row, varies_by_outer_row
 from cratepy.plan_analysis.volatility import is_volatile
@@ -74,7 +75,6 @@ from cratepy.sql.analyze.query.materialization import evaluate_once
 from cratepy.sql.parse import tree
 from cratepy.sql.plan.decorrelation import is_joinable, localize_outer_columns, pull_up_predicates
 from cratepy.sql.plan.order_readers import order_inputs
-from cratepy.sql.plan.repeatability import is_volatile_relation
 from cratepy.sql.plan.rules.filters import rejects_nulls
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import BIGINT, BOOLEAN

@@ -33,11 +33,11 @@ from cratepy.model.plan.relations import (
     output_columns,
 )
 from cratepy.model.plan.walk import expressions_of, operators, pass_through, reference
+from cratepy.plan_analysis.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.plan_analysis.row_order import is_sorted
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.parse import tree
-from cratepy.sql.plan.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import BIGINT
 

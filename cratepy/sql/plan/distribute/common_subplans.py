@@ -28,9 +28,9 @@ from cratepy.model.plan.relations import (
     with_children,
 )
 from cratepy.model.plan.walk import expressions_of, operators, outer_references, subexpressions
+from cratepy.plan_analysis.repeatability import is_repeatable_relation
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
-from cratepy.sql.plan.repeatability import is_repeatable_relation
 
 
 def mark_common_aggregations(plan: QueryPlan, estimates: Estimates) -> QueryPlan:

@@ -70,6 +70,7 @@ from cratepy.model.plan.walk import (
 )
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, may_try
 from cratepy.plan_analysis.older_forms import without_refinements
+from cratepy.plan_analysis.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.plan_analysis.shard_pruning import prune_phases
 from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.protocols.node.capabilities import Capability
@@ -92,7 +93,6 @@ from cratepy.sql.plan.distribute.windows import distribute_window
 from cratepy.sql.plan.lookups.joins import split_lookups
 from cratepy.sql.plan.lookups.parts import KeySplit, Part
 from cratepy.sql.plan.optimizer import Optimized
-from cratepy.sql.plan.repeatability import depends_on_row_order, is_repeatable_relation
 from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.sql.plan.subqueries import is_self_contained
 

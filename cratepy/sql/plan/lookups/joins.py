@@ -44,6 +44,7 @@ from cratepy.model.plan.relations import (
 from cratepy.model.plan.walk import conjunction, operators, reference
 from cratepy.model.settings.access_paths import AccessPath, PlanningScope, is_forced, may_try, pays, take_path
 from cratepy.plan_analysis.can_raise import may_fail, strip_widening
+from cratepy.plan_analysis.repeatability import is_volatile_relation
 from cratepy.sql.plan.cost.cardinality import estimate_cardinality
 from cratepy.sql.plan.cost.estimates import Estimates
 from cratepy.sql.plan.lookups.pages import PageInput, list_page_inputs
@@ -59,7 +60,6 @@ from cratepy.sql.plan.lookups.tracing import (
     replace_at,
     walk_paths,
 )
-from cratepy.sql.plan.repeatability import is_volatile_relation
 from cratepy.sql.plan.rules.limits import max_input_rows
 from cratepy.sql.plan.subqueries import is_self_contained
 from cratepy.types.data_types import BIGINT, BOOLEAN, DataType, TypeKind, array_of
