@@ -18,7 +18,7 @@ from cratepy.execution.commands.key_updates import run_key_update
 from cratepy.execution.commands.passwords import run_role_command
 from cratepy.execution.commands.receivers import ReceiverTests
 from cratepy.execution.commands.repositories import RepositoryStatements
-from cratepy.execution.commands.resizes import run_resize, run_rewrite
+from cratepy.execution.commands.resizes import run_resize, run_rewrite, wait_for_shrinking
 from cratepy.execution.commands.snapshots import SnapshotStatements
 from cratepy.execution.commands.statements import KillExecutor, find_error_if_rows, run_command
 from cratepy.execution.distributed.distributed_copy import DistributedCopy
@@ -101,6 +101,7 @@ from cratepy.model.plan.plans import (
     StatementContext,
     SubscribePlan,
     TransactionPlan,
+    UniquePlan,
     UpdatePlan,
     VerifySnapshotPlan,
 )
@@ -275,6 +276,7 @@ class PlanExecutor:
             case CommandPlan(command=ChangeTable(definition=table)) if _changes_indexes(state, table):
                 with _conflict_if_stale(compiled):
                     result = await self._run_command(plan)
+                await wait_for_shrinking(self._cluster, table)
                 result.warnings = (*result.warnings, *await self._writes.update_indexes(table.uuid))
                 return result
             case CommandPlan():
@@ -342,6 +344,7 @@ class PlanExecutor:
                 | SessionCallsPlan()
                 | ScriptPlan()
                 | ConstraintPlan()
+                | UniquePlan()
                 | AddColumnsPlan()
                 | PreparePlan()
                 | ExecutePlan()

@@ -42,6 +42,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
     has_jsonb_order: bool = True  # Undeclared keys are not ordered as ``jsonb``, and aggregates are not adapted.
     has_postgres_output: bool = True  # Casts to text, ``split_part`` and ``cardinality`` have CrateDB's meaning.
     has_match_formulas: bool = True  # ``search`` uses no index.
+    has_named_shards: bool = True  # A table does not record whether its statement named a number of shards.
     has_source_keys: bool = True  # A column does not record the key of a file that it was made for.
     has_exact_rollups: bool = True  # A new rollup does not get ``has_exact_values``.
     has_set_positions: bool = True  # WITH ORDINALITY numbers its rows with ``generate_series``.

@@ -77,6 +77,7 @@ CONSTRUCTS: Final = {
     "DISTINCT on a {}": Capability.CRATEDB_QUERIES,
     "A fuzzy MATCH on {}, which has no fulltext index,": Capability.FUZZY_VALUES,
     "Adding a key with a default, a constraint or a generation expression": Capability.KEY_RULES,
+    "A unique constraint": Capability.UNIQUE_CONSTRAINTS,
     "An index": Capability.SORTED_INDEXES,
     "The name {} for gen_random_uuid": Capability.THIRD_REVISION,
 }
@@ -140,6 +141,7 @@ def make_target(level: int) -> Target:
         has_jsonb_order=level >= Capability.EVERYDAY_SYNTAX,
         has_postgres_output=level >= Capability.LEVEL_13_FUNCTIONS,
         has_match_formulas=level >= Capability.MATCH_FORMULAS,
+        has_named_shards=level >= Capability.UNIQUE_CONSTRAINTS,
         has_source_keys=level >= Capability.LOG_FILES,
         has_exact_rollups=level >= Capability.EXACT_ROLLUPS,
         has_set_positions=level >= Capability.SET_POSITIONS,

@@ -16,6 +16,7 @@ from cratepy.cluster.metadata.resizes import choose_routing_shards, has_automati
 from cratepy.model.catalog.schema import TableDefinition
 from cratepy.model.catalog.shard_growth import IdLayout, ShardChoice, ShardGrowth, WriteDelay
 from cratepy.model.catalog.table_blocks import is_write_protected
+from cratepy.model.catalog.unique_placement import find_single_shard_index
 from cratepy.model.cluster.commands import AdjustShards, AdvanceResize, BeginResize
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.cluster.write_delays import get_write_delay_ms
@@ -140,6 +141,8 @@ class GrowthPlanner:
 
     def _find_obstacle(self, now: Round, sizing: Sizing, entry: TableDefinition, load: Load, shards: int) -> str:
         """Describe why a table or partition is not resized now, or return an empty string."""
+        if (index := find_single_shard_index(entry)) is not None:
+            return f'the unique constraint "{index.name}" needs one shard'
         if shards < entry.shards * GROWTH_FACTOR_MIN:
             return "so few further shards are not worth copying all rows"
         failed = entry.resize

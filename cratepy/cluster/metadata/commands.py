@@ -32,7 +32,7 @@ from cratepy.cluster.metadata.publications import change_publications, publish_n
 from cratepy.cluster.metadata.schema_limits import check_schema_limits
 from cratepy.cluster.metadata.sequences import change_sequences
 from cratepy.cluster.metadata.subscriptions import change_subscriptions
-from cratepy.cluster.metadata.verifications import end_verification
+from cratepy.cluster.metadata.verifications import begin_shrinking, end_verification
 from cratepy.errors import (
     AnalyzerUnknown,
     DependentObjects,
@@ -220,9 +220,10 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case ChangeTable():
             altered = table_commands.change_table(state, command)
             expiry.check_closing(state, altered, command.definition.uuid)
+            altered = begin_shrinking(state, altered, command.definition.uuid, avoided)
             return expiry.follow_column_changes(state, altered, command.definition.uuid)
         case EndVerification():
-            return end_verification(state, command)
+            return end_verification(state, command, avoided)
         case CreateView():
             return _create_view(state, command)
         case DropView():
@@ -312,7 +313,7 @@ def _dispatch(state: ClusterState, command: Command, avoided: Collection[str]) -
         case EndRestore(id=restore_id, reason=reason):
             return restores.end_restore(state, restore_id, reason)
         case BeginResize():
-            return resizes.begin_resize(state, command, avoided)
+            return resizes.begin_named_resize(state, command, avoided)
         case AdjustShards():
             return resizes.adjust_shards(state, command, avoided)
         case BeginRewrite():

@@ -32,6 +32,7 @@ from cratepy.model.catalog.rewrites import apply_rewrite, find_disturbed_column
 from cratepy.model.catalog.schema import Partition, TableDefinition
 from cratepy.model.catalog.shard_growth import AUTO_SHARDS
 from cratepy.model.catalog.table_blocks import check_not_cold, is_write_protected
+from cratepy.model.catalog.unique_placement import check_enforceable, find_single_shard_index
 from cratepy.model.cluster.commands import (
     AdjustShards,
     AdvanceResize,
@@ -67,6 +68,11 @@ def begin_resize(state: ClusterState, command: BeginResize, avoided: Collection[
     source, running = table.definition, table.definition.running_resize
     subject = f'The number of shards of "{source.name}" cannot be changed'
     _check_replaceable(source, subject)
+    if command.shards > 1 and (index := find_single_shard_index(source)) is not None:
+        raise OperationOnInaccessibleRelation(
+            f'{subject}: the unique constraint "{index.name}" needs one shard. Drop it, or replace it with one that '
+            "includes the routing columns"
+        )
     if source.partition is not None and command.shards != source.shards:
         check_not_cold(source, state.tables[source.partition.table_uuid].definition)
     if (leader := find_leader(state, source)).rewrite is not None:
@@ -82,6 +88,15 @@ def begin_resize(state: ClusterState, command: BeginResize, avoided: Collection[
     check_shard_limit(state, command.shards, are_hidden=True)
     resize = Resize(mirror_uuid=command.mirror_uuid, shards=command.shards, started_ms=command.started_ms)
     return _add_mirrors(state, [replace(source, resize=resize)], avoided)
+
+
+def begin_named_resize(state: ClusterState, command: BeginResize, avoided: Collection[str]) -> ClusterState:
+    """Start the resize that a statement asks for. From then on, no new constraint changes the number of shards."""
+    state = begin_resize(state, command, avoided)
+    table = state.tables[state.current_uuid(command.table_uuid)].definition
+    if table.has_named_shards is False:
+        return with_definitions(state, (replace(table, has_named_shards=True),))
+    return state
 
 
 def adjust_shards(state: ClusterState, command: AdjustShards, avoided: Collection[str]) -> ClusterState:
@@ -151,6 +166,9 @@ def begin_rewrite(state: ClusterState, command: BeginRewrite, avoided: Collectio
         _check_replaceable(entry, f'The table "{target.name}" cannot be rewritten')
         check_not_cold(entry, table.definition)
     check_shard_limit(state, sum(entry.shards for entry in entries if not entry.partitioned_by), are_hidden=True)
+    if not all(map(table.definition.is_verified, table.definition.unique_indexes)):
+        raise VersionConflict(f"Another statement is adding a unique constraint to '{target.name}'")
+    check_enforceable(target)
     retention_policy(target)
     refuse_broken_views(state, table.definition, target)
     resize = Resize(mirror_uuid=command.mirror_uuid, shards=target.shards, started_ms=command.started_ms)

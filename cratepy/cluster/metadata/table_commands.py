@@ -49,6 +49,7 @@ from cratepy.model.catalog.schema import (
 )
 from cratepy.model.catalog.shard_growth import AUTO_SHARDS, ShardGrowth
 from cratepy.model.catalog.sort_keys import SORT_KEY, parse_sort_key
+from cratepy.model.catalog.unique_placement import check_enforceable
 from cratepy.model.cluster.commands import (
     AddColumns,
     AlterTableSettings,
@@ -367,6 +368,7 @@ def change_table(state: ClusterState, command: ChangeTable) -> ClusterState:
         return state
     if known.version != definition.version:
         raise VersionConflict(f"Relation '{known.name}' was changed by another statement at the same time")
+    check_enforceable(definition)
     refuse_broken_views(state, known, definition)
     if known.is_closed is definition.is_closed:
         return _with_definition(state, definition)

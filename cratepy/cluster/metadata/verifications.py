@@ -1,19 +1,41 @@
-"""Applies the end of a verification, the check of a table's rows against a new constraint, to the cluster state.
+"""Applies a verification, the check of a table's rows against a new constraint, to the cluster state.
 
-Several statements may verify one NOT NULL constraint at the same time. It stays if any of them succeeds.
+Several statements may verify one NOT NULL constraint at the same time. It stays if any of them succeeds. A table that
+shrinks for a unique index begins to do so in the state that adds the index, and grows back if the index is removed.
 """
 
 from __future__ import annotations
 
+import contextlib
+from collections.abc import Collection
+from uuid import NAMESPACE_OID, uuid5
+
 from msgspec.structs import replace
 
+from cratepy.cluster.metadata.resizes import begin_resize
 from cratepy.cluster.metadata.table_commands import with_definitions
-from cratepy.errors import VersionConflict
-from cratepy.model.cluster.commands import EndVerification
+from cratepy.errors import CrateError, VersionConflict
+from cratepy.model.catalog.schema import TableDefinition, Verification
+from cratepy.model.catalog.unique_placement import check_enforceable
+from cratepy.model.cluster.commands import BeginResize, EndVerification
 from cratepy.model.cluster.state import ClusterState
 
 
-def end_verification(state: ClusterState, command: EndVerification) -> ClusterState:
+def begin_shrinking(
+    before: ClusterState, after: ClusterState, table_uuid: str, avoided: Collection[str]
+) -> ClusterState:
+    """Start the resize to one shard that a new verification of a table asks for, if it has one."""
+    uuid = after.current_uuid(table_uuid)
+    table = after.tables[uuid].definition
+    for verification in table.unverified:
+        if verification.former_shards and verification not in before.tables[uuid].definition.unverified:
+            # With a record of growth, the resize would count as an automatic one, which gives way to statements.
+            after = with_definitions(after, (replace(table, growth=None),))
+            return begin_resize(after, _plan_resize(table, verification, shards=1), avoided)
+    return after
+
+
+def end_verification(state: ClusterState, command: EndVerification, avoided: Collection[str]) -> ClusterState:
     """Return the state with the constraint verified or removed.
 
     Raise VersionConflict if a constraint was removed before it was reported as verified, because rows may have been
@@ -44,4 +66,18 @@ def end_verification(state: ClusterState, command: EndVerification) -> ClusterSt
         if rewrite is not None:
             rewrite = replace(rewrite, target=rewrite.target.without_constraint(ended.constraint))
         table = replace(table.without_constraint(ended.constraint), rewrite=rewrite)
-    return with_definitions(state, (table,))
+    state = with_definitions(state, (table,))
+    if command.is_verified:
+        check_enforceable(table)
+    elif ended.former_shards:
+        # The index has to go even if the table cannot grow, for example because another index needs one shard by now.
+        with contextlib.suppress(CrateError):
+            return begin_resize(state, _plan_resize(table, ended, shards=ended.former_shards), avoided)
+    return state
+
+
+def _plan_resize(table: TableDefinition, verification: Verification, *, shards: int) -> BeginResize:
+    mirror_uuid = str(uuid5(NAMESPACE_OID, f"{verification.id} {shards}"))
+    return BeginResize(
+        table_uuid=table.uuid, shards=shards, mirror_uuid=mirror_uuid, started_ms=verification.started_ms
+    )

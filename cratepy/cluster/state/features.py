@@ -252,6 +252,13 @@ FEATURES: Final = (
         lambda state: any(table.definition.sorted_indexes for table in state.tables.values()),
         marks_log=False,
     ),
+    StateFeature(
+        Capability.UNIQUE_CONSTRAINTS,
+        "unique constraints",
+        lambda state: any(
+            index.is_unique for table in state.tables.values() for index in table.definition.sorted_indexes
+        ),
+    ),
     StateFeature(Capability.RETENTION_BY_SIZE, "retention by size", _limits_sizes),
     StateFeature(
         Capability.SERIES_PLACEMENT,

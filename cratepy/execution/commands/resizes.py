@@ -13,7 +13,7 @@ from cratepy.errors import CrateError, RequestTimeout, ResizeFailed, error_from_
 from cratepy.execution.commands.statements import run_command
 from cratepy.execution.results import UNKNOWN_ROWS, Result
 from cratepy.execution.writes.rows.conversion import encode_conversion
-from cratepy.model.catalog.schema import Rewrite
+from cratepy.model.catalog.schema import Rewrite, TableDefinition
 from cratepy.model.cluster.commands import AdvanceResize, BeginResize, BeginRewrite
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.plan.plans import ResizePlan, RewritePlan, StatementContext
@@ -54,6 +54,17 @@ async def run_resize(plan: ResizePlan, cluster: ClusterService, clock: Clock) ->
         why = (definition.resize and definition.resize.failure) or "another statement has asked for another number"
         raise ResizeFailed(f"'{definition.name}' keeps its {definition.shards} shards and all its rows: {why}")
     return Result(rowcount=0, warnings=warnings)
+
+
+async def wait_for_shrinking(cluster: ClusterService, table: TableDefinition) -> None:
+    """Wait for the end of the resize, if any, that the master has begun for a new unique index of this definition."""
+
+    def has_ended(state: ClusterState) -> bool:
+        current = state.current(table.uuid)
+        return current is None or current.definition.running_resize is None
+
+    if any(verification.former_shards for verification in table.unverified):
+        await cluster.wait_for(has_ended, timeout_s=math.inf)
 
 
 async def run_rewrite(plan: RewritePlan, context: StatementContext, cluster: ClusterService, clock: Clock) -> Result:

@@ -14,6 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 import trio
+from msgspec.structs import replace
 
 from cratepy import limits
 from cratepy.cluster.service import lowest_protocol_level, until_state
@@ -47,12 +48,16 @@ class Verifications:
         return lowest_protocol_level(self._cluster) >= Capability.CONSTRAINT_VERIFICATIONS
 
     @contextlib.asynccontextmanager
-    async def verify(self, table_oid: int, constraint: str | int) -> AsyncIterator[Verification]:
+    async def verify(
+        self, table_oid: int, constraint: str | int, *, former_shards: int = 0
+    ) -> AsyncIterator[Verification]:
         """Yield a verification, which the block adds to the table with the constraint before it checks the rows.
 
         The constraint stays only if the block succeeds. Raises VersionConflict if it was removed in the meantime.
         """
         verification = Verification(id=self._clock.new_id(), node_id=self._cluster.node_id, constraint=constraint)
+        if former_shards:
+            verification = replace(verification, former_shards=former_shards, started_ms=self._clock.wall_ms())
         self._running.add(verification.id)
         try:
             yield verification

@@ -28,11 +28,13 @@ class ListedIndex(NamedTuple):
     def definition(self) -> SortedIndexDefinition:
         """The declared index, or one that describes the primary key."""
         keys = (IndexKey(sql=quoted_name(name), is_neutral=True) for name in self.table.primary_key)
-        return self.declared or SortedIndexDefinition(name=self.name.name, keys=tuple(keys))
+        return self.declared or SortedIndexDefinition(
+            name=self.name.name, keys=tuple(keys), is_unique=True, is_constraint=True
+        )
 
 
 def list_indexes(table: TableDefinition) -> Iterator[ListedIndex]:
-    """Yield the index of a table's primary key, and then those of CREATE INDEX."""
+    """Yield the index of a table's primary key, and then those of CREATE INDEX and UNIQUE."""
     schema = table.name.schema
     if table.primary_key:
         yield ListedIndex(
@@ -62,16 +64,18 @@ class IndexPrinter(NamedTuple):
         """Return the CREATE INDEX statement. It has the qualified name of the table unless another is given."""
         index, table = listed.definition, listed.table.name
         text = (
-            f"CREATE {'INDEX' if listed.declared else 'UNIQUE INDEX'} {format_identifier(index.name)} "
+            f"CREATE {'UNIQUE INDEX' if index.is_unique else 'INDEX'} {format_identifier(index.name)} "
             f"ON {table_sql or format_identifier(table.schema, table.name)} "
             f"USING {index.method} ({', '.join(map(self._format_key, index.keys))})"
         )
-        if index.included:
-            text += f" INCLUDE ({', '.join(map(self.format_column, index.included))})"
-        if index.options:
-            options = (f"{format_identifier(name)}={quote_literal(value)}" for name, value in index.options)
-            text += f" WITH ({', '.join(options)})"
+        text += self._format_included(index) + _format_nulls(index) + _format_options(index)
         return text if index.condition is None else f"{text} WHERE {self.format_expression(index.condition)}"
+
+    def format_constraint(self, index: SortedIndexDefinition, *, has_options: bool = False) -> str:
+        """Return a constraint without its name, such as ``UNIQUE (a, b)``."""
+        keys = ", ".join(print_bare_expression(without_mark(key.sql))[0] for key in index.keys)
+        text = f"UNIQUE{_format_nulls(index)} ({keys}){self._format_included(index)}"
+        return f"{text}{_format_options(index) if has_options else ''} {index.deferral}".rstrip()
 
     def format_column(self, key: IndexKey) -> str:
         """Return a key without its order. Anything but a column or a call needs parentheses of its own."""
@@ -89,3 +93,15 @@ class IndexPrinter(NamedTuple):
         if key.has_nulls_first != key.is_descending:
             words.append("NULLS FIRST" if key.has_nulls_first else "NULLS LAST")
         return " ".join(filter(None, words))
+
+    def _format_included(self, index: SortedIndexDefinition) -> str:
+        return f" INCLUDE ({', '.join(map(self.format_column, index.included))})" if index.included else ""
+
+
+def _format_nulls(index: SortedIndexDefinition) -> str:
+    return " NULLS NOT DISTINCT" if index.nulls_are_equal else ""
+
+
+def _format_options(index: SortedIndexDefinition) -> str:
+    options = (f"{format_identifier(name)}={quote_literal(value)}" for name, value in index.options)
+    return f" WITH ({', '.join(options)})" if index.options else ""

@@ -148,6 +148,8 @@ def find_widening_obstacle(
     # seconds.
     expressions = [(f"constraint {check.name}", check.sql) for check in definition.checks]
     expressions += [(f"generated column {path}", sql) for path, sql in list_generated(definition).items()]
+    for index in definition.unique_indexes:
+        expressions += [(f"unique index {index.name}", key.sql) for key in (*index.keys, index.condition) if key]
     quoted = [key.replace("'", "''") for key in keys]
     for owner, sql in expressions:
         has_keys = all(_has_word(sql, key) if whole_words else key in sql for key in quoted)

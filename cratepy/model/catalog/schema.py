@@ -174,14 +174,18 @@ class Rewrite(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     changes_values: bool = False
 
 
-class Verification(msgspec.Struct, frozen=True, gc=False, kw_only=True):
+class Verification(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
     """A running statement's check that the rows of a table satisfy a constraint which the statement has added."""
 
     id: str
     #: The node of the statement. The constraint is removed if the statement no longer runs there.
     node_id: str
-    #: The name of a CHECK constraint, or the oid of a NOT NULL column.
+    #: The name of a CHECK constraint, the oid of a NOT NULL column, or the ``constraint_id`` of a unique index.
     constraint: str | int
+    #: If the table shrinks for a unique index, the number of shards to which it returns if the index is removed.
+    former_shards: int = 0
+    #: The start of such a statement, which ``sys.resizes`` shows.
+    started_ms: int = 0
 
 
 class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_defaults=True):
@@ -262,8 +266,19 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
     stays_local: bool = False
     #: Set once the master has chosen a number of shards for a table or partition with ``auto_shards``.
     growth: ShardGrowth | None = None
-    #: The indexes that CREATE INDEX has added. Partitions use those of their table.
+    #: The indexes of CREATE INDEX and of UNIQUE constraints. Partitions use those of their table.
     sorted_indexes: tuple[SortedIndexDefinition, ...] = ()
+    #: True if a statement has named the number of shards. It is None for a table from a dump or an earlier release.
+    has_named_shards: bool | None = None
+
+    @property
+    def unique_indexes(self) -> tuple[SortedIndexDefinition, ...]:
+        """The indexes that refuse duplicates, including those that are not verified yet."""
+        return tuple(index for index in self.sorted_indexes if index.refuses_duplicates)
+
+    def is_verified(self, index: SortedIndexDefinition) -> bool:
+        """Return False while a unique index is being added, so that older rows may still violate it."""
+        return all(verification.constraint != index.constraint_id for verification in self.unverified)
 
     @property
     def has_auto_shards(self) -> bool:
@@ -365,12 +380,13 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
         )
 
     def has_constraint(self, constraint: str | int) -> bool:
-        """Return True if the table has the CHECK constraint of this name, or the NOT NULL column of this oid."""
+        """Return True if the table has the constraint that a :class:`Verification` names."""
         required = (column.oid for column in self.columns if not column.is_nullable)
-        return constraint in (*required, *(check.name for check in self.checks))
+        unique = (index.constraint_id for index in self.unique_indexes)
+        return constraint in (*required, *unique, *(check.name for check in self.checks))
 
     def without_constraint(self, constraint: str | int) -> TableDefinition:
-        """Return the definition without the CHECK constraint of this name, or with the column of this oid nullable.
+        """Return the definition without the constraint that a :class:`Verification` names.
 
         The columns of the primary key stay NOT NULL.
         """
@@ -381,7 +397,8 @@ class TableDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True, omit_
             for column in self.columns
         )
         checks = tuple(check for check in self.checks if check.name != constraint)
-        return msgspec.structs.replace(self, columns=columns, checks=checks)
+        indexes = tuple(index for index in self.sorted_indexes if index.constraint_id != constraint)
+        return msgspec.structs.replace(self, columns=columns, sorted_indexes=indexes, checks=checks)
 
     def column(self, name: str) -> ColumnDefinition | None:
         """Return the top-level column with this name, or None if there is none."""

@@ -1,4 +1,4 @@
-"""Defines the indexes that CREATE INDEX adds to a table. :mod:`cratepy.storage.index` builds and searches them."""
+"""Defines the indexes of CREATE INDEX and of UNIQUE. :mod:`cratepy.storage.index` builds and searches them."""
 
 from __future__ import annotations
 
@@ -53,6 +53,22 @@ class SortedIndexDefinition(msgspec.Struct, frozen=True, gc=False, kw_only=True,
     condition: IndexKey | None = None
     options: tuple[tuple[str, str], ...] = ()
     comment: str = ""
+    #: True if no two rows that satisfy ``condition`` may have equal keys.
+    is_unique: bool = False
+    #: False for a unique index that is only recorded, as ``unenforced = notice`` allows. It still serves lookups.
+    is_enforced: bool = True
+    #: True for NULLS NOT DISTINCT. Otherwise a key with a NULL equals no other key.
+    nulls_are_equal: bool = False
+    #: True if it was declared as a UNIQUE constraint, and not by CREATE UNIQUE INDEX.
+    is_constraint: bool = False
+    #: ``DEFERRABLE`` or ``DEFERRABLE INITIALLY DEFERRED``. It is only shown, because no check can wait for a COMMIT.
+    deferral: str = ""
+    #: Names a unique index to the verification of the rows that were there before it, even if it is renamed meanwhile.
+    constraint_id: str = ""
+
+    @property
+    def refuses_duplicates(self) -> bool:
+        return self.is_unique and self.is_enforced
 
     @property
     def columns(self) -> tuple[IndexKey, ...]:

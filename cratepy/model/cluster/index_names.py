@@ -22,11 +22,11 @@ def find_indexes(state: ClusterState, name: RelationName) -> list[ListedIndex]:
     return [index for table in tables if table.is_relation for index in list_indexes(table) if index.name == name]
 
 
-def list_taken_names(state: ClusterState, schema: str, *, without_uuid: str = "") -> set[str]:
+def list_taken_names(state: ClusterState, schema: str, *, without_table: RelationName | None = None) -> set[str]:
     """Return the names that a new index of a schema cannot have, optionally without those of one table."""
     names = [*(view.name for view in state.views.values()), *(sequence.name for sequence in state.all_sequences())]
     for table in (entry.definition for entry in state.tables.values()):
-        if table.name.schema == schema and table.is_relation and table.uuid != without_uuid:
+        if table.name.schema == schema and table.is_relation and table.name != without_table:
             names += (table.name, *(index.name for index in list_indexes(table)))
     return {name.name for name in names if name.schema == schema}
 
@@ -35,18 +35,19 @@ def name_indexes(state: ClusterState, table: TableDefinition) -> TableDefinition
     """Give a name such as ``orders_day_idx`` to each index of a table that has none, or that of another relation."""
     if not table.sorted_indexes or not table.is_relation:
         return table
-    taken = list_taken_names(state, table.name.schema, without_uuid=table.uuid)
+    taken = list_taken_names(state, table.name.schema, without_table=table.name)
     indexes = list(table.sorted_indexes)
     for position, index in enumerate(indexes):
         if not index.name or index.name in taken:
             siblings = {other.name for other in indexes}
-            name = _choose_name(table.name.name, "_".join(name_index_columns(index)), taken | siblings)
+            ending = "key" if index.is_constraint else "idx"
+            name = _choose_name(table.name.name, "_".join(name_index_columns(index)), ending, taken | siblings)
             indexes[position] = replace(index, name=name)
     return replace(table, sorted_indexes=tuple(indexes))
 
 
-def _choose_name(table: str, columns: str, taken: Collection[str]) -> str:
-    names = (_join_name(table, columns, f"idx{number or ''}") for number in range(len(taken) + 1))
+def _choose_name(table: str, columns: str, ending: str, taken: Collection[str]) -> str:
+    names = (_join_name(table, columns, f"{ending}{number or ''}") for number in range(len(taken) + 1))
     return next(name for name in names if name not in taken)
 
 

@@ -17,6 +17,9 @@ MACHINE_ATTRIBUTE: Final = "_machine"
 #: The attribute of a process that runs only to hand over its shards, because its machine now has fewer processes.
 SURPLUS_ATTRIBUTE: Final = "_surplus"
 
+#: The shards of a table that names no number, in a small cluster.
+DEFAULT_SHARDS_MIN: Final = 4
+
 
 def get_machine_id(node: NodeInfo) -> str:
     """Return the id of the node's machine."""
@@ -51,3 +54,9 @@ def count_data_machines(state: ClusterState) -> int:
 def find_machine_nodes(state: ClusterState, machine_id: str) -> list[NodeInfo]:
     """Return the members of the cluster that run on a machine."""
     return [node for node in state.nodes.values() if get_machine_id(node) == machine_id]
+
+
+def choose_default_shards(nodes: Iterable[NodeInfo]) -> int:
+    """Return the shards of a table that names no number: two for each machine, and at least one for each process."""
+    data_nodes = [info for info in nodes if info.is_data and not is_surplus(info)]
+    return max(DEFAULT_SHARDS_MIN, 2 * count_machines(data_nodes), len(data_nodes))

@@ -46,7 +46,7 @@ EVENTS_BY_PLAN: Final[dict[type, AuditEvent]] = {
     **dict.fromkeys(
         (
             *(plans.CreateTableAsPlan, plans.CreateMaterializedViewPlan, plans.ExtendViewPlan, plans.ImportSchemaPlan),
-            *(plans.ResizePlan, plans.RewritePlan, plans.ConstraintPlan, plans.AddColumnsPlan),
+            *(plans.ResizePlan, plans.RewritePlan, plans.ConstraintPlan, plans.UniquePlan, plans.AddColumnsPlan),
         ),
         AuditEvent.SCHEMA,
     ),

@@ -77,6 +77,7 @@ def authorize_plan(plan: plans.Plan, state: ClusterState, access: Access) -> Non
             | plans.RolePlan()
             | plans.CreateTableAsPlan()
             | plans.ConstraintPlan()
+            | plans.UniquePlan()
             | plans.AddColumnsPlan()
             | plans.CreateMaterializedViewPlan()
         ):

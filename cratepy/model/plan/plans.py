@@ -814,6 +814,16 @@ class ScriptPlan(msgspec.Struct, frozen=True, tag_field="$", tag="script", kw_on
 
     texts: tuple[str, ...]
     are_independent: bool = True
+    #: The statement that takes back the first one if a later one fails.
+    undo: str = ""
+
+
+class UniquePlan(msgspec.Struct, frozen=True, tag_field="$", tag="unique", kw_only=True):
+    """The plan for adding a unique index, the last one of the command's definition, to a table that may have rows."""
+
+    command: ChangeTable
+    #: True if the index is recorded as not enforced when the rows prevent it, instead of failing the statement.
+    accepts_unenforced: bool
 
 
 class ConstraintPlan(msgspec.Struct, frozen=True, tag_field="$", tag="constraint", kw_only=True):
@@ -903,6 +913,7 @@ Plan = (
     | MultiStepPlan
     | ScriptPlan
     | ConstraintPlan
+    | UniquePlan
     | AddColumnsPlan
     | PreparePlan
     | ExecutePlan

@@ -50,6 +50,8 @@ class ColumnDef(msgspec.Struct, frozen=True, kw_only=True):
     #: ``serial``, ``by default`` or ``always``.
     identity: str | None = None
     sequence: SequenceClauses = SequenceClauses()
+    #: Its UNIQUE constraints, which have no keys yet.
+    uniques: tuple[CreateIndexNode, ...] = ()
 
 
 class IndexDef(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,6 +71,7 @@ class CreateTableNode(msgspec.Struct, frozen=True, kw_only=True):
     primary_key_name: str | None = None
     checks: tuple[tuple[str | None, Node, str], ...] = ()
     indexes: tuple[IndexDef, ...] = ()
+    uniques: tuple[CreateIndexNode, ...] = ()
     partitioned_by: tuple[Node, ...] = ()
     clustered_by: Node | None = None
     shards: Node | None = None
@@ -151,7 +154,8 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     """An ALTER TABLE statement with one action.
 
     ``action`` is add, set, reset, rename, rename_column, drop, drop_constraint, set_default, drop_default, open, close,
-    add_check, add_primary_key, set_not_null, drop_not_null, set_type, set_index, owner, unenforced, move or reroute.
+    add_check, add_primary_key, set_not_null, drop_not_null, set_type, set_index, owner, unenforced, move, reroute,
+    add_unique or rename_constraint.
     For reroute, ``names`` holds the command, and ``settings`` holds the shard, node, target and options. For owner,
     ``names`` is empty for CURRENT_USER. For move, it holds the repository, or is empty for LOCAL.
     """
@@ -177,6 +181,10 @@ class AlterTableNode(msgspec.Struct, frozen=True, kw_only=True):
     using: Node | None = None
     #: For add_primary_key, the columns. ``names`` has the constraint's name, if it has one.
     key: tuple[Node, ...] = ()
+    #: For add_unique, the constraint. With USING INDEX it has no keys, and ``names`` has the index.
+    unique: CreateIndexNode | None = None
+    #: For an add whose columns have UNIQUE constraints, the text of the action without those.
+    without_uniques: str = ""
     #: ALTER TABLE ONLY: existing partitions are not changed.
     is_only: bool = False
     #: The WITH (…) clause after SET or RESET.
@@ -665,15 +673,22 @@ class IndexKeyNode(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CreateIndexNode(msgspec.Struct, frozen=True, kw_only=True):
-    """A CREATE INDEX. The name and the text of the condition are empty if it has none."""
+    """A CREATE INDEX or a UNIQUE constraint. The name and the text of the condition are empty if it has none."""
 
     name: str
-    table: tuple[str, ...]
-    method: str
-    keys: tuple[IndexKeyNode, ...]
-    included: tuple[str, ...]
-    options: tuple[tuple[str, str], ...]
-    condition: str
+    #: Empty for a constraint, whose statement names the table.
+    table: tuple[str, ...] = ()
+    method: str = "btree"
+    keys: tuple[IndexKeyNode, ...] = ()
+    included: tuple[str, ...] = ()
+    options: tuple[tuple[str, str], ...] = ()
+    condition: str = ""
+    if_not_exists: bool = False
+    is_unique: bool = False
+    nulls_are_equal: bool = False
+    deferral: str = ""
+    #: For the constraint of a column, the index of its first token and the offset of what follows it.
+    span: tuple[int, int] | None = None
 
 
 class ChangeIndexNode(msgspec.Struct, frozen=True, kw_only=True):

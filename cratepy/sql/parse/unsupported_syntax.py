@@ -71,7 +71,7 @@ _CONSTRUCTS: Final = (
         r"^alter table .*(set §without oids|set §access method|drop §expression|§restart|set §generated|§collate) ",
         "ALTER TABLE with {}",
     ),
-    (r"^alter table .*(?:unique|key) §using index ", "A constraint USING INDEX"),
+    (r"^alter table .*key §using index ", "A primary key USING INDEX"),
     (r"^(?:grant|revoke) .*§with (\w+) option ", "WITH {} OPTION"),
     (
         r"^(?:grant|revoke) (?:\w+ , )*§?(update|delete|truncate|references|trigger|create"
@@ -98,9 +98,8 @@ _CONSTRUCTS: Final = (
     (r"^create .*table .* as §execute ", "CREATE TABLE AS EXECUTE"),
     (r"^create .*view .*§with (?:local |cascaded )?check option ", "WITH CHECK OPTION"),
     (r"^(?:create|alter) .*(?:§exclude (?:using|\() |exclude using §|exclude §?\( .*with )", "An EXCLUDE constraint"),
-    (r"^(?:create|alter) .*unique (?:§nulls|nulls §?(?:not )?§?distinct) ", "UNIQUE with NULLS [NOT] DISTINCT"),
     (
-        r"^(?:create|alter) .*(?:key|unique|check) (?:\( .* \) )?§"
+        r"^(?:create|alter) .*(?:key|check) (?:\( .* \) )?§"
         r"(include|with(?= \()|(?:not )?deferrable|initially|no inherit) ",
         "{} in a constraint",
     ),

@@ -130,8 +130,18 @@ async def run_script(session: Session, compiled: CompiledStatement, _parameters:
         except CrateError as error:
             if not done:
                 raise
+            if plan.undo and await _try_to_undo(session, plan.undo):
+                raise
             raise error.with_message(f"{error.message} ({done} of {len(plan.texts)} steps were done)") from error
     return Result(rowcount=0, notices=tuple(notices), warnings=tuple(warnings))
+
+
+async def _try_to_undo(session: Session, text: str) -> bool:
+    try:
+        await run_text(session, text)
+    except CrateError:
+        return False
+    return True
 
 
 async def add_constraint(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:

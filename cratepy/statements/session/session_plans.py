@@ -45,11 +45,12 @@ from cratepy.model.plan.plans import (
     SetPlan,
     ShowPlan,
     TransactionPlan,
+    UniquePlan,
 )
 from cratepy.model.plan.relations import OutputColumn
 from cratepy.model.settings.session_settings import ROLE, SESSION_AUTHORIZATION
 from cratepy.statements.client_memory import KeptMemory
-from cratepy.statements.session import nested_statements, new_columns
+from cratepy.statements.session import nested_statements, new_columns, unique_constraints
 from cratepy.statements.session.admission import settle
 from cratepy.statements.session.cursors import Cursor
 from cratepy.statements.session.explain import run_explain
@@ -274,6 +275,7 @@ SESSION_PLANS: Final[dict[type, Handler]] = {
     ExecutePlan: nested_statements.execute,
     ScriptPlan: nested_statements.run_script,
     ConstraintPlan: nested_statements.add_constraint,
+    UniquePlan: unique_constraints.add_unique,
     AddColumnsPlan: new_columns.add_columns,
     DeclarePlan: _declare,
     CopyStreamPlan: _reject_copy_stream,

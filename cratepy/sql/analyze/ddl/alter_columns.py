@@ -15,7 +15,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from cratepy.errors import SQLParseError, UnsupportedFeature
+from cratepy.errors import ResourceUnknown, SQLParseError, UnsupportedFeature, VersionConflict
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
 from cratepy.model.catalog.key_rules import list_generated
 from cratepy.model.catalog.names import check_key_name, quoted_name
@@ -29,15 +29,18 @@ from cratepy.model.catalog.schema import (
 )
 from cratepy.model.catalog.sequences import shown_default
 from cratepy.model.catalog.sort_keys import change_sort_key
+from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.catalog.subcolumns import split_path
 from cratepy.model.cluster.commands import ChangeTable, Command
 from cratepy.model.plan.plans import ConstraintPlan, RewritePlan
 from cratepy.sql.analyze.context import Context
 from cratepy.sql.analyze.ddl.column_definitions import analyze_default_sql, column_at, with_column
+from cratepy.sql.analyze.ddl.index_definitions import with_index
 from cratepy.sql.analyze.ddl.index_keys import adapt_indexes, drop_from_indexes, rename_in_indexes
 from cratepy.sql.analyze.ddl.object_keys import drop_keys, rename_key
 from cratepy.sql.analyze.ddl.sequences import with_identity
 from cratepy.sql.analyze.ddl.table_definitions import analyze_check_constraints, check_new_column_name
+from cratepy.sql.analyze.ddl.unique_constraints import check_index_name
 from cratepy.sql.analyze.expression.partition_clause import is_partitioned_by
 from cratepy.sql.analyze.expression.stored_expressions import (
     format_stored_sql,
@@ -77,6 +80,8 @@ def change_table(
         case "drop_constraint":
             # Unenforced constraints are not stored, so a session that accepts them may drop a name that does not exist.
             changed = _without_constraint(replace(node, if_exists=node.if_exists or context.accepts_unenforced), table)
+        case "rename_constraint":
+            changed = _rename_constraint(context, table, *node.names)
         case "drop_not_null":
             column = column_at(table, node.paths[0])
             if column.name in table.primary_key:
@@ -249,7 +254,7 @@ def _rename_index_paths(index: IndexDefinition, moved: Callable[[str], str]) -> 
 
 
 def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:
-    """Return the definition without the named CHECK constraint.
+    """Return the definition without the named constraint.
 
     Raise SQLParseError if there is no such constraint, unless IF EXISTS is given. A primary key cannot be dropped, even
     with IF EXISTS.
@@ -257,11 +262,33 @@ def _without_constraint(node: statement_tree.AlterTableNode, table: TableDefinit
     (name,) = node.names
     if node.if_exists and table.primary_key and name == primary_key_name(table):
         raise UnsupportedFeature("A primary key cannot be dropped: it determines the shard of each row")
+    if (index := _find_unique_constraint(table, name)) is not None:
+        return replace(table, sorted_indexes=tuple(other for other in table.sorted_indexes if other != index))
     left = tuple(check for check in table.checks if check.name != name)
     if len(left) == len(table.checks) and not node.if_exists:
         names = ", ".join(check.name for check in table.checks)
         raise SQLParseError(f"Cannot find a CHECK CONSTRAINT named [{name}], available constraints are: [{names}]")
     return replace(table, checks=left)
+
+
+def _rename_constraint(context: Context, table: TableDefinition, old: str, new: str) -> TableDefinition:
+    """Return the definition after RENAME CONSTRAINT. The index of a constraint has the same name."""
+    check_index_name(context, table, new)
+    if (index := _find_unique_constraint(table, old)) is not None:
+        return with_index(table, replace(index, name=new))
+    if table.primary_key and old == primary_key_name(table):
+        return replace(table, primary_key_name=new)
+    if any(verification.constraint == old for verification in table.unverified):
+        raise VersionConflict(f'The constraint "{old}" is still being added by another statement')
+    if all(check.name != old for check in table.checks):
+        raise ResourceUnknown(f'constraint "{old}" for table "{table.name.name}" does not exist')
+    return replace(
+        table, checks=tuple(replace(check, name=new) if check.name == old else check for check in table.checks)
+    )
+
+
+def _find_unique_constraint(table: TableDefinition, name: str) -> SortedIndexDefinition | None:
+    return next((index for index in table.sorted_indexes if index.is_constraint and index.name == name), None)
 
 
 def _with_default(context: Context, node: statement_tree.AlterTableNode, table: TableDefinition) -> TableDefinition:

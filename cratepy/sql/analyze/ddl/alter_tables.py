@@ -34,7 +34,16 @@ from cratepy.model.cluster.commands import (
     RerouteShard,
     SwapTables,
 )
-from cratepy.model.plan.plans import AddColumnsPlan, ConstraintPlan, NoOperationPlan, ResizePlan, RewritePlan
+from cratepy.model.plan.plans import (
+    AddColumnsPlan,
+    CommandPlan,
+    ConstraintPlan,
+    NoOperationPlan,
+    ResizePlan,
+    RewritePlan,
+    ScriptPlan,
+    UniquePlan,
+)
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.model.settings.values import boolean_value, parse_active_shards, time_ms
 from cratepy.sql.analyze.admin.settings import check_changeable, check_table_setting_name, table_settings
@@ -50,16 +59,19 @@ from cratepy.sql.analyze.ddl.subcolumn_constraints import (
     walk_declarations,
     with_subcolumn_rules,
 )
+from cratepy.sql.analyze.ddl.unique_constraints import add_unique, add_unique_columns, list_column_uniques
 from cratepy.sql.analyze.ddl.view_cycles import refuse_view_cycle
 from cratepy.sql.analyze.expression.option_values import evaluate_constant
 from cratepy.sql.analyze.expression.partition_clause import partition_uuid
 from cratepy.sql.parse import statement_tree
 from cratepy.types.data_types import UNDEFINED, DataType, Field, TypeKind, array_of, object_of
 
+AlterPlan = (
+    CommandPlan | ResizePlan | RewritePlan | ConstraintPlan | UniquePlan | AddColumnsPlan | ScriptPlan | NoOperationPlan
+)
 
-def alter_table(
-    context: Context, node: statement_tree.AlterTableNode
-) -> Command | ResizePlan | RewritePlan | ConstraintPlan | AddColumnsPlan | NoOperationPlan:
+
+def alter_table(context: Context, node: statement_tree.AlterTableNode) -> Command | AlterPlan:
     """Return the command for an ALTER TABLE, or a plan if it has to copy rows, check rows or do nothing."""
     if node.if_table_exists and context.catalog.find(node.name) is None:
         return NoOperationPlan(notice=f'relation "{node.name[-1]}" does not exist, skipping')
@@ -83,6 +95,8 @@ def alter_table(
             return _plan_add_columns(context, node, table)
         case "unenforced":
             return NoOperationPlan()
+        case "add_unique":
+            return add_unique(context, node, table)
         case "add_check" | "set_not_null":
             return alter_columns.add_constraint(context, node, table)
         case "drop_constraint" if context.dump_mode == RESTORE and node.names == (primary_key_name(table),):
@@ -229,11 +243,13 @@ def swap_tables(context: Context, node: statement_tree.SwapTablesNode) -> SwapTa
 
 def _plan_add_columns(
     context: Context, node: statement_tree.AlterTableNode, table: TableDefinition
-) -> AddColumns | AddColumnsPlan | RewritePlan:
+) -> AddColumns | AddColumnsPlan | RewritePlan | ScriptPlan:
     """Analyze ALTER TABLE … ADD COLUMN, for top-level columns and sub-columns."""
     command = _add_columns(context, node, table)
     target = with_subcolumn_rules(context, rewrites.with_added_columns(table, command), node.columns)
     target = analyze_generated_columns(context, target, node.columns)
+    if list_column_uniques(node.columns):
+        return add_unique_columns(context, node, target)
     checks = _new_column_checks(context, node, target)
     target = msgspec.structs.replace(target, checks=(*table.checks, *checks))
     key = tuple(path for path, written in walk_declarations(node.columns) if written.is_primary_key)

@@ -37,22 +37,18 @@ from cratepy.model.cluster.commands import (
 )
 from cratepy.model.cluster.recreation import may_recreate_schema
 from cratepy.model.plan.plans import (
-    AddColumnsPlan,
     CommandPlan,
-    ConstraintPlan,
     NoOperationPlan,
     OptimizePlan,
     Plan,
     RefreshPlan,
-    ResizePlan,
-    RewritePlan,
 )
 from cratepy.model.settings.session_settings import RESTORE
 from cratepy.sql.analyze.admin.settings import optimize_option
 from cratepy.sql.analyze.catalog import CatalogView, SystemTable, split_name
 from cratepy.sql.analyze.context import Context, Stored
 from cratepy.sql.analyze.ddl import materialized_views, table_definitions, text_analyzers
-from cratepy.sql.analyze.ddl.alter_tables import alter_table, swap_tables
+from cratepy.sql.analyze.ddl.alter_tables import AlterPlan, alter_table, swap_tables
 from cratepy.sql.analyze.ddl.blob_tables import create_blob_table
 from cratepy.sql.analyze.ddl.column_definitions import column_at, with_column
 from cratepy.sql.analyze.ddl.foreign import analyze_foreign_ddl
@@ -107,11 +103,7 @@ def analyze_ddl(context: Context, node: statement_tree.DdlStatement) -> tuple[An
         case statement_tree.AlterTableNode():
             materialized_views.check_alter(context, node)
             altered = alter_table(context, node)
-            return (
-                wrap_plan(altered, "ALTER")
-                if isinstance(altered, ResizePlan | RewritePlan | ConstraintPlan | AddColumnsPlan | NoOperationPlan)
-                else _wrap_command(altered, "ALTER")
-            )
+            return wrap_plan(altered, "ALTER") if isinstance(altered, AlterPlan) else _wrap_command(altered, "ALTER")
         case statement_tree.FunctionNode():
             return _wrap_command(analyze_function_ddl(context, node), "CREATE" if node.result else "DROP")
         case statement_tree.ForeignNode():

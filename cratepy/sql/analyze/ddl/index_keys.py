@@ -1,6 +1,6 @@
 """Analyzes the keys of an index, when it is created and again whenever a statement changes their columns.
 
-An index never makes ALTER TABLE fail, because scripts were written while CREATE INDEX had no effect.
+Only a unique index makes ALTER TABLE fail, because scripts were written while CREATE INDEX had no effect.
 """
 
 from __future__ import annotations
@@ -97,6 +97,8 @@ def analyze_indexes_again(
         try:
             kept.append(analyze_index(context, table, index) if index in indexes else index)
         except CrateError as error:
+            if index.refuses_duplicates and not context.accepts_unenforced:
+                raise error.with_message(f'The unique index "{index.name}" would be lost: {error.message}') from error
             context.notices.append(WarningText(f'The index "{index.name}" is dropped: {error.message}'))
     return replace(table, sorted_indexes=tuple(kept))
 

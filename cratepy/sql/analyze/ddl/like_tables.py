@@ -52,7 +52,7 @@ def like_definition(
         sorted_indexes=tuple(
             replace(index, name="", comment=index.comment if "comments" in including else "")
             for index in found.sorted_indexes
-            if has_indexes
+            if has_indexes and found.is_verified(index)
         ),
     )
     if "constraints" not in including:

@@ -41,13 +41,14 @@ from cratepy.model.catalog.source_keys import choose_source_key
 from cratepy.model.catalog.subcolumns import find_key_column, split_path
 from cratepy.model.catalog.temporary_schemas import is_temporary
 from cratepy.model.cluster.commands import CreateTable
-from cratepy.model.cluster.machines import count_machines, is_surplus
+from cratepy.model.cluster.machines import choose_default_shards
 from cratepy.model.cluster.routing import routing_shards_of
 from cratepy.model.plan.expressions import Call, Column, Expression
 from cratepy.model.plan.external import FileTable
 from cratepy.model.plan.plans import CommandPlan, InsertPlan
 from cratepy.model.plan.relations import ExternalScan, OutputColumn, Project, Relation, Scan, children, output_columns
 from cratepy.model.plan.walk import operators, subexpressions
+from cratepy.model.settings.session_settings import RESTORE
 from cratepy.model.settings.values import boolean_value
 from cratepy.sql.analyze.admin.settings import table_settings
 from cratepy.sql.analyze.context import Context
@@ -61,6 +62,7 @@ from cratepy.sql.analyze.ddl.subcolumn_constraints import (
     walk_declarations,
     with_subcolumn_rules,
 )
+from cratepy.sql.analyze.ddl.unique_constraints import with_unique_constraints
 from cratepy.sql.analyze.expression.coercion import cast_to
 from cratepy.sql.analyze.expression.expressions import ExpressionAnalyzer
 from cratepy.sql.analyze.expression.key_types import omit_copied_keys
@@ -128,8 +130,12 @@ def create_table(context: Context, node: statement_tree.CreateTableNode, *, is_b
 def _plan_create(context: Context, definition: TableDefinition, node: statement_tree.CreateTableNode) -> CommandPlan:
     """Return the plan that creates the table. Raise RelationAlreadyExists on a conflict without IF NOT EXISTS."""
     name = definition.name
-    if context.catalog.find((name.schema, name.name)) is not None and not node.if_not_exists:
+    exists, notice_count = context.catalog.find((name.schema, name.name)) is not None, len(context.notices)
+    if exists and not node.if_not_exists:
         raise RelationAlreadyExists(f"Relation '{name}' already exists.")
+    definition = with_unique_constraints(context, definition, node)
+    if exists:
+        del context.notices[notice_count:]
     return CommandPlan(command=CreateTable(definition=definition, if_not_exists=node.if_not_exists))
 
 
@@ -377,12 +383,12 @@ def _with_layout(
     settings: dict[str, SettingValue],
 ) -> TableDefinition:
     """Return the definition with its numbers of shards and replicas, its column policy and its settings."""
-    # By default there are two shards for each machine, and at least one for each process.
-    data_nodes = [info for info in context.catalog.state.nodes.values() if info.is_data and not is_surplus(info)]
     begins_small = is_temporary(definition.name.schema) or settings.get(AUTO_SHARDS)
-    shards = 1 if begins_small else max(4, 2 * count_machines(data_nodes), len(data_nodes))
+    shards = 1 if begins_small else choose_default_shards(context.catalog.state.nodes.values())
     if node.shards is not None:
         shards = validate_shard_count(evaluate_constant(context, node.shards))
+    # A dump has the number of every table, so it does not show who chose it.
+    is_choice_known = context.target.has_named_shards and (node.shards is None or context.dump_mode != RESTORE)
     kept = dict(settings)
     if "number_of_shards" in kept:
         raise SQLParseError('Invalid property "number_of_shards" passed to [ALTER | CREATE] TABLE statement')
@@ -398,6 +404,7 @@ def _with_layout(
     return msgspec.structs.replace(
         definition,
         shards=shards,
+        has_named_shards=node.shards is not None if is_choice_known else None,
         routing_shards=routing_shards,
         replicas=replicas,
         column_policy=policy,

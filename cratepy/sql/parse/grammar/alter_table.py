@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 import msgspec
 
 from cratepy.errors import UnsupportedFeature
 from cratepy.sql.parse.grammar.expressions import parse_expression, parse_list
+from cratepy.sql.parse.grammar.indexes import is_at_unique, parse_unique
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.sequences import parse_identity_options
 from cratepy.sql.parse.grammar.table_elements import (
@@ -21,12 +23,7 @@ from cratepy.sql.parse.grammar.table_elements import (
     parse_with_text,
 )
 from cratepy.sql.parse.grammar.type_names import parse_type
-from cratepy.sql.parse.grammar.unenforced import (
-    parse_column_list,
-    record_unenforced_unique,
-    take_deferral,
-    take_reference,
-)
+from cratepy.sql.parse.grammar.unenforced import take_deferral, take_reference
 from cratepy.sql.parse.statement_tree import AlterTableNode, ColumnDef, ScriptNode, Statement
 from cratepy.sql.parse.tokens import Cursor
 
@@ -78,6 +75,10 @@ def _parse_action(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
         return AlterTableNode(name=name, action="reset", names=names)
     if cursor.take_words("rename", "to"):
         return AlterTableNode(name=name, action="rename", names=parse_qualified_name(cursor))
+    if cursor.peek(3) == "to" and cursor.take_words("rename", "constraint"):
+        constraint = cursor.name()
+        cursor.expect("to")
+        return AlterTableNode(name=name, action="rename_constraint", names=(constraint, cursor.name()))
     if cursor.take("rename"):
         cursor.take("column")
         old = parse_column_path(cursor)
@@ -143,6 +144,7 @@ def _parse_add(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
     """Parse the columns or the constraint after ALTER TABLE … ADD."""
     if _is_constraint(cursor, 0):
         return _parse_add_constraint(cursor, name)
+    start = cursor.start
     columns: list[ColumnDef] = []
     optional: list[tuple[str, ...]] = []
     while not columns or (not _is_constraint(cursor, 2) and cursor.take_words(",", "add")):
@@ -151,22 +153,33 @@ def _parse_add(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
         columns.append(parse_column(cursor))
         if if_not_exists:
             optional.append((columns[-1].name, *columns[-1].path))
-    return AlterTableNode(name=name, action="add", columns=tuple(columns), optional_paths=tuple(optional))
+    pieces = []
+    for first, after in _find_unique_spans(columns):
+        pieces.append(cursor.snippet(start, first))
+        start = after
+    text = "\n".join(("ADD", *pieces, cursor.snippet(start, cursor.index))) if pieces else ""
+    return AlterTableNode(
+        name=name, action="add", columns=tuple(columns), optional_paths=tuple(optional), without_uniques=text
+    )
+
+
+def _find_unique_spans(columns: Sequence[ColumnDef]) -> Iterator[tuple[int, int]]:
+    """Yield the spans of the UNIQUE constraints of columns and their sub-columns, in the order of the text."""
+    for column in columns:
+        if column.type is not None:
+            yield from _find_unique_spans(column.type.columns or ())
+        yield from (unique.span for unique in column.uniques if unique.span is not None)
 
 
 def _is_constraint(cursor: Cursor, ahead: int) -> bool:
     """Return True if a table constraint begins ``ahead`` tokens after the cursor."""
     words = cursor.peek(ahead), cursor.peek(ahead + 1)
-    return words[0] == "constraint" or words in (
-        ("check", "("),
-        ("unique", "("),
-        ("foreign", "key"),
-        ("primary", "key"),
-    )
+    others = (("check", "("), ("foreign", "key"), ("primary", "key"))
+    return words[0] == "constraint" or words in others or is_at_unique(cursor, ahead)
 
 
 def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNode:
-    """Parse the constraint after ALTER TABLE … ADD. Any but CHECK and PRIMARY KEY is recorded as unenforced."""
+    """Parse the constraint after ALTER TABLE … ADD. A foreign key is recorded as unenforced."""
     constraint = cursor.name() if cursor.take("constraint") else None
     if cursor.take_words("check", "("):
         check = (constraint, *parse_with_text(cursor))
@@ -182,8 +195,10 @@ def _parse_add_constraint(cursor: Cursor, name: tuple[str, ...]) -> AlterTableNo
         take_deferral(cursor)
         return AlterTableNode(name=name, action="add_primary_key", key=key, names=(constraint,) if constraint else ())
     if cursor.take("unique"):
-        record_unenforced_unique(cursor, f"({', '.join(parse_column_list(cursor))})")
-    elif not take_reference(cursor):
+        existing = (cursor.any_word(),) if cursor.take_words("using", "index") else ()
+        unique = parse_unique(cursor, constraint, has_columns=not existing)
+        return AlterTableNode(name=name, action="add_unique", unique=unique, names=existing)
+    if not take_reference(cursor):
         raise cursor.error("expecting {'CHECK', 'UNIQUE', 'FOREIGN', 'PRIMARY'}")
     take_deferral(cursor)
     return AlterTableNode(name=name, action="unenforced")

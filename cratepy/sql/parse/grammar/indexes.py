@@ -1,12 +1,14 @@
-"""Parses CREATE, ALTER and DROP INDEX, COMMENT ON INDEX and REINDEX."""
+"""Parses CREATE, ALTER and DROP INDEX, COMMENT ON INDEX, REINDEX and UNIQUE constraints."""
 
 from __future__ import annotations
 
 from cratepy.errors import CrateError
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.sql_text import quote_literal
 from cratepy.sql.parse.grammar.expressions import parse_expression
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
+from cratepy.sql.parse.grammar.unenforced import take_deferral
 from cratepy.sql.parse.statement_tree import ChangeIndexNode, CreateIndexNode, IndexKeyNode, ScriptNode, Statement
 from cratepy.sql.parse.tokens import Cursor
 
@@ -34,9 +36,48 @@ def parse_index_statement(cursor: Cursor) -> Statement | None:
     return found
 
 
+def is_at_unique(cursor: Cursor, ahead: int = 0) -> bool:
+    """Return True if a table's UNIQUE constraint begins ``ahead`` tokens on. A column may be named ``unique`` too."""
+    return cursor.peek(ahead) == "unique" and cursor.peek(ahead + 1) in ("(", "nulls", "using")
+
+
+def parse_unique(cursor: Cursor, name: str | None, *, has_columns: bool) -> CreateIndexNode:
+    """Parse the rest of a constraint after UNIQUE. That of a column has no list of columns."""
+
+    def parse_key() -> IndexKeyNode:
+        text = quoted_name(cursor.any_word())
+        while cursor.take("["):
+            text += f"[{quote_literal(cursor.string())}]"
+            cursor.expect("]")
+        return IndexKeyNode(text=text)
+
+    nulls_are_equal = _parse_nulls(cursor)
+    keys = cursor.parse_parenthesized(parse_key) if has_columns else ()
+    included = cursor.parse_parenthesized(cursor.any_word) if cursor.take("include") else ()
+    options = _parse_options(cursor) if cursor.take("with") else ()
+    if cursor.take_words("using", "index", "tablespace"):
+        cursor.any_word()
+    return CreateIndexNode(
+        name=name or "",
+        keys=keys,
+        included=included,
+        options=options,
+        is_unique=True,
+        nulls_are_equal=nulls_are_equal,
+        deferral=take_deferral(cursor),
+    )
+
+
+def _parse_nulls(cursor: Cursor) -> bool:
+    """Parse an optional NULLS [NOT] DISTINCT, and return True if it has the NOT."""
+    return not cursor.take_words("nulls", "distinct") and cursor.take_words("nulls", "not", "distinct")
+
+
 def _parse_known_form(cursor: Cursor) -> Statement | None:
     if cursor.take_words("create", "index"):
-        return _parse_create(cursor)
+        return _parse_create(cursor, is_unique=False)
+    if cursor.take_words("create", "unique", "index"):
+        return _parse_create(cursor, is_unique=True)
     if cursor.take_words("drop", "index"):
         return _parse_drop(cursor)
     if cursor.take_words("alter", "index"):
@@ -56,9 +97,9 @@ def _parse_known_form(cursor: Cursor) -> Statement | None:
     return None
 
 
-def _parse_create(cursor: Cursor) -> CreateIndexNode:
+def _parse_create(cursor: Cursor, *, is_unique: bool) -> CreateIndexNode:
     cursor.take("concurrently")  # No build blocks writes.
-    cursor.take_words("if", "not", "exists")
+    if_not_exists = cursor.take_words("if", "not", "exists")
     name = "" if cursor.key == "on" else cursor.any_word()
     cursor.expect("on")
     cursor.take("only")
@@ -68,9 +109,7 @@ def _parse_create(cursor: Cursor) -> CreateIndexNode:
     keys = cursor.parse_list(_parse_key)
     cursor.expect(")")
     included = cursor.parse_parenthesized(cursor.any_word) if cursor.take("include") else ()
-    if cursor.take("nulls"):  # It matters only to a unique index.
-        cursor.take("not")
-        cursor.expect("distinct")
+    nulls_are_equal = _parse_nulls(cursor) and is_unique
     options = _parse_options(cursor) if cursor.take("with") else ()
     if cursor.take("tablespace"):
         cursor.any_word()
@@ -80,7 +119,16 @@ def _parse_create(cursor: Cursor) -> CreateIndexNode:
         parse_expression(cursor)
         condition = cursor.snippet(start, cursor.index)
     return CreateIndexNode(
-        name=name, table=table, method=method, keys=keys, included=included, options=options, condition=condition
+        name=name,
+        table=table,
+        method=method,
+        keys=keys,
+        included=included,
+        options=options,
+        condition=condition,
+        if_not_exists=if_not_exists,
+        is_unique=is_unique,
+        nulls_are_equal=nulls_are_equal,
     )
 
 

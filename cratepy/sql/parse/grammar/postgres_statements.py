@@ -10,7 +10,7 @@ from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.expressions import parse_list
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.type_names import parse_type
-from cratepy.sql.parse.grammar.unenforced import record_unenforced_lock, record_unenforced_unique
+from cratepy.sql.parse.grammar.unenforced import record_unenforced_lock
 from cratepy.sql.parse.statement_tree import NoOperation, Statement
 from cratepy.sql.parse.tokens import STRING, Cursor
 
@@ -39,8 +39,8 @@ _UNSUPPORTED_OBJECTS: Final = {
 def parse_no_op_statement(cursor: Cursor) -> Statement | None:
     """Parse a statement that is accepted without effect, such as VACUUM.
 
-    Return None for any other statement. CREATE UNIQUE INDEX and LOCK are also recorded in ``cursor.unenforced``. Raises
-    UnsupportedFeature for an attempt to create an unsupported kind of object.
+    Return None for any other statement. LOCK and an unknown form of CREATE UNIQUE INDEX are also recorded in
+    ``cursor.unenforced``. Raises UnsupportedFeature for an attempt to create an unsupported kind of object.
     """
     for words, reason in _NO_OP_REASONS.items():
         if cursor.take_words(*words.split()):
@@ -53,7 +53,7 @@ def parse_no_op_statement(cursor: Cursor) -> Statement | None:
             cursor.skip_rest()
             return NoOperation(f"DROP {kind.upper()}", notice=f"there is no such {kind}, skipping")
     if cursor.take_words("create", "unique", "index"):
-        record_unenforced_unique(cursor, "INDEX")
+        cursor.unenforced.append("UNIQUE INDEX is not enforced: this form of the statement is not supported")
         cursor.skip_rest()
         return NoOperation("CREATE INDEX")
     for kind in ("schema", "function"):

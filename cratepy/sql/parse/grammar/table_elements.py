@@ -19,15 +19,11 @@ from cratepy.model.catalog.dump_hints import read_hints
 from cratepy.model.catalog.full_text import subcolumn_path
 from cratepy.sql.parse import statement_tree, tree
 from cratepy.sql.parse.grammar.expressions import parse_expression, parse_list, parse_value
+from cratepy.sql.parse.grammar.indexes import is_at_unique, parse_unique
 from cratepy.sql.parse.grammar.queries import parse_qualified_name
 from cratepy.sql.parse.grammar.sequences import SERIAL_TYPES, parse_identity_options
 from cratepy.sql.parse.grammar.type_names import parse_type, skip_array_sizes
-from cratepy.sql.parse.grammar.unenforced import (
-    parse_column_list,
-    record_unenforced_unique,
-    take_deferral,
-    take_reference,
-)
+from cratepy.sql.parse.grammar.unenforced import take_reference
 from cratepy.sql.parse.statement_tree import ColumnDef
 from cratepy.sql.parse.tokens import QUOTED, STRING, Cursor, tokenize_statements
 from cratepy.sql.parse.tree import Node
@@ -58,11 +54,11 @@ _COLUMN_WORDS = frozenset(
 _LIKE_PARTS = ("comments", "constraints", "defaults", "generated", "identity", "indexes", "storage")
 
 
-def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> ColumnDef:
+def parse_column(cursor: Cursor) -> ColumnDef:
     """Parse a column definition, ``name [type] constraint*``.
 
     In ALTER TABLE ADD the name may be a path such as ``o['k']``. A SERIAL type becomes an integer type with an
-    identity. A UNIQUE constraint is appended to ``uniques`` if that is given, and is otherwise recorded as unenforced.
+    identity.
     """
     name, *path = parse_column_path(cursor)
     written, start = None, cursor.start
@@ -79,11 +75,6 @@ def parse_column(cursor: Cursor, uniques: list[list[str]] | None = None) -> Colu
         if not _parse_constraint(cursor, fields, checks, constraint_name):
             if constraint_name is not None:
                 raise cursor.error()
-            if fields.pop("is_unique", False):
-                if uniques is None:
-                    record_unenforced_unique(cursor, f"({name})")
-                else:
-                    uniques.append([name])
             if fields.get("identity") == "always" and not _is_integer(written):
                 # A sequence cannot fill a non-integer column, so ``identity`` is the name of another column here.
                 del fields["identity"]
@@ -200,8 +191,9 @@ def _parse_constraint(
         checks.append((name, *parse_with_text(cursor)))
         cursor.expect(")")
     elif cursor.take("unique"):
-        take_deferral(cursor)
-        fields["is_unique"] = True
+        first = cursor.index - (1 if name is None else 3)
+        unique = parse_unique(cursor, name, has_columns=False)
+        fields["uniques"] = (*fields.get("uniques", ()), replace(unique, span=(first, cursor.start)))
     elif cursor.take("collate"):
         fields["collation"] = parse_qualified_name(cursor)[-1]
     else:
@@ -316,7 +308,6 @@ def parse_table_elements(cursor: Cursor) -> dict[str, Any]:
     checks: list[tuple[str | None, Node, str]] = []
     indexes: list[statement_tree.IndexDef] = []
     fields: dict[str, Any] = {}
-    uniques: list[list[str]] = []
     cursor.expect("(")
     while True:
         name = cursor.name() if cursor.take("constraint") else None
@@ -334,9 +325,9 @@ def parse_table_elements(cursor: Cursor) -> dict[str, Any]:
             checks.append((name, *parse_with_text(cursor)))
             cursor.expect(")")
             cursor.take_words("no", "inherit")
-        elif cursor.peek() == "(" and cursor.take("unique"):
-            uniques.append(parse_column_list(cursor))
-            take_deferral(cursor)
+        elif is_at_unique(cursor):
+            cursor.advance()
+            fields["uniques"] = (*fields.get("uniques", ()), parse_unique(cursor, name, has_columns=True))
         elif cursor.key == "foreign" and cursor.peek() == "key":
             take_reference(cursor)
         elif name is not None:
@@ -344,30 +335,10 @@ def parse_table_elements(cursor: Cursor) -> dict[str, Any]:
         elif cursor.key == "index" and cursor.peek(2) == "using":
             indexes.append(_parse_index(cursor))
         else:
-            columns.append(parse_column(cursor, uniques))
+            columns.append(parse_column(cursor))
         if not cursor.take(","):
             cursor.expect(")")
-            _record_unenforced_uniques(cursor, uniques, columns, fields.get("primary_key", ()))
             return {**fields, "columns": tuple(columns), "checks": tuple(checks), "indexes": tuple(indexes)}
-
-
-def _record_unenforced_uniques(
-    cursor: Cursor, uniques: list[list[str]], columns: list[ColumnDef], listed: tuple[Node, ...]
-) -> None:
-    """Record each UNIQUE constraint as unenforced, unless it contains the whole primary key and so holds anyway.
-
-    ``listed`` are the columns of the table's PRIMARY KEY (…) clause, if it has one.
-    """
-    key = {node.parts[0] if isinstance(node, tree.Name) else "" for node in listed}
-    key |= {column.name for column in columns if _is_in_key(column)}
-    for names in uniques:
-        if not key or not key.issubset(names):
-            record_unenforced_unique(cursor, f"({', '.join(names)})")
-
-
-def _is_in_key(column: ColumnDef) -> bool:
-    """Return True if the column, or one of its sub-columns, is declared PRIMARY KEY."""
-    return column.is_primary_key or (column.type is not None and any(map(_is_in_key, column.type.columns or ())))
 
 
 def _parse_index(cursor: Cursor) -> statement_tree.IndexDef:

@@ -5,13 +5,6 @@ from __future__ import annotations
 from cratepy.sql.parse.tokens import Cursor
 
 
-def record_unenforced_unique(cursor: Cursor, what: str) -> None:
-    """Add a message to ``cursor.unenforced`` that the UNIQUE constraint or index ``what`` is not enforced."""
-    cursor.unenforced.append(
-        f"UNIQUE {what} is not enforced: only rows with the same primary key are guaranteed to be on the same shard"
-    )
-
-
 def record_unenforced_lock(cursor: Cursor, what: str) -> None:
     """Add a message to ``cursor.unenforced`` that the locking clause or statement ``what`` is not enforced."""
     cursor.unenforced.append(f"{what} is not enforced: there are no locks; compare _seq_no and _primary_term instead")
@@ -33,10 +26,14 @@ def _parse_separated_words(cursor: Cursor, between: str) -> list[str]:
     return names
 
 
-def take_deferral(cursor: Cursor) -> None:
-    """Skip optional DEFERRABLE, INITIALLY and NOT VALID clauses."""
-    for words in ("not deferrable", "deferrable", "initially deferred", "initially immediate", "not valid"):
-        cursor.take_words(*words.split())
+def take_deferral(cursor: Cursor) -> str:
+    """Parse optional DEFERRABLE, INITIALLY and NOT VALID clauses. Return the deferral as PostgreSQL prints it."""
+    timings = ("initially deferred", "initially immediate")
+    clauses = (*timings, "not deferrable", "deferrable", *timings, "not valid")
+    found = [words for words in clauses if cursor.take_words(*words.split())]
+    if "initially deferred" in found:
+        return "DEFERRABLE INITIALLY DEFERRED"
+    return "DEFERRABLE" if "deferrable" in found else ""
 
 
 def take_reference(cursor: Cursor) -> bool:

@@ -1,0 +1,168 @@
+"""Adds a unique index to a table that may have rows, while writers go on.
+
+1. A query looks for duplicates, so that the usual failure changes nothing.
+2. The index is published with a verification, and primaries refuse new duplicates. In the same change of the cluster
+   state, the master begins to shrink the table if the index needs one shard.
+3. Once the resize and the earlier writes have ended, the query runs again. Only its success makes the index valid.
+
+If the statement ends in any other way, the master removes the index and gives the table its former number of shards.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Final
+
+import trio
+from msgspec.structs import replace
+
+from cratepy import limits
+from cratepy.errors import CrateError, DuplicateKey, JobKilled, ResizeFailed, UnsupportedFeature, VersionConflict
+from cratepy.execution.commands.resizes import wait_for_shrinking
+from cratepy.execution.multi_step import collect_rows
+from cratepy.execution.results import Result
+from cratepy.model.catalog.cut_keys import WarningText
+from cratepy.model.catalog.index_text import IndexPrinter
+from cratepy.model.catalog.names import quoted_name
+from cratepy.model.catalog.schema import TableDefinition
+from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
+from cratepy.model.catalog.unique_placement import (
+    SHRINK_ROWS_MAX,
+    can_enforce,
+    describe_remedies,
+    describe_single_shard,
+    follows_routing,
+)
+from cratepy.model.cluster.commands import ChangeTable
+from cratepy.model.cluster.partitions import check_all_blocks
+from cratepy.model.plan.plans import CommandPlan, CompiledStatement, UniquePlan
+from cratepy.statements.session.nested_statements import run_text
+
+if TYPE_CHECKING:
+    from cratepy.statements.session.session import Session
+
+#: How long a failed statement waits for its table to have the former number of shards. The master goes on without it.
+REGROW_WAIT_S: Final = 30.0
+#: The characters of each value that an error shows.
+SHOWN_VALUE_CHARS_MAX: Final = 1_000
+
+
+async def add_unique(session: Session, compiled: CompiledStatement, _parameters: Sequence[Any]) -> Result:
+    """Add a unique index if no two rows have equal keys. Otherwise raise DuplicateKey, or record it as not enforced."""
+    assert isinstance(compiled.plan, UniquePlan)
+    try:
+        await _check_beforehand(session, compiled.plan.command.definition)
+        return await _add(session, compiled.text, is_enforced=True)
+    except CrateError as error:
+        # After a failure of the cluster, the client has to try again rather than go on without its constraint.
+        is_lasting = error.http_status < 500 or isinstance(error, ResizeFailed)
+        if not compiled.plan.accepts_unenforced or not is_lasting or isinstance(error, JobKilled | VersionConflict):
+            raise
+        result = await _add(session, compiled.text, is_enforced=False)
+        result.notices += (WarningText(f"UNIQUE is not enforced: {error.message}"),)
+        return result
+
+
+async def _check_beforehand(session: Session, table: TableDefinition) -> None:
+    """Raise an error if the table is too large to shrink for its last index, or surely has a duplicate."""
+    index = table.sorted_indexes[-1]
+    if not can_enforce(table, index):
+        await run_text(session, f"REFRESH TABLE {quoted_name(table.name.schema, table.name.name)}")
+        if await session.services.execution.count_rows(table.uuid, table.name) > SHRINK_ROWS_MAX:
+            raise UnsupportedFeature(
+                f'UNIQUE "{index.name}" needs one shard, and {table.name} is not shrunk automatically because it has '
+                f"more than {SHRINK_ROWS_MAX} rows. {describe_remedies(table, index)}"
+            )
+    # Shards are read at different moments, so one query can see a value both before and after it moved to another row.
+    duplicate = await _find_duplicate(session, table, index)
+    if duplicate is not None and duplicate == await _find_duplicate(session, table, index):
+        raise _duplicate_error(session, index, duplicate)
+
+
+async def _add(session: Session, text: str, *, is_enforced: bool) -> Result:
+    """Compile the statement for the table as it is now, and add its index. Start again if the table changes."""
+    for _ in range(limits.ROUTING_RETRIES_MAX):
+        compiled = await session.compile(text)
+        if not isinstance(compiled.plan, UniquePlan):
+            return await session.execute(compiled)
+        table = compiled.plan.command.definition
+        *others, index = table.sorted_indexes
+        with contextlib.suppress(VersionConflict):
+            if is_enforced:
+                return await _add_and_verify(session, compiled, table, index)
+            recorded = replace(table, sorted_indexes=(*others, replace(index, is_enforced=False)))
+            return await _change_table(session, compiled, recorded)
+    raise VersionConflict("The table was changed by other statements again and again")
+
+
+async def _add_and_verify(
+    session: Session, compiled: CompiledStatement, table: TableDefinition, index: SortedIndexDefinition
+) -> Result:
+    """Publish a definition with a new index, and check the rows once no writer can add a duplicate."""
+    # Another statement that has shrunk the table may still fail, and leave it to this one to undo that.
+    shards = max([(table.running_resize or table).shards, *(other.former_shards for other in table.unverified)])
+    shrinks = max(shards, table.shards) > 1 and not follows_routing(table, index)
+    verify = session.services.execution.verifications.verify
+    try:
+        async with verify(table.oid, index.constraint_id, former_shards=shards if shrinks else 0) as verification:
+            table = replace(table, unverified=(*table.unverified, verification))
+            if shrinks and table.has_named_shards is None:
+                table = replace(table, has_named_shards=False)  # These resizes must not pass for those of a user.
+            result = await _change_table(session, compiled, table)
+            current = _get_current(session, table)
+            if not can_enforce(current, index):
+                if current.resize is None or not current.resize.failure:
+                    raise VersionConflict(f"The new constraint of '{table.name}' was removed")
+                raise ResizeFailed(f'{table.name} could not get one shard for "{index.name}": {current.resize.failure}')
+            if (duplicate := await _find_duplicate(session, table, index)) is not None:
+                raise _duplicate_error(session, index, duplicate)
+    except DuplicateKey:
+        with trio.move_on_after(REGROW_WAIT_S):
+            await wait_for_shrinking(session.services.cluster, table)
+        raise
+    if shrinks:
+        result.notices += (describe_single_shard(table, index),)
+    return result
+
+
+async def _change_table(session: Session, compiled: CompiledStatement, table: TableDefinition) -> Result:
+    step = CommandPlan(command=ChangeTable(definition=table), awaits_writes_to=table.uuid)
+    return await session.execute(replace(compiled, plan=step, may_recompile=False))
+
+
+def _get_current(session: Session, table: TableDefinition) -> TableDefinition:
+    """Return a table's present definition. Raise an error if a query for its name would not read all its rows."""
+    state = session.services.cluster.state
+    current = state.table(table.name)
+    if current is None or current.definition.oid != table.oid:
+        raise VersionConflict(f"Relation '{table.name}' was dropped or renamed while its rows were checked")
+    check_all_blocks(state, current.definition, "READ")  # A query leaves out closed partitions.
+    return current.definition
+
+
+async def _find_duplicate(
+    session: Session, table: TableDefinition, index: SortedIndexDefinition
+) -> Sequence[Any] | None:
+    """Return the oldest key that several rows have, or None. It is their last ``_seq_no`` and the values as texts."""
+    name, printer = quoted_name(table.name.schema, table.name.name), IndexPrinter(session.settings.is_postgres)
+    keys = {f"k{number}": printer.format_expression(key) for number, key in enumerate(index.keys)}
+    condition = "true" if index.condition is None else printer.format_expression(index.condition)
+    items = ", ".join(f"{sql} AS {key}" for key, sql in keys.items())
+    rows = f"SELECT _seq_no AS seq_no, {items} FROM {name} WHERE {condition}"
+    is_compared = "true" if index.nulls_are_equal else " AND ".join(f"{key} IS NOT NULL" for key in keys)
+    query = (
+        f"SELECT max(seq_no), {', '.join(f'{key}::text' for key in keys)} FROM ({rows}) AS indexed WHERE {is_compared} "
+        f"GROUP BY {', '.join(f'indexed.{key}' for key in keys)} HAVING count(*) > 1 ORDER BY 1, 2 LIMIT 1"
+    )
+    _get_current(session, table)
+    await run_text(session, f"REFRESH TABLE {name}")
+    found = await collect_rows(await run_text(session, query))
+    _get_current(session, table)
+    return found[0] if found else None
+
+
+def _duplicate_error(session: Session, index: SortedIndexDefinition, duplicate: Sequence[Any]) -> DuplicateKey:
+    keys = ", ".join(map(IndexPrinter(session.settings.is_postgres, is_pretty=True).format_column, index.keys))
+    values = ", ".join("null" if value is None else value[:SHOWN_VALUE_CHARS_MAX] for value in duplicate[1:])
+    return DuplicateKey(f'could not create unique index "{index.name}": Key ({keys})=({values}) is duplicated')
