@@ -18,7 +18,9 @@ import msgspec
 from cratepy.errors import RestoreIncompatible
 from cratepy.model.catalog.inferred_types import is_inferred_at, is_widening, may_reference
 from cratepy.model.catalog.schema import ColumnDefinition, Keys, TableDefinition
+from cratepy.model.catalog.sorted_indexes import SortedIndexDefinition
 from cratepy.model.catalog.subcolumns import split_path
+from cratepy.model.catalog.unique_placement import is_implied_by_key
 from cratepy.model.cluster.routing import clustered_position, routing_column
 from cratepy.storage.text.fields import text_fields
 from cratepy.types.arrow import stored_type
@@ -101,6 +103,15 @@ def _find_differences(saved: TableDefinition, existing: TableDefinition, *, is_s
         is_known = any(old.name == check.name if has_new_names else old.sql == check.sql for old in saved.checks)
         if not is_known and any(may_reference(check.sql, column.name) for column in old_columns):
             yield f"the rows may violate constraint '{check.name}'"
+    held = [_describe_uniqueness(index) for index in saved.unique_indexes]
+    for index in existing.unique_indexes:
+        if _describe_uniqueness(index) not in held and not is_implied_by_key(existing, index):
+            yield f"the rows may violate unique constraint '{index.name}'"
+
+
+def _describe_uniqueness(index: SortedIndexDefinition) -> tuple[object, ...]:
+    """Return what a unique index compares, without the names of the index and of its columns."""
+    return index.nulls_are_equal, *(key and (key.source, key.expression) for key in (index.condition, *index.keys))
 
 
 def _find_column_differences(saved: TableDefinition, existing: TableDefinition) -> Iterator[str]:

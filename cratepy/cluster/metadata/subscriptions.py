@@ -50,6 +50,7 @@ from cratepy.model.catalog.names import check_relation_name
 from cratepy.model.catalog.roles import Access
 from cratepy.model.catalog.schema import FULL_DISK_BLOCK, OLDEST_SEGMENT_FORMAT, Partition, TableDefinition
 from cratepy.model.catalog.sort_keys import carry_sort_key
+from cratepy.model.catalog.unique_placement import find_single_shard_index
 from cratepy.model.cluster.commands import (
     CreateSubscription,
     DropSubscription,
@@ -164,6 +165,8 @@ def _sync_subscription(
         published = replace(published, tables=tuple(replace(remote, growth=None) for remote in published.tables))
     if not state.all_nodes_have(Capability.SORTED_INDEXES):
         published = replace(published, tables=tuple(replace(remote, sorted_indexes=()) for remote in published.tables))
+    elif not state.all_nodes_have(Capability.UNIQUE_CONSTRAINTS):
+        published = replace(published, tables=tuple(map(_without_unique_indexes, published.tables)))
     before = state
     problems: list[CrateError] = [PublicationUnknown(f"Publication '{name}' unknown") for name in published.unknown]
     mirrors = _find_mirrors(state, subscription.name)
@@ -187,6 +190,15 @@ def _sync_subscription(
     problem = problems[0].message if problems else ""
     state = _with_subscription(state, replace(subscription, cluster_uuid=published.cluster_uuid, problem=problem))
     return state, problems
+
+
+def _without_unique_indexes(table: TableDefinition) -> TableDefinition:
+    return replace(table, sorted_indexes=tuple(index for index in table.sorted_indexes if not index.is_unique))
+
+
+def _has_too_many_shards(local: TableDefinition, remote: TableDefinition) -> bool:
+    """Return True if a local copy could not enforce the unique indexes of the published table after a failover."""
+    return local.shards > 1 and find_single_shard_index(remote.make_standalone()) is not None
 
 
 def _find_mirrors(state: ClusterState, subscription: str) -> dict[str, TableDefinition]:
@@ -235,8 +247,8 @@ def _sync_mirror(
     source = _build_mirror_source(subscription, remote)
     if known is not None and may_stage:
         state, known = follow_publisher(state, known, remote, remotes)
-    if known is not None and not can_follow(state, known, source):
-        if may_stage or is_outdated(known):
+    if known is not None and (not can_follow(state, known, source) or _has_too_many_shards(known, remote)):
+        if may_stage or is_outdated(known) or _has_too_many_shards(known, remote):
             partitions = list_partitions(state, state.tables[known.uuid])
             stopped = [
                 (partition.uuid, partition.mirror_of) for partition in partitions if partition.mirror_of is not None
@@ -377,15 +389,20 @@ def _sync_replacement(
     Whatever it has copied from a source that the publisher has replaced again is dropped.
     """
     table, source = state.tables[table_uuid].definition, _build_mirror_source(subscription, remote)
-    if table.replacement_uuid and not can_follow(state, state.tables[table.replacement_uuid].definition, source):
+    begun = state.tables[table.replacement_uuid].definition if table.replacement_uuid else None
+    if begun is not None and (not can_follow(state, begun, source) or _has_too_many_shards(begun, remote)):
         state = drop_replacement(state, table_uuid)
         table = state.tables[table_uuid].definition
     if table.replacement_uuid:
         known = state.tables[table.replacement_uuid].definition
         staging = _stage(_adopt_schema(known, remote, subscription), table)
+        if not table.partitioned_by:
+            staging = replace(staging, shards=known.shards)
         state = state if staging == known else with_definitions(state, (staging,))
     else:
         wanted = _stage(replace(_build_copy(remote, subscription), settings={}), table)
+        if _has_too_many_shards(wanted, remote):
+            wanted = replace(wanted, shards=1)
         state, (staging,) = _create_mirrors(state, subscription, [wanted], avoided)
         state = with_definitions(state, (replace(table, replacement_uuid=staging.uuid),))
     staged = _by_source(list_partitions(state, state.tables[staging.uuid]))

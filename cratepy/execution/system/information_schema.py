@@ -22,6 +22,7 @@ from cratepy.functions.analysis.analyzers import (
 )
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction
 from cratepy.model.catalog.full_text import AnalyzerDefinition, subcolumn_path
+from cratepy.model.catalog.index_text import list_unique_constraints
 from cratepy.model.catalog.names import BLOB_SCHEMA, CATALOG_NAME, DEFAULT_SCHEMA, RelationName
 from cratepy.model.catalog.schema import CheckConstraint, ColumnDefinition, TableDefinition, primary_key_name
 from cratepy.model.catalog.sequences import shown_default
@@ -29,6 +30,7 @@ from cratepy.model.catalog.sort_keys import SORT_KEY, show_sort_key
 from cratepy.model.catalog.stored_sql import list_quoted_names, print_stored_sql
 from cratepy.model.catalog.system_tables import required_system_columns, system_tables
 from cratepy.model.catalog.temporary_schemas import is_temporary
+from cratepy.model.catalog.unique_placement import list_key_columns
 from cratepy.model.cluster.partitions import partition_ident, typed_values
 from cratepy.model.cluster.state import ClusterState
 from cratepy.model.settings.table_values import read_table_setting
@@ -372,7 +374,7 @@ def _views(view: SystemView) -> Iterator[Row]:
 
 
 def _table_constraints(view: SystemView) -> Iterator[Row]:
-    """Yield a row for each primary key, check and NOT NULL constraint of the user tables."""
+    """Yield a row for each constraint of the user tables, including NOT NULL."""
     for definition in view.list_selected_tables():
         base = {
             "constraint_catalog": CATALOG_NAME,
@@ -382,9 +384,19 @@ def _table_constraints(view: SystemView) -> Iterator[Row]:
             "table_name": definition.name.name,
             "initially_deferred": "NO",
             "is_deferrable": "NO",
+            "enforced": "YES",
         }
         if definition.primary_key:
             yield base | {"constraint_name": primary_key_name(definition), "constraint_type": "PRIMARY KEY"}
+        for index in (listed.definition for listed in list_unique_constraints(definition)):
+            yield base | {
+                "constraint_name": index.name,
+                "constraint_type": "UNIQUE",
+                "is_deferrable": "YES" if index.deferral else "NO",
+                "initially_deferred": "YES" if index.deferral.endswith("DEFERRED") else "NO",
+                "enforced": "YES" if index.is_enforced else "NO",
+                "nulls_distinct": "NO" if index.nulls_are_equal else "YES",
+            }
         for check in definition.checks:
             yield base | {"constraint_name": check.name, "constraint_type": "CHECK"}
         for column in definition.columns:
@@ -393,14 +405,23 @@ def _table_constraints(view: SystemView) -> Iterator[Row]:
                 yield base | {"constraint_name": name, "constraint_type": "CHECK"}
 
 
+def _list_key_parts(definition: TableDefinition) -> Iterator[tuple[str, int, str]]:
+    """Yield the constraint, the position and the name of each column of the primary key and the unique constraints."""
+    keys = {primary_key_name(definition): list(definition.primary_key)}
+    for listed in list_unique_constraints(definition):
+        keys[listed.name.name] = list_key_columns(definition, listed.definition)
+    for name, columns in keys.items():
+        yield from ((name, position, column) for position, column in enumerate(columns, start=1))
+
+
 def _key_column_usage(view: SystemView) -> Iterator[Row]:
-    """Yield a row for each primary key column of the user tables."""
+    """Yield a row for each column of each key of the user tables."""
     for definition in view.list_selected_tables():
-        for position, column in enumerate(definition.primary_key, start=1):
+        for constraint, position, column in _list_key_parts(definition):
             yield {
                 "constraint_catalog": CATALOG_NAME,
                 "constraint_schema": definition.name.schema,
-                "constraint_name": primary_key_name(definition),
+                "constraint_name": constraint,
                 "table_catalog": CATALOG_NAME,
                 "table_schema": definition.name.schema,
                 "table_name": definition.name.name,
@@ -416,9 +437,9 @@ def list_checked_columns(definition: TableDefinition, check: CheckConstraint) ->
 
 
 def _constraint_column_usage(view: SystemView) -> Iterator[Row]:
-    """Yield a row for each column of each primary key and check of the user tables."""
+    """Yield a row for each column of each key and check of the user tables."""
     for definition in user_tables(view.state):
-        used = [(primary_key_name(definition), column) for column in definition.primary_key]
+        used = [(constraint, column) for constraint, _, column in _list_key_parts(definition)]
         for check in definition.checks:
             used += [(check.name, column) for column in list_checked_columns(definition, check)]
         for constraint, column in used:

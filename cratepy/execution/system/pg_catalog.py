@@ -14,6 +14,7 @@ from cratepy.execution.system.information_schema import schema_names, user_table
 from cratepy.execution.system.pg_indexes import (
     list_index_columns,
     list_selected_indexes,
+    number_index_columns,
     number_key_columns,
     pg_index,
     pg_indexes,
@@ -23,7 +24,7 @@ from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.functions.catalog.function_descriptions import pseudo_type_oid
 from cratepy.functions.registry import procedures
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction, user_type
-from cratepy.model.catalog.index_text import list_indexes
+from cratepy.model.catalog.index_text import list_indexes, list_unique_constraints
 from cratepy.model.catalog.names import CATALOG_NAME, RelationName
 from cratepy.model.catalog.oids import (
     DATABASE_OID,
@@ -282,13 +283,22 @@ def _pg_description(view: SystemView) -> Iterator[Row]:
 
 
 def _pg_constraint(view: SystemView) -> Iterator[Row]:
-    """Yield a ``pg_constraint`` row for each primary key and check constraint of the user tables."""
+    """Yield a ``pg_constraint`` row for each constraint of the user tables."""
     for definition in map(view.show_table, view.list_selected_tables()):
         if definition.primary_key:
             keys = number_key_columns(definition)
             yield _constraint_row(definition, primary_key_name(definition), "p", keys=keys)
         for check in definition.checks:
             yield _constraint_row(definition, check.name, "c", text=print_stored_sql(check.sql))
+        for listed in list_unique_constraints(definition):
+            index = listed.definition
+            yield _constraint_row(definition, index.name, "u", keys=number_index_columns(listed)[: len(index.keys)]) | {
+                "conindid": listed.oid,
+                "condeferrable": bool(index.deferral),
+                "condeferred": index.deferral.endswith("DEFERRED"),
+                "convalidated": index.is_enforced and definition.is_verified(index),
+                "conenforced": index.is_enforced,
+            }
 
 
 def _constraint_row(
@@ -301,7 +311,7 @@ def _constraint_row(
 ) -> Row:
     """Build a ``pg_constraint`` row.
 
-    ``kind`` is "p" for a primary key with ``keys``, or "c" for a check with ``text``.
+    ``kind`` is "p" or "u" for a primary key or a unique constraint with ``keys``, or "c" for a check with ``text``.
     """
     return {
         "oid": constraint_oid(definition.oid, name),
@@ -311,6 +321,7 @@ def _constraint_row(
         "condeferrable": False,
         "condeferred": False,
         "convalidated": True,
+        "conenforced": True,
         "conrelid": definition.oid,
         "contypid": 0,
         "conindid": definition.oid + PRIMARY_KEY_INDEX_OFFSET if kind == "p" else 0,

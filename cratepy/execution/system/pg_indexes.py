@@ -36,7 +36,7 @@ def number_key_columns(table: TableDefinition) -> list[int]:
     return [numbers[name if name in numbers else split_path(name)[0]] for name in table.primary_key]
 
 
-def _number_columns(listed: ListedIndex) -> list[int]:
+def number_index_columns(listed: ListedIndex) -> list[int]:
     """Return the number in its table of each column of an index, or 0 for an expression."""
     if listed.declared is None:
         return number_key_columns(listed.table)
@@ -47,20 +47,21 @@ def _number_columns(listed: ListedIndex) -> list[int]:
 def pg_index(view: SystemView) -> Iterator[Row]:
     printer = IndexPrinter(shows_postgres_sql(view.context))
     for listed in (listed for table in view.list_selected_tables() for listed in list_indexes(table)):
-        index, numbers = listed.definition, _number_columns(listed)
+        index, numbers = listed.definition, number_index_columns(listed)
         expressions = (key for key, number in zip(index.columns, numbers, strict=True) if not number)
         yield {
             "indexrelid": listed.oid,
             "indrelid": listed.table.oid,
             "indnatts": len(numbers),
             "indnkeyatts": len(index.keys),
-            "indisunique": listed.declared is None,
-            "indnullsnotdistinct": False,
+            "indisunique": index.is_unique,
+            "indisenforced": index.refuses_duplicates,
+            "indnullsnotdistinct": index.nulls_are_equal,
             "indisprimary": listed.declared is None,
             "indisexclusion": False,
-            "indimmediate": True,
+            "indimmediate": not index.deferral,
             "indisclustered": False,
-            "indisvalid": True,
+            "indisvalid": listed.table.is_verified(index),
             "indcheckxmin": False,
             "indisready": True,
             "indislive": True,

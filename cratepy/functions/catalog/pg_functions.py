@@ -20,7 +20,7 @@ from cratepy.functions.signatures import Declaration, Volatility, signatures
 from cratepy.model.catalog.catalog_facts import CatalogFacts
 from cratepy.model.catalog.catalog_objects import ForeignTable, RuleGroup, UserFunction
 from cratepy.model.catalog.dump_hints import format_dumped_column
-from cratepy.model.catalog.index_text import IndexPrinter, ListedIndex, list_indexes
+from cratepy.model.catalog.index_text import IndexPrinter, ListedIndex, list_indexes, list_unique_constraints
 from cratepy.model.catalog.keywords import format_identifier
 from cratepy.model.catalog.names import DEFAULT_SCHEMA, RelationName
 from cratepy.model.catalog.oids import constraint_oid, schema_oid, system_relation_oids
@@ -118,6 +118,10 @@ def _get_catalog_index(context: StatementContext) -> _CatalogIndex:
             index.constraints[constraint_oid(table.oid, primary_key_name(table))] = key_definition(table)
         for check in table.checks:
             index.constraints[constraint_oid(table.oid, check.name)] = check_definition(check)
+        for unique in (listed.definition for listed in list_unique_constraints(table)):
+            index.constraints[constraint_oid(table.oid, unique.name)] = IndexPrinter(is_postgres).format_constraint(
+                unique
+            )
     for view in facts.views:
         index.add(view.oid, view.name)
         index.views[view.oid] = replace(view, sql=show_query(view.sql, is_postgres=is_postgres))

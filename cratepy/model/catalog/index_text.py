@@ -44,6 +44,14 @@ def list_indexes(table: TableDefinition) -> Iterator[ListedIndex]:
         yield ListedIndex(index_oid(table.oid, index.number), RelationName(schema, index.name), table, index)
 
 
+def list_unique_constraints(table: TableDefinition) -> Iterator[ListedIndex]:
+    """Yield the UNIQUE constraints that PostgreSQL's catalogs can describe. One on a sub-column is only an index there."""
+    for listed in list_indexes(table):
+        index = listed.declared
+        if index is not None and index.is_constraint and all(key.source.isalnum() for key in index.keys):
+            yield listed
+
+
 def name_index_columns(index: SortedIndexDefinition) -> list[str]:
     """Return a distinct name for each column of an index: that of its column or function, or ``expr``."""
     names: list[str] = []

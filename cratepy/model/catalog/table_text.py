@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 from cratepy.model.catalog.catalog_objects import user_type
 from cratepy.model.catalog.full_text import IndexDefinition, subcolumn_path
+from cratepy.model.catalog.index_text import IndexPrinter, list_indexes, name_index_columns
 from cratepy.model.catalog.materialized_views import MaterializedView
 from cratepy.model.catalog.names import quote_identifier, quoted_name
 from cratepy.model.catalog.schema import ColumnDefinition, SettingValue, TableDefinition
@@ -21,7 +22,7 @@ def _quoted_key(table: TableDefinition, name: str) -> str:
     return quoted_name(name) if table.column(name) is not None else _quoted_path(name)
 
 
-def create_table_text(table: TableDefinition) -> str:
+def create_table_text(table: TableDefinition, *, is_postgres: bool) -> str:
     """Return the CREATE TABLE statement for the table, formatted as CrateDB does."""
     if table.materialized is not None:
         return _create_view_text(table, table.materialized)
@@ -33,9 +34,31 @@ def create_table_text(table: TableDefinition) -> str:
     elements += [
         f"CONSTRAINT {quote_identifier(check.name)} CHECK({print_stored_sql(check.sql)})" for check in table.checks
     ]
-    inner = ",\n".join(f"   {element}" for element in elements)
+    constraints, comments = _describe_unique_indexes(table, IndexPrinter(is_postgres))
+    inner = ",\n".join(f"   {element}" for element in (*elements, *constraints))
+    inner += "".join(f"\n   -- {' '.join(comment.splitlines())}" for comment in comments)
     name = quoted_name(table.name.schema, table.name.name)
     return f"CREATE TABLE IF NOT EXISTS {name} (\n{inner}\n)\n{_storage_text(table)}"
+
+
+def _describe_unique_indexes(table: TableDefinition, printer: IndexPrinter) -> tuple[list[str], list[str]]:
+    """Return the enforced UNIQUE constraints as elements of CREATE TABLE, and the other unique indexes as comments."""
+    constraints, comments = [], []
+    for listed in list_indexes(table):
+        if (index := listed.declared) is None or not index.is_unique or not table.is_verified(index):
+            continue
+        if not index.is_constraint:
+            text = printer.format_statement(listed)
+        elif index.name == "_".join((table.name.name, *name_index_columns(index), "key")):
+            # Without its generated name, the statement can also create a second table in the schema.
+            text = printer.format_constraint(index, has_options=True)
+        else:
+            text = f"CONSTRAINT {quoted_name(index.name)} {printer.format_constraint(index, has_options=True)}"
+        if index.is_constraint and index.is_enforced:
+            constraints.append(text)
+        else:
+            comments.append(text if index.is_enforced else f"Not enforced: {text}")
+    return constraints, comments
 
 
 def _create_view_text(table: TableDefinition, view: MaterializedView) -> str:

@@ -83,6 +83,11 @@ class SnapshotHistory:
             return None
         if newest.name is not first.definition.name:
             newest = replace(newest, name=first.definition.name)
+        # The saved rows may have duplicates that were deleted before a unique index was added.
+        held = {index.constraint_id for index in first.definition.unique_indexes if first.definition.is_verified(index)}
+        for index in newest.unique_indexes:
+            if index.constraint_id and index.constraint_id not in held:
+                newest = newest.without_constraint(index.constraint_id)
         return newest.make_standalone()
 
     def describe(self, uuid: str) -> str:

@@ -127,5 +127,7 @@ def _show_create_table(context: Context, node: statement_tree.ShowStatement) -> 
                 replace(shown_column, type=spell_out_type(shown_column.type)) for shown_column in shown.columns
             ),
         )
-    values = Values(rows=((Literal(create_table_text(shown), TEXT),),), columns=(column,))
+    values = Values(
+        rows=((Literal(create_table_text(shown, is_postgres=context.is_postgres), TEXT),),), columns=(column,)
+    )
     return AnalyzedQuery(relation=values, columns=(column,))

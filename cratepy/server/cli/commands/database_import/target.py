@@ -33,7 +33,12 @@ class Target:
     def __init__(self, client: NodeClient, *, compatibility: str) -> None:
         self.client = client
         self.omissions: list[Omission] = []
-        for setting in (f"compatibility = {compatibility}", "TIME ZONE 'UTC'", "statement_timeout = 0"):
+        for setting in (
+            f"compatibility = {compatibility}",
+            "TIME ZONE 'UTC'",
+            "statement_timeout = 0",
+            "unenforced = error",
+        ):
             self.run(f"SET {setting}")
         listed = self.run("SELECT table_schema, table_name, table_type FROM information_schema.tables")
         self.relations = {RelationName(schema, name) for schema, name, _ in listed}

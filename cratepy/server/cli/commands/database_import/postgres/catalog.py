@@ -65,9 +65,15 @@ _CONSTRAINTS: Final = """
     ORDER BY 1
 """
 _INDEXES: Final = """
-    SELECT relname, pg_get_indexdef(oid), obj_description(oid, 'pg_class')
+    SELECT relname, pg_get_indexdef(oid), obj_description(oid, 'pg_class'), indisunique,
+        (SELECT pg_get_constraintdef(c.oid) FROM pg_constraint c WHERE conindid = indexrelid AND contype = 'u')
     FROM pg_index JOIN pg_class ON oid = indexrelid
     WHERE indrelid = $1 AND indisvalid AND NOT indisprimary AND NOT indisexclusion ORDER BY 1
+"""
+_UNROUTED_INDEXES: Final = """
+    SELECT indexrelid FROM pg_index WHERE indrelid = $1 AND indisvalid AND indisunique AND NOT indisexclusion
+    AND NOT EXISTS (SELECT FROM pg_constraint
+        WHERE conrelid = indrelid AND contype = 'p' AND conkey <@ (indkey::int2[])[0:indnkeyatts - 1])
 """
 #: The join with the sequence itself reports a missing privilege before anything is copied.
 _SEQUENCE: Final = """
@@ -135,12 +141,15 @@ class Column:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Index:
-    """An index. A unique one becomes an ordinary one, which serves the same lookups."""
+    """An index or a unique constraint."""
 
     name: str
     #: The text of CREATE INDEX from USING on.
     definition: str
     comment: str | None
+    is_unique: bool
+    #: The clause of a constraint, such as ``UNIQUE (email)``.
+    constraint: str | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -154,6 +163,8 @@ class Table:
     comment: str | None
     #: An indexed column without NULLs, by whose ranges the rows are copied.
     batched_by: Column | None
+    #: True if a unique index lacks a column of the primary key, by which rows are routed.
+    needs_one_shard: bool
     kind: str = "table"
 
 
@@ -298,6 +309,7 @@ class _CatalogReader:
             indexes=tuple(self._read_indexes(relation["oid"])),
             comment=relation["comment"],
             batched_by=max(ranks, key=ranks.__getitem__, default=None),
+            needs_one_shard=bool(self._source.fetch(_UNROUTED_INDEXES, relation["oid"])),
         )
 
     def _find_obstacle(self, table: RelationName, columns: Sequence[Column], key: Sequence[Column]) -> str | None:
@@ -326,9 +338,15 @@ class _CatalogReader:
         return {name: self._translate(check) for name, check in checks.items()}
 
     def _read_indexes(self, oid: int) -> Iterator[Index]:
-        for name, statement, comment in self._source.fetch(_INDEXES, oid):
+        for name, statement, comment, is_unique, constraint in self._source.fetch(_INDEXES, oid):
             start = next(token.start() for token in _TOKEN.finditer(statement) if token[0] == "USING")
-            yield Index(name=name, definition=self._translate(statement[start:]), comment=comment)
+            yield Index(
+                name=name,
+                definition=self._translate(statement[start:]),
+                comment=comment,
+                is_unique=is_unique,
+                constraint=constraint,
+            )
 
     def _read_column(self, table: RelationName, row: Any) -> Column:
         column_type = self._types.map_column(row["atttypid"], row["atttypmod"])

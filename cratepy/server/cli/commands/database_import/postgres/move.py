@@ -89,12 +89,15 @@ class PostgresMove:
         for name in self._list_missing_checks(table, target):
             self._target.omit(Consequence.ANSWERS, f"check {name} on {table.name}")
         for index in table.indexes:
-            if not self._has_index(target, index):
+            if index.is_unique and not self._has_index(target, index, condition="indisenforced"):
+                self._target.omit(Consequence.ANSWERS, f"unique index {table.name.schema}.{index.name} on {table.name}")
+            elif not self._has_index(target, index):
                 self._target.omit(Consequence.HARMLESS, f"index {table.name.schema}.{index.name} on {table.name}")
         return count
 
     def format_definition(self, table: Table) -> str:
-        return f"({_format_definition(table)})"
+        """Return the columns. The rows go to one shard at once if a unique index is going to need that."""
+        return f"({_format_definition(table)})" + (" CLUSTERED INTO 1 SHARDS" if table.needs_one_shard else "")
 
     def relax(self, table: Table, error: RequestFailed) -> tuple[Table, list[Omission]] | None:
         """Make ordinary columns of the generated ones whose expressions are refused, or have other results here."""
@@ -154,14 +157,17 @@ class PostgresMove:
         schema = relation.name.schema
         for index in relation.indexes:
             subject = f"index {schema}.{index.name} on {relation.name}"
+            if index.is_unique and not self._has_index(target, index, condition="indisenforced"):
+                self._target.attempt(_format_unique(index, target), Consequence.ANSWERS, f"unique {subject}")
+            # If a unique index was refused, an ordinary one serves its lookups. Otherwise this finds the name taken.
             reply = self._client.sql(f"CREATE INDEX {quoted_name(index.name)} ON {target} {index.definition}")
             if self._has_index(target, index):
                 self._comment(f"INDEX {quoted_name(schema, index.name)}", index.comment, on=subject)
             else:
                 self._target.omit(Consequence.HARMLESS, ": ".join((subject, *reply.get("warnings", ()))))
 
-    def _has_index(self, target: str, index: Index) -> bool:
-        query = "SELECT relname FROM pg_index JOIN pg_class ON oid = indexrelid WHERE indrelid"
+    def _has_index(self, target: str, index: Index, *, condition: str = "true") -> bool:
+        query = f"SELECT relname FROM pg_index JOIN pg_class ON oid = indexrelid WHERE {condition} AND indrelid"
         return index.name in self._list_names(query, target)
 
     def _list_missing_checks(self, table: Table, target: str) -> list[str]:
@@ -194,6 +200,12 @@ def _keep_generated(table: Table, names: Collection[str]) -> Table:
     """Return the table in which only these columns are still generated."""
     columns = (column if column.name in names else replace(column, generated=None) for column in table.columns)
     return replace(table, columns=tuple(columns))
+
+
+def _format_unique(index: Index, target: str) -> str:
+    if index.constraint is None:
+        return f"CREATE UNIQUE INDEX {quoted_name(index.name)} ON {target} {index.definition}"
+    return f"ALTER TABLE {target} ADD CONSTRAINT {quoted_name(index.name)} {index.constraint}"
 
 
 def _format_definition(table: Table) -> str:

@@ -34,7 +34,8 @@ _ANSWERS: Final = """
     SELECT format('%s %I on %s', CASE contype WHEN 'f' THEN 'foreign key' WHEN 'u' THEN 'unique constraint'
         WHEN 'p' THEN 'primary key' ELSE 'exclusion constraint' END, conname, name)
         FROM pg_constraint JOIN relations r ON r.oid = conrelid
-        WHERE conparentid = 0 AND (contype IN ('f', 'u', 'x') OR contype = 'p' AND relispartition)
+        WHERE conparentid = 0 AND (contype IN ('f', 'x') OR contype IN ('p', 'u') AND relispartition
+            OR contype = 'u' AND conexclop IS NOT NULL)
     UNION ALL SELECT format('WITHOUT OVERLAPS of %I on %s: only equal periods are refused', conname, name)
         FROM pg_constraint c JOIN relations r ON r.oid = conrelid
         WHERE contype = 'p' AND to_jsonb(c) ->> 'conperiod' = 'true'
@@ -42,7 +43,7 @@ _ANSWERS: Final = """
         FROM pg_constraint JOIN relations r ON r.oid = conrelid WHERE contype = 'n' AND NOT convalidated
     UNION ALL SELECT format('check %I on %s', conname, name) FROM pg_constraint JOIN relations r ON r.oid = conrelid
         WHERE contype = 'c' AND relispartition AND coninhcount = 0
-    UNION ALL SELECT 'unique ' || line FROM indexes WHERE indisunique
+    UNION ALL SELECT 'unique ' || line FROM indexes WHERE indisunique AND NOT is_created
     UNION ALL SELECT line FROM triggers WHERE NOT precedes_inserts
     UNION ALL SELECT format('rule %I on %s', rulename, name) FROM pg_rewrite JOIN relations r ON r.oid = ev_class
         WHERE rulename <> '_RETURN'
