@@ -10,7 +10,7 @@ from __future__ import annotations
 import decimal
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -34,6 +34,8 @@ if TYPE_CHECKING:
     from datafusion import ScalarUDF
 
 _REPEATING_ROWS_MIN: Final = 256
+#: A row function lets the event loop go first once in this many rows.
+_ROWS_PER_TURN: Final = 8
 _ROUNDING: Final = decimal.Context(prec=76, rounding=decimal.ROUND_HALF_UP)
 
 
@@ -174,23 +176,26 @@ def row_kernel(
     ``status`` under ``name``.
     """
 
-    def wanted(rows: Iterable[Any]) -> Iterator[Any]:
-        for row in rows:
-            if status.is_stopped:
-                raise Stopped
-            give_way()
-            yield row
+    is_measured = result.kind == TypeKind.ARRAY or is_text(result)
 
     def kernel(*arrays: Any) -> Any:
         status.rows_in_python[name] += len(arrays[0])
         columns = [from_arrow(array, kind) for array, kind in zip(arrays, arguments, strict=True)]
-        if takes_null:
-            values = (compute(*row) for row in wanted(zip(*columns, strict=True)))
-        elif len(columns) == 1:
-            values = (None if value is None else compute(value) for value in wanted(columns[0]))
-        else:
-            values = (None if None in row else compute(*row) for row in wanted(zip(*columns, strict=True)))
-        return encode_values(collect_within_limit(values, result), result)
+        skips_nulls = not takes_null and any(None in column for column in columns)
+        values: list[Any] = []
+        taken, taken_max = 0, batch_bytes_max()
+        # This is one loop without generators, because each call in it costs as much as a simple function.
+        for index, row in enumerate(zip(*columns, strict=True)):
+            if status.is_stopped:
+                raise Stopped
+            if not index % _ROWS_PER_TURN:
+                give_way()
+            values.append(value := None if skips_nulls and None in row else compute(*row))
+            if is_measured:
+                taken += len(value) if type(value) is str and value.isascii() else value_bytes(value)
+                if taken > taken_max:
+                    raise BatchTooLarge(f"{taken} bytes in {len(values)} rows")
+        return encode_values(values, result)
 
     return kernel
 
@@ -246,12 +251,16 @@ def fallback_kernel(fast: Callable[..., Any], slow: Callable[..., Any], result: 
         values = values if values.type == wanted else values.cast(wanted)
         if not isinstance(found, PartialResult) or not len(left := np.flatnonzero(found.needs_fallback)):
             return values
-        # The slow results are appended to the fast ones, and the rows that needed them point there.
-        indexes = np.arange(len(values))
-        indexes[left] = np.arange(len(values), len(values) + len(left))
-        return take(pa.concat_arrays([values, slow(*(take(array, left) for array in arrays))]), indexes)
+        return replace_rows(values, left, slow(*(take(array, left) for array in arrays)))
 
     return kernel
+
+
+def replace_rows(values: pa.Array, rows: np.ndarray, replacements: pa.Array) -> pa.Array:
+    """Return an array in execution representation with other values at the indexes ``rows``."""
+    indexes = np.arange(len(values))
+    indexes[rows] = np.arange(len(values), len(values) + len(rows))
+    return take(pa.concat_arrays([values, replacements]), indexes)
 
 
 def as_udf(

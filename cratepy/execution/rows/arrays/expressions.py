@@ -329,14 +329,14 @@ def _compile_membership(
 # --- calls and casts -------------------------------------------------------------------------------------------------
 
 
-def _find_implementations(expression: Call | Cast) -> list[Callable[..., Vector | None]]:
-    """Return the implementations of a call or cast that take whole vectors, the fastest first."""
+def _find_implementations(expression: Call | Cast) -> tuple[Callable[..., Vector | None] | None, ...]:
+    """Return the NumPy operation and the Arrow kernel of a call or cast, with None for one that it lacks."""
     if isinstance(expression, Call):
         name = expression.function
         if name.startswith(USER_FUNCTION) or not is_scalar(name) or not declaration_of(name).is_immutable:
             raise NeedsEngine
     operation = find_operation(expression) if isinstance(expression, Call) else find_cast_operation(expression)
-    return [implementation for implementation in (operation, find_kernel(expression)) if implementation is not None]
+    return operation, find_kernel(expression)
 
 
 def _estimate_row_cost(expression: Call | Cast) -> int:
@@ -351,7 +351,8 @@ def _estimate_row_cost(expression: Call | Cast) -> int:
 
 def _compile_call(expression: Call | Cast) -> Compute:
     """Compile a call or cast. Nested calls that only have row functions pass their values on without Arrow."""
-    if implementations := _find_implementations(expression):
+    operation, kernel = _find_implementations(expression)
+    if operation or kernel:
         inputs, by_rows, cost = (
             [*child_expressions(expression)],
             find_row_function(expression),
@@ -364,10 +365,14 @@ def _compile_call(expression: Call | Cast) -> Compute:
 
     def compute(batch: VectorBatch) -> Vector:
         arguments = [compute_argument(batch) for compute_argument in computes]
-        for implementation in implementations:
-            if (found := implementation(*arguments)) is not None:
-                return found
-        return call_by_rows(by_rows, arguments, types, result=expression.type, cost=cost, execution=batch.execution)
+        if operation is not None and (found := operation(*arguments)) is not None:
+            return found
+
+        def compute_rows(given: Sequence[Vector]) -> Vector:
+            return call_by_rows(by_rows, given, types, result=expression.type, cost=cost, execution=batch.execution)
+
+        found = None if kernel is None else kernel(compute_rows, *arguments)
+        return compute_rows(arguments) if found is None else found
 
     return compute
 
@@ -405,7 +410,7 @@ def _compile_row_argument(argument: Expression, inputs: list[Expression]) -> tup
         constant = compile_constant(argument)
         return lambda _, context: itertools.repeat(constant(context)), 0
     is_call = isinstance(argument, Cast) or (isinstance(argument, Call) and argument.function not in _SPECIAL_FORMS)
-    if is_call and isinstance(argument, Call | Cast) and not _find_implementations(argument):
+    if is_call and isinstance(argument, Call | Cast) and not any(_find_implementations(argument)):
         return _compile_rows(argument, inputs)
     index = len(inputs)
     inputs.append(argument)

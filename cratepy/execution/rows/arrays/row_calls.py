@@ -8,7 +8,7 @@ from typing import Any, Final
 import pyarrow as pa
 
 from cratepy.execution.batches import copied_bytes
-from cratepy.execution.engine.kernels import encode_values
+from cratepy.execution.engine.kernels import encode_values, replace_rows
 from cratepy.execution.rows.arrays.groups import encode_key, group_rows
 from cratepy.execution.rows.arrays.vectors import (
     DTYPES,
@@ -37,12 +37,16 @@ ComputeRows = Callable[[Sequence[Iterable[Any]], StatementContext], Iterable[Any
 #: From this many rows on, a function of one column is called once for each distinct value.
 _REPEATING_ROWS_MIN: Final = 32
 _REPEATING_KINDS: Final = WHOLE_KINDS | {TypeKind.TEXT}
+#: A kernel for nested values calls Arrow dozens of times, so the row function is faster for a few small ones.
+_NESTED_KINDS: Final = frozenset({TypeKind.ARRAY, TypeKind.JSON, TypeKind.JSONB, TypeKind.OBJECT})
+_FEW_ROWS: Final = 24
+_FEW_BYTES: Final = 8_192
 
 
 def find_kernel(expression: Call | Cast) -> Callable[..., Vector | None] | None:
     """Return the Arrow kernel of a call or cast as a function of vectors, or None if there is no kernel.
 
-    That function returns None if the kernel leaves a row to the row function.
+    Its first argument computes the rows that the kernel leaves. It returns None if the kernel leaves the whole batch.
     """
     if isinstance(expression, Cast):
         types: tuple[DataType, ...] = (expression.argument.type,)
@@ -60,15 +64,23 @@ def find_kernel(expression: Call | Cast) -> Callable[..., Vector | None] | None:
         return None
     kinds, result = [arrow_type(data_type) for data_type in types], arrow_type(expression.type)
 
-    def call(*arguments: Vector) -> Vector | None:
+    is_costly = isinstance(expression, Call) and declaration_of(expression.function).is_costly
+    is_nested = not is_costly and any(one.kind in _NESTED_KINDS for one in (*types, expression.type))
+
+    def call(compute_rest: Callable[[Sequence[Vector]], Vector], *arguments: Vector) -> Vector | None:
         if not len(arguments[0].values):
             return from_array(pa.nulls(0, result))
-        found = kernel(*map(_to_checked_array, arguments, kinds))
-        if isinstance(found, PartialResult):
-            found = None if found.needs_fallback.any() else found.values
-        if found is None:
+        arrays = list(map(_to_checked_array, arguments, kinds))
+        if is_nested and len(arrays[0]) <= _FEW_ROWS and sum(map(copied_bytes, arrays)) <= _FEW_BYTES:
             return None
-        vector = from_array(found if found.type == result else found.cast(result))
+        if (found := kernel(*arrays)) is None:
+            return None
+        values = found.values if isinstance(found, PartialResult) else found
+        values = values if values.type == result else values.cast(result)
+        if isinstance(found, PartialResult) and len(left := found.needs_fallback.nonzero()[0]):
+            rest = compute_rest([argument.take(left) for argument in arguments])
+            values = replace_rows(values, left, to_array(rest, result))
+        vector = from_array(values)
         if vector.dictionary is not None:
             check_bytes(copied_bytes(vector.dictionary))
         return vector
