@@ -15,6 +15,7 @@ from tests.fuzz.closed_indexes import choose_closed
 from tests.fuzz.comparing import WRITE, Comparison, Failure
 from tests.fuzz.databases import TABLE_SETTINGS, Database, Refused, open_duckdb
 from tests.fuzz.indexes import replace_indexes
+from tests.fuzz.join_rules import JoinRuleQueries
 from tests.fuzz.lookups import LookupQueries
 from tests.fuzz.marks import plain
 from tests.fuzz.nesting import NestedQueries
@@ -34,8 +35,9 @@ GENERATORS = {
     "analytical": AnalyticalQueries,
     "subqueries": FailingSubqueries,
 }
-#: This grammar has turns of its own, in which the sessions force their paths.
-LOOKUPS = "lookups"
+LOOKUPS, JOIN_RULES = "lookups", "join_rules"
+#: These grammars have turns of their own, in which the sessions force their paths.
+_FORCED_GENERATORS = {LOOKUPS: LookupQueries, JOIN_RULES: JoinRuleQueries}
 #: The kind of cluster and the number of shards of each of cratepy's sessions.
 _SESSIONS = ((ORDINARY, 1), (ORDINARY, 4), (SMALL_BATCHES, 4))
 _WRITE_SHARE = 0.04
@@ -82,8 +84,8 @@ class Checker:
         number, is_time = seed // SEEDS_PER_TABLES, grammar == "time"
         if self._tables != (number, is_time):
             self._fill(number, is_time=is_time)
-        if self._is_forced != (grammar == LOOKUPS):
-            self._is_forced = grammar == LOOKUPS
+        if self._is_forced != (grammar in _FORCED_GENERATORS):
+            self._is_forced = grammar in _FORCED_GENERATORS
             for database in self.ours:
                 database.do(f"SET force_optimizations = {'on' if self._is_forced else 'off'}")
         if is_time:
@@ -110,8 +112,8 @@ class Checker:
         """Return a statement over the ordinary tables, and the templates of rewritten forms to compare it with."""
         chance = random.Random(seed)
         generators = GENERATORS | ({"differing": DifferingQueries} if self.is_postgres else {})
-        if grammar == LOOKUPS:
-            generators = {LOOKUPS: LookupQueries}
+        if grammar in _FORCED_GENERATORS:
+            generators = _FORCED_GENERATORS
         queries = generators[[*generators][seed % len(generators)] if grammar == "all" else grammar](chance)
         if chance.random() < _WRITE_SHARE:
             return queries.write("written"), []
