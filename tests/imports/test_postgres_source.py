@@ -17,7 +17,8 @@ STORE = """
 CREATE SCHEMA tools; CREATE EXTENSION "uuid-ossp" SCHEMA tools; CREATE EXTENSION pgcrypto;
 CREATE TABLE store.items (
     id uuid PRIMARY KEY DEFAULT tools.uuid_generate_v4(), batch uuid NOT NULL DEFAULT tools.uuid_generate_v1mc(),
-    token uuid NOT NULL DEFAULT public.gen_random_uuid(), n int, price money DEFAULT 0 CHECK (price >= 0::money),
+    token uuid NOT NULL DEFAULT public.gen_random_uuid(), n int UNIQUE,
+    price money DEFAULT 0 CHECK (price >= 0::money),
     total int GENERATED ALWAYS AS (n * 5) STORED,
     words tsvector GENERATED ALWAYS AS (to_tsvector('simple', n::text)) STORED
 );
@@ -68,7 +69,6 @@ def test_the_application_works_and_omissions_are_ordered_by_consequence(
     assert lists[ANSWERS] > {
         "time zone Asia/Tokyo",
         "search path store",
-        "unique index store.by_token on store.items",
         "tools.uuid_generate_v1mc() in the default of store.items.batch",
     }
     assert ("view store.mine" in lists[ANSWERS]) == has_invokers
@@ -77,8 +77,13 @@ def test_the_application_works_and_omissions_are_ordered_by_consequence(
         "SELECT indexdef FROM pg_indexes WHERE indexname LIKE 'by%' AND schemaname = 'store' ORDER BY 1"
     ).fetchall() == [
         ("CREATE INDEX by_n ON store.items USING btree (n DESC) WHERE (n > 0)",),
-        ("CREATE INDEX by_token ON store.items USING btree (token)",),
+        ("CREATE UNIQUE INDEX by_token ON store.items USING btree (token)",),
     ]
+    assert not any("unique" in line for line in lists[ANSWERS])
+    constraints = "SELECT conname FROM pg_constraint WHERE conrelid = 'store.items'::regclass AND contype = 'u'"
+    assert store.execute(constraints).fetchall() == [("items_n_key",)]
+    with pytest.raises(psycopg.errors.UniqueViolation):
+        store.execute("INSERT INTO store.items (n) VALUES (1)")
     views = store.execute("SELECT relname, reloptions FROM pg_class WHERE relname IN ('mine', 'guarded')").fetchall()
     assert views == [("guarded", ["security_barrier=true"])]
     assert store.execute("INSERT INTO store.items (n) VALUES (5) RETURNING total, price").fetchall() == [(25, 0)]

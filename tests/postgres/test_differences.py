@@ -6,11 +6,8 @@ from psycopg import OperationalError, errors
 from harness.processes import SqlError, polls
 
 UNENFORCED = [
-    "CREATE TEMP TABLE u (id INT PRIMARY KEY, name TEXT UNIQUE)",
-    "CREATE TEMP TABLE u (a INT, b INT, PRIMARY KEY (a, b), CONSTRAINT half UNIQUE (a))",
     "CREATE TEMP TABLE u (id INT REFERENCES t (id) ON DELETE SET NULL NOT NULL)",
     "ALTER TABLE t ADD FOREIGN KEY (id) REFERENCES t DEFERRABLE INITIALLY DEFERRED",
-    "CREATE UNIQUE INDEX ON t (id)",
     "LOCK TABLE t",
     "SELECT * FROM t LIMIT 1 FOR UPDATE SKIP LOCKED",
     "SELECT pg_try_advisory_lock(1)",

@@ -20,7 +20,6 @@ ROUND_TRIPS = [("--format=plain", "--format=custom"), ("--format=custom", "--ins
 LOSSES = [
     (r"COMMENT ON SCHEMA .*", "", "COMMENT does nothing"),
     (r"\nWITH \(fillfactor='90'\)", "", "fillfactor has no effect"),
-    (r"ALTER TABLE ONLY \S+\n.* UNIQUE .*", "", "UNIQUE (email) is not enforced"),
     (r"ALTER TABLE ONLY \S+\n.* FOREIGN KEY .*", "", "REFERENCES shop.customers is not enforced"),
 ]
 

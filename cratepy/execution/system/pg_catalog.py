@@ -22,6 +22,7 @@ from cratepy.execution.system.pg_indexes import (
 from cratepy.execution.system.pg_types import OPERATOR_CLASS_OID, composite_relation_oid, list_io_functions
 from cratepy.execution.system.view import Provider, Row, SystemView
 from cratepy.functions.catalog.function_descriptions import pseudo_type_oid
+from cratepy.functions.catalog.pg_functions import is_dumping
 from cratepy.functions.registry import procedures
 from cratepy.model.catalog.catalog_objects import ForeignTable, UserFunction, user_type
 from cratepy.model.catalog.index_text import list_indexes, list_unique_constraints
@@ -292,6 +293,8 @@ def _pg_constraint(view: SystemView) -> Iterator[Row]:
             yield _constraint_row(definition, check.name, "c", text=print_stored_sql(check.sql))
         for listed in list_unique_constraints(definition):
             index = listed.definition
+            if index.nulls_are_equal and is_dumping(view.context):
+                continue  # pg_dump does not ask a server of version 14 about NULLS, but it copies the text of an index.
             yield _constraint_row(definition, index.name, "u", keys=number_index_columns(listed)[: len(index.keys)]) | {
                 "conindid": listed.oid,
                 "condeferrable": bool(index.deferral),

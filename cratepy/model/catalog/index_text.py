@@ -45,7 +45,7 @@ def list_indexes(table: TableDefinition) -> Iterator[ListedIndex]:
 
 
 def list_unique_constraints(table: TableDefinition) -> Iterator[ListedIndex]:
-    """Yield the UNIQUE constraints that PostgreSQL's catalogs can describe. One on a sub-column is only an index there."""
+    """Yield the UNIQUE constraints for PostgreSQL's catalogs, where one on a sub-column is only an index."""
     for listed in list_indexes(table):
         index = listed.declared
         if index is not None and index.is_constraint and all(key.source.isalnum() for key in index.keys):

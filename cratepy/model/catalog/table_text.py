@@ -22,7 +22,7 @@ def _quoted_key(table: TableDefinition, name: str) -> str:
     return quoted_name(name) if table.column(name) is not None else _quoted_path(name)
 
 
-def create_table_text(table: TableDefinition, *, is_postgres: bool) -> str:
+def create_table_text(table: TableDefinition, *, is_postgres: bool = False) -> str:
     """Return the CREATE TABLE statement for the table, formatted as CrateDB does."""
     if table.materialized is not None:
         return _create_view_text(table, table.materialized)
