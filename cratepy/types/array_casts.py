@@ -19,6 +19,18 @@ import pyarrow as pa
 
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import DATETIME_KINDS, DOUBLE, FLOAT_KINDS, TEXT, DataType, TypeKind, decimal_digits
+from cratepy.types.decimal_arrays import DecimalArray
+from cratepy.types.decimal_conversion import (
+    ARRAY_ROWS_MIN,
+    compute_in_slices,
+    format_numbers,
+    numeric_arrow_type,
+    parse_numbers,
+    read_floats,
+    read_numerics,
+    write_integers,
+    write_numerics,
+)
 from cratepy.types.fixed_width import from_numpy, view_numbers
 from cratepy.types.float_format import float_texts
 from cratepy.types.scalar_casts import round_to_precision
@@ -45,8 +57,10 @@ def find_integer_cast(source: DataType, target: DataType) -> Kernel | None:
     fit = partial(_to_integers, target=target)
     if source.kind == TypeKind.TEXT:
         return _chain(_parse_integers, fit)
-    if source.kind == TypeKind.NUMERIC and decimal_digits(source):
-        return _chain(partial(_rescale_decimals, kind=pa.int64()), fit)
+    if source.kind == TypeKind.NUMERIC:
+        truncate = _through_limbs(read_numerics, write_integers, pa.int64())
+        is_whole = (digits := decimal_digits(source)) is not None and digits[1] == 0
+        return _chain(_or_else(partial(_rescale_decimals, kind=pa.int64()), truncate) if is_whole else truncate, fit)
     if source.kind in DATETIME_KINDS:
         return _chain(partial(_to_timestamps, target=DataType(TypeKind.TIMESTAMP)), fit)
     return fit if source.is_integer or source.kind in FLOAT_KINDS else None
@@ -57,19 +71,26 @@ def find_float_cast(source: DataType, target: DataType) -> Kernel | None:
     fit = partial(_to_floats, kind=(kind := pa.float64() if target == DOUBLE else pa.float32()))
     if source.kind == TypeKind.TEXT or (source.kind == TypeKind.NUMERIC and decimal_digits(source)):
         return _chain(partial(_parse, kind=kind, form=_FLOAT), fit)  # Arrow rounds a decimal's text correctly.
+    if source.kind == TypeKind.NUMERIC:
+        return _chain(_format_numerics(source), partial(_parse, kind=kind, form=_FLOAT), fit)
     if source.has_micros:
         return _chain(_to_fractional_millis, fit)
     return fit if source.is_integer or source.kind in FLOAT_KINDS else None
 
 
 def find_numeric_cast(source: DataType, target: DataType) -> Kernel | None:
-    """Return the kernel for a cast to a numeric with a precision and a scale, or None if there is none."""
-    if target.precision is None or target.scale is None or target.precision > 38:
+    """Return the kernel for a cast to a numeric, or None if there is none."""
+    if not source.is_numeric and source.kind != TypeKind.TEXT:
         return None
-    kind = pa.decimal128(target.precision, target.scale)
-    if source == DOUBLE and 0 <= target.scale <= _SCALED_DIGITS_MAX:
-        return partial(_round_to_decimals, kind=kind)
-    return partial(_rescale_decimals, kind=kind) if decimal_digits(source) else None
+    read = read_floats if source.kind in FLOAT_KINDS else read_numerics if source.is_numeric else parse_numbers
+    kind = numeric_arrow_type(target, pa.string())
+    exact = _through_limbs(read, partial(write_numerics, data_type=target), kind)
+    if not pa.types.is_decimal128(kind):
+        return exact
+    if source == DOUBLE and 0 <= kind.scale <= _SCALED_DIGITS_MAX:
+        return _or_else(partial(_round_to_decimals, kind=kind), exact)
+    keeps_places = (digits := decimal_digits(source)) is not None and digits[1] <= kind.scale
+    return _or_else(partial(_rescale_decimals, kind=kind), exact) if keeps_places else exact
 
 
 def find_time_cast(source: DataType, target: DataType) -> Kernel | None:
@@ -88,11 +109,25 @@ def find_text_cast(source: DataType, target: DataType) -> Kernel | None:
         return None
     if source.kind in DATETIME_KINDS:
         return lambda times: iso_timestamp_texts(times) or pa.nulls(len(times), pa.string())
-    return float_texts if source == DOUBLE else _as_strings if source.is_integer else None
+    if source.kind == TypeKind.NUMERIC:
+        return _format_numerics(source)
+    return float_texts if source.kind in FLOAT_KINDS else _as_strings if source.is_integer else None
 
 
 def _chain(*kernels: Kernel) -> Kernel:
     return lambda array: reduce(lambda values, kernel: kernel(values), kernels, array)
+
+
+def _or_else(first: Kernel, second: Kernel) -> Kernel:
+    """Return a kernel that gives the values which the first kernel leaves to the second."""
+
+    def kernel(array: pa.Array) -> pa.Array:
+        if (found := first(array)).null_count == array.null_count:
+            return found
+        is_left = pc.and_(array.is_valid(), found.is_null())
+        return pc.replace_with_mask(found, is_left, second(array.filter(is_left)))
+
+    return kernel
 
 
 def _keep(array: pa.Array, is_sure: pa.Array) -> pa.Array:
@@ -162,6 +197,23 @@ def _to_fractional_millis(timestamps: pa.Array) -> pa.Array:
     """Convert microseconds to milliseconds, up to 2**53. NumPy would round a larger one before it divides."""
     micros = view_numbers(timestamps)
     return _build(micros / MICROS.per_millisecond, pa.float64(), timestamps, (micros > -(2**53)) & (micros < 2**53))
+
+
+def _through_limbs(
+    read: Callable[[pa.Array], DecimalArray], write: Callable[[DecimalArray], pa.Array], kind: pa.DataType
+) -> Kernel:
+    """Return a kernel that reads exact numbers and writes them as the type ``kind``. It leaves a short array."""
+
+    def kernel(array: pa.Array) -> pa.Array:
+        if len(array) < ARRAY_ROWS_MIN:
+            return pa.nulls(len(array), kind)
+        return compute_in_slices(lambda part: write(read(part)), array)
+
+    return kernel
+
+
+def _format_numerics(source: DataType) -> Kernel:
+    return _through_limbs(read_numerics, partial(format_numbers, places_min=max(source.scale or 0, 0)), pa.string())
 
 
 def _rescale_decimals(array: pa.Array, kind: pa.DataType) -> pa.Array:

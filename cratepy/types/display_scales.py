@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
+import pyarrow as pa
 from msgspec.structs import replace
 
 from cratepy.types import lazy_compute as pc
@@ -59,6 +60,10 @@ def pad_numbers(texts: Any, scale: Scale) -> Any:
     """Apply :func:`pad_number` to an Arrow array of ``string`` or ``large_string``."""
     padded, digits = texts, scale[0]
     if digits:
-        padded = pc.replace_substring_regex(texts, r"^([^.]*)\.?(.*)$", r"\1.\2" + "0" * digits)
-        padded = pc.replace_substring_regex(padded, rf"(\.\d{{{digits}}}(?:\d*[1-9])?)0*$", r"\1")
+        points = pc.find_substring(texts, ".")
+        # The point and the digits after it take the place of as many characters of an ending such as ".00".
+        present = pc.if_else(pc.less(points, 0), 0, pc.subtract(pc.binary_length(texts), points))
+        endings = pa.array([("." + "0" * digits)[count:] for count in range(digits + 2)], texts.type)
+        missing = endings.take(pc.min_element_wise(present, digits + 1))
+        padded = pc.binary_join_element_wise(texts, missing, endings[-1])
     return padded if scale[1] == digits else pc.if_else(pc.equal(texts, "0"), pad_number("0", scale), padded)

@@ -12,8 +12,9 @@ from __future__ import annotations
 
 import decimal
 import functools
-from typing import Final
+from typing import Any, Final
 
+import numpy as np
 import pyarrow as pa
 
 from cratepy.errors import NumericOverflow
@@ -24,12 +25,13 @@ NUMERIC_HEADERS_CACHED_MAX: Final = 512
 #: The maximum numbers of digits before and after the decimal point, as in PostgreSQL.
 WHOLE_DIGITS_MAX: Final = 131_072
 FRACTION_DIGITS_MAX: Final = 16_383
+HEADER_CHARS: Final = 3
+NEGATIVE_END: Final = "~"
 
 _BASE: Final = 70
 _FIRST: Final = ord("0")
 #: The header value of zero. It is in the middle of the range, so that every power of ten fits on both sides.
 _ZERO: Final = WHOLE_DIGITS_MAX + FRACTION_DIGITS_MAX + 1
-_END: Final = "~"
 _NINES_COMPLEMENT: Final = str.maketrans("0123456789", "9876543210")
 _NINES_COMPLEMENT_BYTES: Final = bytes.maketrans(b"0123456789", b"9876543210")
 
@@ -52,7 +54,7 @@ def encode_sortable(text: str) -> str:
         raise out_of_range()
     exponent = power + FRACTION_DIGITS_MAX + 1
     return (
-        _encode_header(-exponent) + digits.translate(_NINES_COMPLEMENT) + _END
+        _encode_header(-exponent) + digits.translate(_NINES_COMPLEMENT) + NEGATIVE_END
         if is_negative
         else _encode_header(exponent) + digits
     )
@@ -60,10 +62,10 @@ def encode_sortable(text: str) -> str:
 
 def decode_sortable(text: str) -> str:
     """Decode the sortable encoding of a number to its canonical decimal string."""
-    exponent = _decode_header(text[:3])
+    exponent = _decode_header(text[:HEADER_CHARS])
     if exponent == 0:
         return "0"
-    sign, digits = "", text[3:]
+    sign, digits = "", text[HEADER_CHARS:]
     if exponent < 0:
         sign, exponent, digits = "-", -exponent, digits[:-1].translate(_NINES_COMPLEMENT)
     whole = exponent - FRACTION_DIGITS_MAX
@@ -76,10 +78,10 @@ def decode_sortable(text: str) -> str:
 
 def decode_sortable_column(texts: pa.Array) -> pa.Array:
     """Decode a string array as :func:`decode_sortable` does. Numbers with the same header are decoded together."""
-    headers, decoded = pc.utf8_slice_codeunits(texts, 0, 3), texts
+    headers, decoded = pc.utf8_slice_codeunits(texts, 0, HEADER_CHARS), texts
     for header in pc.unique(headers).drop_null().to_pylist():
         is_chosen = pc.equal(headers, header).fill_null(False)
-        digits = pc.utf8_slice_codeunits(texts.filter(is_chosen), 3)
+        digits = pc.utf8_slice_codeunits(texts.filter(is_chosen), HEADER_CHARS)
         decoded = pc.replace_with_mask(decoded, is_chosen, _format_digits(digits, _decode_header(header)))
     return decoded
 
@@ -87,7 +89,7 @@ def decode_sortable_column(texts: pa.Array) -> pa.Array:
 def _format_digits(digits: pa.Array, exponent: int) -> pa.Array:
     """Format the digits that follow one header, whose signed and biased exponent is given, as decimal strings."""
     if exponent < 0:
-        _, offsets, data = pc.ascii_rtrim(digits, _END).buffers()
+        _, offsets, data = pc.ascii_rtrim(digits, NEGATIVE_END).buffers()
         complemented = pa.py_buffer(data.to_pybytes().translate(_NINES_COMPLEMENT_BYTES))
         positive = pa.Array.from_buffers(pa.string(), len(digits), [None, offsets, complemented])
         return pc.utf8_replace_slice(_format_digits(positive, -exponent), 0, 0, "-")
@@ -95,6 +97,20 @@ def _format_digits(digits: pa.Array, exponent: int) -> pa.Array:
     if whole <= 0:
         return pc.utf8_replace_slice(digits, 0, 0, "0." + "0" * -whole)
     return pc.ascii_rtrim(pc.utf8_replace_slice(pc.ascii_rpad(digits, whole, "0"), whole, whole, "."), ".")
+
+
+def encode_headers(signs: Any, exponents: Any) -> list[Any]:
+    """Return a NumPy array for each byte of the headers of numbers with these signs and powers of ten."""
+    values = _ZERO + signs * (exponents + FRACTION_DIGITS_MAX + 1)
+    high, upper = values // _BASE**2, values // _BASE
+    return [_FIRST + high, _FIRST + upper - high * _BASE, _FIRST + values - upper * _BASE]
+
+
+def decode_headers(codes: Any) -> tuple[Any, Any]:
+    """Reverse :func:`encode_headers`. The power of ten of zero is 0."""
+    high, middle, low = codes.astype(np.int64) - _FIRST
+    values = (high * _BASE + middle) * _BASE + low - _ZERO
+    return np.sign(values), (np.abs(values) - FRACTION_DIGITS_MAX - 1) * (values != 0)
 
 
 def _without_exponent(text: str) -> str:

@@ -413,8 +413,9 @@ class Engine:
         flat = pin_volatile_conditions(multiply_counts(decorrelate_subqueries(bound), input_rows))
         flat = apply_comparison_keys(rewrite_asof_joins(flat, may_index=may_index))
         row_bytes = repeated_row_bytes(flat, inputs)
-        flat = with_frame_sizes(flat, has_wide_rows=row_bytes >= limits.LARGE_VALUE_BYTES)
-        flat = split_windows(flat, context, prefers_streaming=mode in NARROW_BATCH_ROWS)
+        is_narrow = mode in NARROW_BATCH_ROWS
+        flat = with_frame_sizes(flat, has_wide_rows=row_bytes >= limits.LARGE_VALUE_BYTES, prefers_streaming=is_narrow)
+        flat = split_windows(flat, context, prefers_streaming=is_narrow)
         memory_bytes = self.memory_limit(context)
         has_partitions = mode in (ExecutionMode.PARALLEL, ExecutionMode.MERGING)
         for shares_constants in (False, True):

@@ -30,6 +30,8 @@ from cratepy.functions.aggregate.collectors import (
     percentile_fractions,
     topk_limit,
 )
+from cratepy.functions.aggregate.moments import DISPERSIONS
+from cratepy.functions.aggregate.numeric_ranges import find_numeric_dispersions
 from cratepy.functions.kernel_utils import to_mask, to_numbers
 from cratepy.functions.scalar.comparison_keys import comparison_keys_of_array
 from cratepy.functions.time_series.histograms import build_histograms, merge_histograms
@@ -110,6 +112,8 @@ def find_array_collector(name: str, types: Types, result: DataType, constants: C
             return _make_merge_sets(result)
         case "topk" if kind in _HASHED:
             return _make_topk(types[0], result, constants)
+        case _ if name in DISPERSIONS and kind == TypeKind.NUMERIC:
+            return partial(find_numeric_dispersions, name, types[0], result)
         case "string_agg":
             return lambda lists: join_string_lists(lists, constants[0])
     return None

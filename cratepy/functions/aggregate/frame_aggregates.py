@@ -19,6 +19,7 @@ import numpy as np
 import pyarrow as pa
 
 from cratepy.functions.aggregate.moments import split_numbers
+from cratepy.functions.aggregate.numeric_ranges import sum_numeric_ranges
 from cratepy.functions.kernel_utils import null_mask, to_numbers
 from cratepy.types.data_types import FLOAT_KINDS, DataType
 
@@ -56,11 +57,13 @@ def is_numpy_aggregate(function: str, result: DataType) -> bool:
 def aggregate_frames(
     function: str, arguments: Sequence[pa.Array], starts: np.ndarray, ends: np.ndarray, check: Callable[[], None]
 ) -> pa.Array:
-    """Return the aggregate of the rows from each start up to its end, as doubles or, if bitwise, as bigints.
+    """Return the aggregate of the rows from each start up to its end, as doubles, numerics or bigints.
 
     The ends are exclusive. Rows with a NULL argument do not count, and a frame with too few rows gives NULL. ``check``
     is called between the steps, and raises to cancel the work.
     """
+    if arguments[0].type == pa.string_view():
+        return sum_numeric_ranges(arguments[0], starts, ends, is_average=function == "avg")
     step = max(_CHUNK_FRAMES, int((ends - starts).max(initial=0)))
     chunks = []
     for first in range(0, max(len(starts), 1), step):

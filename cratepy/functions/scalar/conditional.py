@@ -7,6 +7,7 @@ the analyzer resolves ``case(boolean, T, …)`` and builds a Case expression.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 import pyarrow as pa
@@ -17,8 +18,11 @@ from cratepy.functions.scalar.operators import make_comparator
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.model.plan.expressions import BIND, BOUND_OPERAND, NEAREST_ROW
 from cratepy.model.plan.rollup_reads import PLACEHOLDERS
-from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types import lazy_compute as pc
+from cratepy.types.data_types import DATETIME_KINDS, FLOAT_KINDS, INTEGER_KINDS, DataType, TypeKind
 from cratepy.types.ordering import order_key
+
+_EQUAL_BY_BITS: Final = INTEGER_KINDS | DATETIME_KINDS | {TypeKind.NUMERIC, TypeKind.TEXT}
 
 
 def _coalesce(*values: Any) -> Any:
@@ -36,6 +40,21 @@ def _nullif_row(arguments: tuple[DataType, ...], _result: DataType) -> Callable[
     """Return the row function of NULLIF for the argument type."""
     equal = make_comparator("=", arguments[0])
     return lambda left, right: None if left is not None and right is not None and equal(left, right) else left
+
+
+def _nullif_floats(left: pa.Array, right: pa.Array) -> pa.Array:
+    are_equal = pc.or_(pc.equal(left, right), pc.and_(pc.is_nan(left), pc.is_nan(right)))
+    return pc.if_else(are_equal.fill_null(False), None, left)
+
+
+def _pick_floats(*arrays: pa.Array, is_greatest: bool) -> pa.Array:
+    """Return the first of the greatest or least floats of each row. NaN is greater than any number."""
+    best, *others = arrays
+    for other in others:
+        high, low = (other, best) if is_greatest else (best, other)
+        is_better = pc.or_(pc.greater(high, low), pc.and_not(pc.is_nan(high), pc.is_nan(low)))
+        best = pc.if_else(pc.coalesce(is_better, best.is_null()), other, best)
+    return best
 
 
 def _greatest_least_row(choose: Callable[..., Any]) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any]]:
@@ -96,9 +115,8 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name="nullif",
         signatures=signatures("E,E -> E"),
         row_of=_nullif_row,
-        sql=lambda arguments, _result: (
-            "nullif({0}, {1})" if arguments[0].kind in (TypeKind.INTEGER, TypeKind.BIGINT, TypeKind.TEXT) else None
-        ),
+        sql=lambda arguments, _result: "nullif({0}, {1})" if arguments[0].kind in _EQUAL_BY_BITS else None,
+        arrow=lambda arguments, _result: _nullif_floats if arguments[0].kind in FLOAT_KINDS else None,
         takes_null=True,
         can_raise=False,
     ),
@@ -107,6 +125,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("E... -> E"),
         row_of=_greatest_least_row(max),
         sql=_greatest_least_sql("greatest"),
+        arrow=lambda _, result: partial(_pick_floats, is_greatest=True) if result.kind in FLOAT_KINDS else None,
         takes_null=True,
         can_raise=False,
     ),
@@ -115,6 +134,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("E... -> E"),
         row_of=_greatest_least_row(min),
         sql=_greatest_least_sql("least"),
+        arrow=lambda _, result: partial(_pick_floats, is_greatest=False) if result.kind in FLOAT_KINDS else None,
         takes_null=True,
         can_raise=False,
     ),

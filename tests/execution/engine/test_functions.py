@@ -10,6 +10,7 @@ import itertools
 import math
 import random
 from collections.abc import Iterator
+from decimal import Decimal
 from pathlib import Path
 from typing import Any
 
@@ -66,7 +67,7 @@ def same(left: Any, right: Any, data_type: DataType) -> bool:
             return math.isnan(left) and math.isnan(right)
         return left == right or math.isclose(left, right, rel_tol=1e-6 if data_type.kind == "real" else 1e-14)
     if data_type.kind == "numeric":
-        return float(left) == float(right) and abs(float(left) - float(right)) == 0
+        return Decimal(left) == Decimal(right)
     return bool(left == right)
 
 

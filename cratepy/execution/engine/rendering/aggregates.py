@@ -14,10 +14,10 @@ There are three implementations of an aggregate. The first that has the right se
 
 from __future__ import annotations
 
-import decimal
 import math
 import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 import msgspec
@@ -33,6 +33,7 @@ from cratepy.execution.engine.rendering.expressions import (
     check_copy,
     render,
     render_direction,
+    render_kernel_call,
     render_sort_keys,
 )
 from cratepy.execution.engine.rendering.origins import GroupKeys, render_from_origins
@@ -54,12 +55,12 @@ from cratepy.functions.aggregate.collectors import Collector, make_collector
 from cratepy.functions.aggregate.distinct_count import rewrite_as_count_distinct
 from cratepy.functions.aggregate.frame_aggregates import aggregate_frames
 from cratepy.functions.aggregate.moments import MOMENT_MERGERS, SHIFT_INVARIANT, keep_bigint
+from cratepy.functions.aggregate.numeric_sums import PARTS, join_sums, split_numerics
 from cratepy.functions.evaluate import NO_COLUMNS, evaluate_expression
 from cratepy.functions.kernel_utils import to_numbers
 from cratepy.functions.registry import aggregate_of, window_of
 from cratepy.functions.scalar.comparison_keys import SORTED_BY, canonicalize_nan, comparison_key, has_several_forms
 from cratepy.functions.scalar.engine_casts import arrow_cast, arrow_name
-from cratepy.functions.scalar.numbers.arithmetic import decimal_quotient
 from cratepy.functions.size_prediction import aggregate_growth_bytes
 from cratepy.model.plan.expressions import Aggregate, Expression, FrameBound, Literal, SortKey, Window, WindowFrame
 from cratepy.model.plan.walk import has_columns
@@ -67,9 +68,18 @@ from cratepy.plan_analysis.volatility import is_constant, is_volatile
 from cratepy.types import intervals
 from cratepy.types import lazy_compute as pc
 from cratepy.types.arrow import arrow_type, from_arrow, is_text
-from cratepy.types.data_types import FLOAT_KINDS, INTERVAL, NUMERIC, DataType, TypeKind, array_of, decimal_digits
+from cratepy.types.data_types import (
+    BIGINT,
+    FLOAT_KINDS,
+    INTERVAL,
+    NUMERIC,
+    DataType,
+    TypeKind,
+    array_of,
+    decimal_digits,
+)
 from cratepy.types.memory_checks import check_result
-from cratepy.types.numeric_bounds import bounded_result
+from cratepy.types.numeric_bounds import bounded_argument, bounded_result
 from cratepy.types.ordering import equality_key, order_key
 from cratepy.types.temporal import MICROS
 from cratepy.types.values import EXACT_CONTEXT, decimal_of, numeric_text
@@ -245,36 +255,45 @@ def _make_min_max_by(*, is_descending: bool) -> Callable[[Aggregate, RenderConte
     return way
 
 
+def _render_numeric_sum(expression: Aggregate, ctx: RenderContext, over: str) -> str | None:
+    """Render ``sum`` of numerics of unknown size by sums of decimals (:mod:`cratepy.functions.aggregate.numeric_sums`).
+
+    Return None for other types, with DISTINCT, and if the argument must not be repeated.
+    """
+    (argument,) = expression.arguments
+    if not is_text(argument.type) or expression.is_distinct or is_volatile(expression) or not has_columns(argument):
+        return None
+    value, strings = render(argument, ctx), arrow_type(NUMERIC)
+    split = ctx.add_kernel(split_numerics, lambda: split_numerics, [strings], PARTS)
+    head, tail = (f"get_field({split}({value}), '{part.name}')" for part in PARTS)
+    sums = ", ".join(f"sum({part}){_render_filter(expression, ctx)}{over}" for part in (head, tail))
+    if_long = _render_filter(expression, ctx, f"(({head} IS NULL) <> ({value} IS NULL))")
+    copied = f"arrow_cast({check_copy(value, 'array_agg', TextCopy(1, 0), ctx)}, 'LargeUtf8')"
+    inputs = [*(part.type for part in PARTS), pa.list_(pa.large_string())]
+
+    def make() -> Callable[..., Any]:
+        add_long = _python_kernel(make_collector("sum", (NUMERIC,), NUMERIC), [array_of(NUMERIC)], NUMERIC, ctx)
+        return partial(join_sums, add_long)
+
+    return f"{ctx.add_kernel(join_sums, make, inputs, strings)}({sums}, array_agg({copied}){if_long}{over})"
+
+
 def _render_numeric_average(expression: Aggregate, ctx: RenderContext, over: str) -> str | None:
     """Render ``avg`` of a numeric as its exact sum divided by the count.
 
-    Return None for other types, and if the numeric or its sum does not fit a fixed-precision decimal.
+    Return None for other types, and if a volatile argument has no decimal type that holds its sum.
     """
     (argument,) = expression.arguments
-    digits = decimal_digits(argument.type)
-    if argument.type.kind != TypeKind.NUMERIC or digits is None:
-        return None
     total = bounded_result("sum", (argument.type,), NUMERIC)
-    if total.bounds is None:
+    if argument.type.kind != TypeKind.NUMERIC or (total.bounds is None and is_volatile(expression)):
         return None
-    exact = render_aggregate(
-        Aggregate("sum", expression.arguments, total, expression.is_distinct, expression.filter), ctx, over
+    exact, count = (
+        render_aggregate(Aggregate(name, (argument,), kind, expression.is_distinct, expression.filter), ctx, over)
+        for name, kind in (("sum", total), ("count", BIGINT))
     )
-
-    def quotients(sums: Any, counts: Any) -> Any:
-        pairs = zip(sums.to_pylist(), counts.to_pylist(), strict=True)
-        found = [
-            numeric_text(decimal_quotient(dividend, decimal.Decimal(count))) if count else None
-            for dividend, count in pairs
-        ]
-        return encode_values(found, expression.type)
-
-    key = ("quotient", total, expression.type)
-    inputs = [arrow_type(total), pa.int64()]
-    name = ctx.add_kernel(key, lambda: quotients, inputs, arrow_type(expression.type))
-    what = "DISTINCT " if expression.is_distinct else ""
-    count = f"count({what}{render(argument, ctx)}){_render_filter(expression, ctx)}{over}"
-    return f"{name}({exact}, {count})"
+    divisor = bounded_argument(NUMERIC, BIGINT)
+    operands = [exact, arrow_cast(f"nullif({count}, 0)", divisor)]
+    return render_kernel_call("op_/", (total, divisor), expression.type, operands, ctx)
 
 
 _CUSTOM_RENDERERS: Final[dict[str, Callable[[Aggregate, RenderContext, str], str | None]]] = {
@@ -283,6 +302,7 @@ _CUSTOM_RENDERERS: Final[dict[str, Callable[[Aggregate, RenderContext, str], str
     "max": _make_min_max_by(is_descending=True),
     "min_by": _make_min_max_by(is_descending=False),
     "max_by": _make_min_max_by(is_descending=True),
+    "sum": _render_numeric_sum,
     "avg": _render_numeric_average,
 }
 

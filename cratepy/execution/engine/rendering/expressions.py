@@ -521,7 +521,7 @@ def _render_call(expression: Call, ctx: RenderContext) -> str:
         template = None
     if template is not None:
         return template.format(*arguments, args=", ".join(arguments))
-    return _render_kernel_call(expression.function, types, result, arguments, ctx)
+    return render_kernel_call(expression.function, types, result, arguments, ctx)
 
 
 def _comparison_operands(call: Call) -> Sequence[Expression]:
@@ -737,7 +737,7 @@ def _date_trunc_template(expression: Call, arguments: list[str], ctx: RenderCont
     if unit.lower() in _TIME_UNITS:
         return native
     types = tuple(argument.type for argument in expression.arguments)
-    ours = _render_kernel_call(expression.function, types, expression.type, arguments, ctx)
+    ours = render_kernel_call(expression.function, types, expression.type, arguments, ctx)
     first, last = (arrow_cast(f"'{day}'", expression.type) for day in _ENGINE_DATE_RANGE)
     return f"CASE WHEN {timestamps} BETWEEN {first} AND {last} THEN {native} ELSE {ours} END"
 
@@ -773,7 +773,7 @@ def _regexp_replace_template(expression: Call, ctx: RenderContext) -> str | None
         return None
     texts = check_copy("{0}", expression.function, TextCopy(1, len(new)), ctx)
     native = f"regexp_replace({texts}, {{1}}, {render_literal(new.replace('$1', '${1}'), TEXT, ctx)})"
-    ours = _render_kernel_call(expression.function, (TEXT,) * 3, TEXT, ["{args}"], ctx)
+    ours = render_kernel_call(expression.function, (TEXT,) * 3, TEXT, ["{args}"], ctx)
     return f"CASE WHEN contains({{0}}, chr(10)) THEN {ours} ELSE {arrow_cast(native, TEXT)} END"
 
 
@@ -806,7 +806,7 @@ def _constant_bytes(constant: Expression, ctx: RenderContext) -> int:
         return 0  # Rendering it raises the error or defers it to the rows.
 
 
-def _render_kernel_call(
+def render_kernel_call(
     name: str, types: tuple[DataType, ...], result: DataType, arguments: list[str], ctx: RenderContext
 ) -> str:
     """Render a call of one of our own functions as a kernel, using its Arrow implementation if it has one."""

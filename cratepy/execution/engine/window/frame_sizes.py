@@ -12,8 +12,10 @@ from typing import Final
 
 import msgspec
 
+from cratepy.execution.engine.window.window_stages import is_numeric_sum
+from cratepy.functions.aggregate.numeric_sums import build_length_test
 from cratepy.functions.registry import aggregate_of, is_aggregate
-from cratepy.model.plan.expressions import Call, Cast, Expression, Literal, Window
+from cratepy.model.plan.expressions import Branch, Call, Case, Cast, Expression, Literal, Window
 from cratepy.model.plan.relations import (
     Item,
     Project,
@@ -37,11 +39,12 @@ _ELEMENT_BYTES: Final = 8
 _PICKING: Final = frozenset({"first_value", "last_value", "nth_value", "min", "max", "any_value"})
 
 
-def with_frame_sizes(relation: Relation, *, has_wide_rows: bool) -> Relation:
+def with_frame_sizes(relation: Relation, *, has_wide_rows: bool, prefers_streaming: bool) -> Relation:
     """Add columns that measure the result size of each window function that copies its frame. The output columns stay
     the same.
 
-    Functions that pick one value are measured only with ``has_wide_rows``, because measuring is not free.
+    Functions that pick one value are measured only with ``has_wide_rows``, because measuring is not free. Sums of
+    numerics are measured only with ``prefers_streaming``, because the engine does not compute them otherwise.
     """
 
     def rewrite(node: Relation) -> Relation:
@@ -49,6 +52,7 @@ def with_frame_sizes(relation: Relation, *, has_wide_rows: bool) -> Relation:
         if not isinstance(node, WindowCalculation):
             return node
         windows = (item.expression for item in node.items if isinstance(item.expression, Window))
+        windows = (window for window in windows if prefers_streaming or not is_numeric_sum(window))
         measures = [size for window in windows if (size := _size_window(window, has_wide_rows=has_wide_rows))]
         sizes = tuple(
             Item(next(ids), HELD_BYTES if needs_whole_partition(size) else STREAMED_BYTES, size)
@@ -99,6 +103,9 @@ def _size_window(window: Window, *, has_wide_rows: bool) -> Window | None:
     if not gathers and not (has_wide_rows and window.function in _PICKING):
         return None
     size = _value_bytes(window.arguments[0])
+    if is_numeric_sum(window) and has_columns(window.arguments[0]) and not is_volatile(window):
+        # Only the long numerics are collected.
+        size = Case((Branch(build_length_test(window.arguments[0]), size),), Literal(0, INTEGER), INTEGER)
     for argument in filter(has_columns, window.arguments[1:]) if gathers else ():
         size = Call("op_+", (size, _value_bytes(argument)), INTEGER)
     if not gathers and isinstance(size, Literal):

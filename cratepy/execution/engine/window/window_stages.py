@@ -55,6 +55,7 @@ from cratepy.model.plan.relations import (
 )
 from cratepy.model.plan.walk import identity_items, map_expressions, unused_ids
 from cratepy.plan_analysis.volatility import is_constant
+from cratepy.types.arrow import is_text
 from cratepy.types.data_types import BIGINT, BOOLEAN, DOUBLE, FLOAT_KINDS, TypeKind
 
 #: The prefix of the name of a second-stage function.
@@ -83,7 +84,7 @@ def split_windows(relation: Relation, context: StatementContext, *, prefers_stre
     def is_split(item: Item) -> bool:
         window = item.expression
         assert isinstance(window, Window)
-        if _is_running_statistic(window) and not window.has_irregular_frame:
+        if (_is_running_statistic(window) or is_numeric_sum(window)) and not window.has_irregular_frame:
             return not prefers_streaming
         if window.has_irregular_frame or _is_moving_aggregate(window) or not _engine_takes_arguments(window, context):
             return True
@@ -143,12 +144,17 @@ def _is_running_statistic(window: Window) -> bool:
     return is_growing and window.function in SHIFT_INVARIANT and window.arguments[0].type.kind != TypeKind.NUMERIC
 
 
+def is_numeric_sum(window: Window) -> bool:
+    """Return True for a sum or an average of numerics of unknown size, for which the engine needs four windows."""
+    return window.function in ("sum", "avg") and is_text(window.arguments[0].type)
+
+
 def _moving_arguments(window: Window) -> list[Expression]:
     """Return a moving aggregate's arguments in the form that ``aggregate_frames`` takes: NULL where the FILTER is not
     true.
     """
     arguments = list(window.arguments)
-    if window.function in FLOAT_AGGREGATES:
+    if window.function in FLOAT_AGGREGATES and not is_numeric_sum(window):
         arguments = [
             argument if argument.type == DOUBLE else Cast(argument, DOUBLE, is_implicit=True) for argument in arguments
         ]
@@ -204,7 +210,7 @@ def _split_into_stages(
         assert isinstance(window, Window)
         if item.id not in split:
             continue
-        is_aggregate = _is_moving_aggregate(window) or _is_running_statistic(window)
+        is_aggregate = _is_moving_aggregate(window) or _is_running_statistic(window) or is_numeric_sum(window)
         if window.has_irregular_frame:
             is_aggregate = is_numpy_aggregate(window.function, window.type)
         if is_aggregate and gathers_frames and can_stream(window):

@@ -10,6 +10,7 @@ In ``CASE WHEN n <> 0 THEN 10 / n END``, for example, the division sees only the
 
 from __future__ import annotations
 
+import functools
 import itertools
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -66,6 +67,7 @@ from cratepy.plan_analysis.volatility import is_volatile
 from cratepy.resources.work_budget import leave_event_loop
 from cratepy.types.arrow import arrow_type
 from cratepy.types.data_types import BOOLEAN, DOUBLE, NUMERIC, TypeKind
+from cratepy.types.decimal_conversion import ARRAY_ROWS_MIN
 from cratepy.types.value_sizes import value_bytes
 
 #: A compiled expression that only has to be right in the rows of a mask.
@@ -78,6 +80,8 @@ _LINEAR_KERNELS: Final = frozenset({"op_~", "op_~*", "_postgres_match", "regexp_
 #: Any other function of numerics may work on thousands of digits, so that one of its rows counts as several.
 _CHEAP_ON_NUMERICS: Final = frozenset({"round", "trunc", "ceil", "floor", "abs", "op_+", "op_-", "op_/", "op_negate"})
 _NUMERIC_ROW_COST: Final = 8
+#: A kernel of numerics computes this many rows in the time of one value in Python.
+_NUMERIC_ROWS_PER_VALUE: Final = 16
 #: Doubles are rounded with NumPy to at most this many digits. A few rows of that count as one value in Python.
 _ROUNDED_DIGITS_MAX: Final = 14
 _ROUNDED_ROWS_PER_VALUE: Final = 4
@@ -349,9 +353,35 @@ def _estimate_row_cost(expression: Call | Cast) -> int:
     return _NUMERIC_ROW_COST if is_slow else 1
 
 
+def _has_numerics(expression: Call | Cast) -> bool:
+    return any(node.type.kind == TypeKind.NUMERIC for node in (expression, *child_expressions(expression)))
+
+
 def _compile_call(expression: Call | Cast) -> Compute:
-    """Compile a call or cast. Nested calls that only have row functions pass their values on without Arrow."""
+    """Compile a call or cast. A kernel of numerics is used only for as many rows as make it faster than Python."""
     operation, kernel = _find_implementations(expression)
+    if operation or not kernel or not _has_numerics(expression):
+        return _compile_implementations(expression, operation, kernel)
+    compute_few = _compile_implementations(expression, None, None, is_for_few_rows=True)
+    compile_many = functools.cache(lambda: _compile_implementations(expression, None, kernel))
+
+    def compute(batch: VectorBatch) -> Vector:
+        if batch.count < ARRAY_ROWS_MIN:
+            return compute_few(batch)
+        batch.execution.spend_in_python(ARRAY_ROWS_MIN + batch.count // _NUMERIC_ROWS_PER_VALUE)
+        return compile_many()(batch)
+
+    return compute
+
+
+def _compile_implementations(
+    expression: Call | Cast,
+    operation: Callable[..., Vector | None] | None,
+    kernel: Callable[..., Vector | None] | None,
+    *,
+    is_for_few_rows: bool = False,
+) -> Compute:
+    """Compile a call or cast. Nested calls that use their row functions pass their values on without Arrow."""
     if operation or kernel:
         inputs, by_rows, cost = (
             [*child_expressions(expression)],
@@ -360,7 +390,7 @@ def _compile_call(expression: Call | Cast) -> Compute:
         )
     else:
         inputs = []
-        by_rows, cost = _compile_rows(expression, inputs)
+        by_rows, cost = _compile_rows(expression, inputs, is_for_few_rows=is_for_few_rows)
     computes, types = [compile_expression(operand) for operand in inputs], [operand.type for operand in inputs]
 
     def compute(batch: VectorBatch) -> Vector:
@@ -394,24 +424,32 @@ def _compile_rounding(call: Call, cast: Cast, digits: int) -> Compute:
     return compute
 
 
-def _compile_rows(expression: Call | Cast, inputs: list[Expression]) -> tuple[ComputeRows, int]:
+def _compile_rows(
+    expression: Call | Cast, inputs: list[Expression], *, is_for_few_rows: bool
+) -> tuple[ComputeRows, int]:
     """Return a function that computes a call row by row, and the cost of a row.
 
     The subexpressions whose values that function needs are appended to ``inputs``.
     """
     function = find_row_function(expression)
-    parts = [_compile_row_argument(child, inputs) for child in child_expressions(expression)]
+    parts = [
+        _compile_row_argument(child, inputs, is_for_few_rows=is_for_few_rows) for child in child_expressions(expression)
+    ]
     cost = _estimate_row_cost(expression) + sum(cost for _, cost in parts)
     return lambda lists, context: function([part(lists, context) for part, _ in parts], context), cost
 
 
-def _compile_row_argument(argument: Expression, inputs: list[Expression]) -> tuple[ComputeRows, int]:
+def _compile_row_argument(
+    argument: Expression, inputs: list[Expression], *, is_for_few_rows: bool
+) -> tuple[ComputeRows, int]:
     if not has_columns(argument):
         constant = compile_constant(argument)
         return lambda _, context: itertools.repeat(constant(context)), 0
     is_call = isinstance(argument, Cast) or (isinstance(argument, Call) and argument.function not in _SPECIAL_FORMS)
-    if is_call and isinstance(argument, Call | Cast) and not any(_find_implementations(argument)):
-        return _compile_rows(argument, inputs)
+    if is_call and isinstance(argument, Call | Cast):
+        operation, kernel = _find_implementations(argument)
+        if not operation and (not kernel or (is_for_few_rows and _has_numerics(argument))):
+            return _compile_rows(argument, inputs, is_for_few_rows=is_for_few_rows)
     index = len(inputs)
     inputs.append(argument)
     return lambda lists, _: lists[index], 0

@@ -58,8 +58,9 @@ def find_kernel(expression: Call | Cast) -> Callable[..., Vector | None] | None:
             declaration_of(expression.function),
         )
         template = declaration.sql(types, expression.type) if callable(declaration.sql) else declaration.sql
-        # A kernel need not take the types for which the engine has a function of its own.
-        kernel = declaration.arrow(types, expression.type) if declaration.arrow and template is None else None
+        # A kernel need not take the types for which the engine has a function of its own. Those of numerics do.
+        takes_types = template is None or expression.type.kind == TypeKind.NUMERIC
+        kernel = declaration.arrow(types, expression.type) if declaration.arrow and takes_types else None
     if kernel is None:
         return None
     kinds, result = [arrow_type(data_type) for data_type in types], arrow_type(expression.type)

@@ -18,13 +18,14 @@ from functools import partial
 from typing import Any, Final
 
 from cratepy.errors import RowDivisionByZero, RowOverflow
+from cratepy.functions.scalar.numbers.decimal_kernels import numeric_kernel, raise_to_small_powers
 from cratepy.functions.scalar.numbers.decimal_math import raise_to_power
 from cratepy.functions.scalar.numbers.numeric_kernels import checked_arithmetic, float_power
 from cratepy.functions.scalar.time.datetime_kernels import subtract_timestamps
 from cratepy.functions.scalar.time.interval_functions import combine_and_carry, make_interval_kernel
 from cratepy.functions.signatures import ArrowMaker, Declaration, Signature, signatures
 from cratepy.model.plan.expressions import Call, Literal
-from cratepy.types import intervals
+from cratepy.types import decimal_arrays, intervals
 from cratepy.types.arrow import DECIMAL128_DIGITS_MAX, decimal_name
 from cratepy.types.data_types import FLOAT_KINDS, INTEGER_DIGITS, DataType, TypeKind, decimal_digits
 from cratepy.types.sortable_numbers import WHOLE_DIGITS_MAX, out_of_range
@@ -68,7 +69,8 @@ _MINUS: Final = (
     "date,interval -> timestamp",
     "interval,interval -> interval",
 )
-_QUOTIENT: Final = decimal.Context(prec=38, rounding=decimal.ROUND_HALF_UP)
+QUOTIENT_DIGITS: Final = 38
+_QUOTIENT: Final = decimal.Context(prec=QUOTIENT_DIGITS, rounding=decimal.ROUND_HALF_UP)
 
 
 def truncated_division(left: int, right: int) -> int:
@@ -164,6 +166,13 @@ _DECIMAL: Final[dict[str, Callable[[Any, Any], decimal.Decimal]]] = {
     "/": decimal_quotient,
     "%": _decimal_remainder,
 }
+_DECIMAL_ARRAYS: Final[dict[str, Callable[..., decimal_arrays.DecimalArray]]] = {
+    "+": decimal_arrays.add,
+    "-": decimal_arrays.subtract,
+    "*": decimal_arrays.multiply,
+    "/": partial(decimal_arrays.divide_to_digits, digits=QUOTIENT_DIGITS),
+    "%": decimal_arrays.find_remainders,
+}
 _INTERVAL: Final[dict[tuple[str, bool, bool], Callable[[Any, Any], Any]]] = {
     ("+", True, True): intervals.add,
     ("-", True, True): intervals.subtract,
@@ -255,7 +264,7 @@ def _arithmetic_arrow(symbol: str) -> ArrowMaker:
             return make_interval_kernel(partial(combine_and_carry, _INTEGER[symbol]), arguments)
         return checked_arithmetic(symbol)(arguments, result)
 
-    return choose
+    return numeric_kernel(_DECIMAL_ARRAYS[symbol], choose)
 
 
 def _decimal_sql(symbol: str, arguments: tuple[DataType, ...], result: DataType) -> str | None:
@@ -370,6 +379,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures(*_SAME_TYPE_SIGNATURES),
         row_of=_arithmetic_row("%"),
         sql=_arithmetic_sql("%"),
+        arrow=_arithmetic_arrow("%"),
         can_raise=_division_can_raise,
     ),
     Declaration(
@@ -377,7 +387,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         aliases=("power", "pow"),
         signatures=signatures("double,double -> double", "numeric,numeric -> numeric"),
         row_of=_power_row,
-        arrow=lambda _arguments, result: float_power if result.kind != TypeKind.NUMERIC else None,
+        arrow=numeric_kernel(partial(raise_to_small_powers, digits=QUOTIENT_DIGITS), lambda *_: float_power),
         can_raise=can_overflow,
     ),
     Declaration(
@@ -394,7 +404,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ),
         row_of=_negate_row,
         sql=lambda arguments, result: "(- {0})" if result.kind in FLOAT_KINDS else None,
-        arrow=checked_arithmetic("negate"),
+        arrow=numeric_kernel(decimal_arrays.negate, checked_arithmetic("negate")),
         can_raise=can_overflow,
     ),
 )

@@ -17,12 +17,12 @@ from cratepy.types.values import EXACT_CONTEXT
 #: A logarithm or a fractional power uses this many digits of its argument, because its time grows with their cube.
 LOGARITHM_DIGITS_MAX: Final = 160
 
-_DIGITS: Final = 34
+RESULT_DIGITS: Final = 34
 _GUARD_DIGITS: Final = 40
 _WORK: Final = decimal.Context(
-    prec=_DIGITS + _GUARD_DIGITS, rounding=decimal.ROUND_HALF_EVEN, Emax=200_000, Emin=-200_000
+    prec=RESULT_DIGITS + _GUARD_DIGITS, rounding=decimal.ROUND_HALF_EVEN, Emax=200_000, Emin=-200_000
 )
-_FINAL: Final = decimal.Context(prec=_DIGITS, rounding=decimal.ROUND_HALF_UP, Emax=200_000, Emin=-200_000)
+_FINAL: Final = decimal.Context(prec=RESULT_DIGITS, rounding=decimal.ROUND_HALF_UP, Emax=200_000, Emin=-200_000)
 _ARGUMENT: Final = decimal.Context(prec=LOGARITHM_DIGITS_MAX)
 #: Terms of a series; each adds at least half a digit after argument reduction.
 _TERMS_MAX: Final = 400
@@ -72,7 +72,7 @@ def _series(value: Decimal, *, start: int) -> Decimal:
     for index in range(start + 1, _TERMS_MAX, 2):
         term = _WORK.divide(_WORK.multiply(-term, square), Decimal(index * (index + 1)))
         total = _WORK.add(total, term)
-        if abs(term) < Decimal(10) ** -(_DIGITS + _GUARD_DIGITS):
+        if abs(term) < Decimal(10) ** -(RESULT_DIGITS + _GUARD_DIGITS):
             break
     return total
 

@@ -7,14 +7,20 @@ from __future__ import annotations
 
 import decimal
 import math
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
+
+import numpy as np
 
 from cratepy.errors import RowDivisionByZero
 from cratepy.functions.kernel_utils import PartialResult, to_mask
 from cratepy.functions.scalar.numbers.arithmetic import float_division
+from cratepy.functions.scalar.numbers.decimal_kernels import numeric_kernel
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
-from cratepy.types.data_types import TypeKind
+from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.decimal_arrays import DecimalArray, count_places, divide, find_leading_groups, round_to
 from cratepy.types.values import EXACT_CONTEXT, decimal_of, numeric_text
 
 #: PostgreSQL stores numerics in groups of four digits, and derives the scale of a quotient from the leading groups.
@@ -58,11 +64,25 @@ def divide_numerics(left: str, right: str) -> str:
     return numeric_text(quotient.quantize(decimal.Decimal(1).scaleb(-scale), decimal.ROUND_HALF_UP, EXACT_CONTEXT))
 
 
+def _divide_numeric_arrays(declared_scale: int, left: DecimalArray, right: DecimalArray) -> DecimalArray:
+    """Apply :func:`divide_numerics` to arrays. ``declared_scale`` is the greater scale of their types."""
+    (position, group), (other_position, other_group) = find_leading_groups(left), find_leading_groups(right)
+    weight = position - other_position - (group <= other_group)
+    written = np.maximum(np.maximum(count_places(left), count_places(right)), declared_scale)
+    scales = np.maximum(_QUOTIENT_DIGITS_MIN - _GROUP_DIGITS * weight, written)
+    return round_to(divide(left, right, scales.max() + 1), scales)
+
+
+def _divide_arrow(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+    scale = max(0, *(argument.scale or 0 for argument in arguments))
+    return numeric_kernel(partial(_divide_numeric_arrays, scale))(arguments, result) or _divide_float_arrays
+
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="_postgres_divide",
         signatures=signatures("double,double -> double", "numeric,numeric -> numeric"),
         row_of=lambda _arguments, result: divide_numerics if result.kind == TypeKind.NUMERIC else _divide_floats,
-        arrow=lambda _arguments, result: None if result.kind == TypeKind.NUMERIC else _divide_float_arrays,
+        arrow=_divide_arrow,
     ),
 )

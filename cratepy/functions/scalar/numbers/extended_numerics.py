@@ -9,6 +9,7 @@ import math
 from typing import Any, Final
 
 from cratepy.errors import CrateError
+from cratepy.functions.scalar.cast_kernels import find_cast_kernel
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.casts import convert, try_convert
 from cratepy.types.data_types import DOUBLE, DataType
@@ -44,5 +45,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         name=EXTENDED_NUMERIC,
         signatures=signatures("double -> numeric", "real -> numeric", "text -> numeric", "double[] -> numeric[]"),
         row_of=lambda arguments, result: lambda value: extend(value, arguments[0], result),
+        arrow=lambda arguments, result: None if result.element else find_cast_kernel(arguments[0], result),
     ),
 )

@@ -4,9 +4,13 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+import pyarrow as pa
+
 from cratepy.functions.signatures import Declaration, signatures
+from cratepy.types import lazy_compute as pc
 from cratepy.types.casts import convert, try_convert
 from cratepy.types.data_types import DOUBLE, REAL, TEXT
+from cratepy.types.float_format import float_texts
 
 NARROW_TO_REAL: Final = "_narrow_to_real"
 
@@ -24,11 +28,17 @@ def narrow_to_real(value: Any) -> Any:
     return convert(nearest, REAL, DOUBLE)
 
 
+def _narrow_array(doubles: pa.Array) -> pa.Array:
+    nearest = doubles.cast(pa.float32(), safe=False)
+    return pc.if_else(pc.equal(float_texts(nearest).cast(pa.float64()), doubles), nearest.cast(pa.float64()), doubles)
+
+
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name=NARROW_TO_REAL,
         signatures=signatures("double -> double", "double[] -> double[]", protocol_level=19),
         row=narrow_to_real,
+        arrow=lambda _arguments, result: _narrow_array if result == DOUBLE else None,
         can_raise=False,
     ),
 )

@@ -22,14 +22,15 @@ import pyarrow as pa
 
 from cratepy import limits
 from cratepy.errors import SQLParseError
-from cratepy.functions.kernel_utils import PartialResult, constant_value_of, null_mask, to_numbers
+from cratepy.functions.kernel_utils import PartialResult, constant_value_of, null_mask, to_mask, to_numbers
 from cratepy.functions.scalar.time.fields import ordinal_suffix
 from cratepy.functions.scalar.time.templates import LITERAL, check_template_length, literal_text, to_char_row
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.support.records import dataclass
-from cratepy.types.arrow import is_text
+from cratepy.types import decimal_arrays
 from cratepy.types.casts import convert
 from cratepy.types.data_types import TIMESTAMPTZ, DataType, TypeKind
+from cratepy.types.decimal_conversion import read_numerics, write_integers
 from cratepy.types.values import EXACT_CONTEXT
 
 _KEYWORDS: Final = "EEEE|FM|MI|PL|PR|RN|SG|SP|TH|[BCDGLSV]"
@@ -45,8 +46,10 @@ _ROMAN_DIGITS: Final = ("", "a", "aa", "aaa", "ab", "b", "ba", "baa", "baaa", "a
 _ROMAN_WIDTH: Final = 15
 #: The significant digits that are written of a floating point number.
 _FLOAT_DIGITS: Final = {TypeKind.REAL: 6, TypeKind.DOUBLE: 15}
-#: The kernel writes numbers of up to this many digits, for which the error of a product is far below a thousandth.
+#: The kernel writes floats of up to this many digits, for which the error of a product is far below a thousandth.
 _KERNEL_DIGITS_MAX: Final = 12
+#: It writes other numbers as long as their digits fit in a bigint.
+_EXACT_KERNEL_DIGITS_MAX: Final = 18
 _TIME_KEYWORD: Final = re.compile("YY|(?<!F)MM|FMMM|DD|HH|yyyy|hh24")
 _NUMBER_KEYWORD: Final = re.compile("[09]|RN|rn")
 _QUOTED: Final = re.compile('"[^"]*+"')
@@ -227,7 +230,7 @@ def _format_row(arguments: tuple[DataType, ...], result: DataType) -> Callable[[
 
 def _format_arrow(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
     """Return the kernel of ``to_char`` for numbers and a constant template."""
-    return None if is_text(arguments[0]) else functools.partial(_format_array, arguments[0].kind)
+    return functools.partial(_format_array, arguments[0].kind)
 
 
 def _format_array(kind: TypeKind, numbers: Any, templates: Any) -> PartialResult | None:
@@ -237,15 +240,13 @@ def _format_array(kind: TypeKind, numbers: Any, templates: Any) -> PartialResult
         return None
     template = parse_number_template(text)
     scale = template.scale
-    digits_max = min(_KERNEL_DIGITS_MAX, _FLOAT_DIGITS.get(kind, _KERNEL_DIGITS_MAX))
+    digits_max = min(_KERNEL_DIGITS_MAX, _FLOAT_DIGITS[kind]) if kind in _FLOAT_DIGITS else _EXACT_KERNEL_DIGITS_MAX
     if template.keywords & {"EEEE", "RN"} or scale + template.shift >= digits_max:
         return None
-    values = to_numbers(numbers.cast(pa.float64(), safe=False))
-    with np.errstate(over="ignore", invalid="ignore"):
-        scaled = np.abs(values) * 10.0 ** (scale + template.shift)
-        is_sure = (scaled < 10.0**digits_max - 10.0**scale) & (np.abs(scaled - np.rint(scaled)) < 0.499)
-    units = np.where(is_sure, np.rint(scaled), 0).astype(np.int64)
-    is_negative = np.signbit(values) & ((units != 0) | (kind in _FLOAT_DIGITS))
+    round_array = _round_floats if kind in _FLOAT_DIGITS else _round_exactly
+    units, is_negative, is_sure = round_array(numbers, scale + template.shift)
+    is_sure &= units < 10**digits_max - 10**scale
+    units = np.where(is_sure, units, 0).astype(np.int64)
     powers: np.ndarray = 10 ** np.arange(digits_max)
     # One integer encodes each row's shape, so that sorting brings equal shapes together.
     shapes = powers.searchsorted(units, "right") * 2 + is_negative
@@ -261,6 +262,21 @@ def _format_array(kind: TypeKind, numbers: Any, templates: Any) -> PartialResult
     places = np.empty_like(order)
     places[order] = np.arange(len(order))
     return PartialResult(texts.take(pa.array(places, mask=null_mask(numbers))), ~is_sure)
+
+
+def _round_floats(floats: pa.Array, places: int) -> tuple[Any, Any, Any]:
+    """Return the magnitudes in units of the last place, a mask of the negative numbers, and one of the sure results."""
+    values = to_numbers(floats.cast(pa.float64()))
+    with np.errstate(over="ignore", invalid="ignore"):
+        scaled = np.abs(values) * 10.0**places
+        return np.rint(scaled), np.signbit(values), np.abs(scaled - np.rint(scaled)) < 0.499
+
+
+def _round_exactly(numbers: pa.Array, places: int) -> tuple[Any, Any, Any]:
+    """Do what :func:`_round_floats` does for integers or numerics."""
+    found = write_integers(decimal_arrays.round_to(decimal_arrays.shift(read_numerics(numbers), places), 0))
+    units = to_numbers(found)
+    return np.abs(units), units < 0, to_mask(found.is_valid()) | to_mask(numbers.is_null())
 
 
 def _format_shape(template: NumberTemplate, units: np.ndarray, *, is_negative: bool) -> Any:

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from cratepy.errors import RowDivisionByZero, SQLParseError
-from cratepy.functions.scalar.numbers.decimal_math import DECIMAL_FUNCTIONS
+from cratepy.functions.scalar.numbers.decimal_kernels import find_square_roots, numeric_kernel
+from cratepy.functions.scalar.numbers.decimal_math import DECIMAL_FUNCTIONS, RESULT_DIGITS
 from cratepy.functions.scalar.numbers.declaring import declare_math_function
 from cratepy.functions.scalar.numbers.numeric_kernels import double_kernel
 from cratepy.functions.signatures import Declaration, signatures
@@ -87,7 +89,7 @@ def _logarithm_row(_arguments: tuple[DataType, ...], result: DataType) -> Callab
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
     Declaration(
         name="sqrt",
-        arrow=double_kernel(lambda x: pc.sqrt(x)),
+        arrow=numeric_kernel(partial(find_square_roots, digits=RESULT_DIGITS), double_kernel(lambda x: pc.sqrt(x))),
         signatures=signatures("double -> double", "numeric -> numeric"),
         row_of=lambda _arguments, result: (
             (lambda value: numeric_text(DECIMAL_FUNCTIONS["sqrt"](decimal_of(value))))

@@ -13,11 +13,17 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+import numpy as np
+import pyarrow as pa
+
 from cratepy.errors import RowOverflow
+from cratepy.functions.kernel_utils import PartialResult, null_mask, to_numbers
+from cratepy.functions.scalar.numbers.decimal_kernels import numeric_kernel
 from cratepy.functions.scalar.numbers.numeric_kernels import make_rounding_kernel
-from cratepy.functions.signatures import Declaration, signatures
+from cratepy.functions.signatures import ArrowMaker, Declaration, signatures
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
+from cratepy.types.decimal_arrays import round_to
 from cratepy.types.sortable_numbers import FRACTION_DIGITS_MAX, WHOLE_DIGITS_MAX
 from cratepy.types.values import EXACT_CONTEXT, checked_integer, decimal_of, numeric_text
 
@@ -31,6 +37,8 @@ _ROUNDED: Final = (
 )
 #: More digits than a double has on either side of the decimal point.
 _DOUBLE_DIGITS_MAX: Final = 330
+#: The powers of ten that a double holds exactly.
+_EXACT_POWERS: Final = np.array([float(10**exponent) for exponent in range(23)])
 
 
 def _round_half_up(value: float) -> int:
@@ -75,16 +83,15 @@ def _rounding_sql(arguments: tuple[DataType, ...], result: DataType) -> str | No
     return "{0}" if arguments[0] == result else f"arrow_cast({{0}}, '{wider}')"
 
 
-def _rounding_arrow(
-    how: str,
-) -> Callable[[tuple[DataType, ...], DataType], Callable[..., Any] | None]:
-    """Return a factory of the Arrow kernel that rounds floats to integers in the mode ``how``."""
+def _rounding_arrow(how: str, mode: str) -> ArrowMaker:
+    """Return a factory of the Arrow kernel of a rounding function. ``how`` rounds floats and ``mode`` numerics."""
 
     def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
-        is_float = len(arguments) == 1 and arguments[0].kind in FLOAT_KINDS and result.is_integer
-        return make_rounding_kernel(how, result) if is_float else None
+        if len(arguments) == 2:
+            return _trunc_double_arrays
+        return make_rounding_kernel(how, result) if arguments[0].kind in FLOAT_KINDS and result.is_integer else None
 
-    return make
+    return numeric_kernel(lambda numbers, places=0: round_to(numbers, places, mode), make)
 
 
 def _round_numeric(value: str, digits: int, *, mode: str) -> str:
@@ -109,6 +116,21 @@ def _trunc_digits(value: float, digits: int) -> float:
     return float(decimal.Decimal(repr(value)).quantize(exponent, rounding=decimal.ROUND_DOWN, context=wide))
 
 
+def _trunc_double_arrays(doubles: pa.Array, digits: pa.Array) -> PartialResult:
+    """Apply :func:`_trunc_digits` to arrays, for the results that have at most 14 digits.
+
+    The shortest decimal of a double is less than such a short number exactly if the double is less than its double.
+    """
+    values, places = to_numbers(doubles), to_numbers(digits)
+    up, down = _EXACT_POWERS.take(places, mode="clip"), _EXACT_POWERS.take(-places, mode="clip")
+    with np.errstate(over="ignore", invalid="ignore"):
+        units = np.rint(np.abs(values) * up / down)
+        units -= np.abs(values) < units * down / up
+        found = np.copysign(units * down / up, values)
+    is_sure = (units < 1e14) & (places > -len(_EXACT_POWERS)) & (places < len(_EXACT_POWERS))
+    return PartialResult(pa.array(found, mask=null_mask(doubles, digits)), ~is_sure)
+
+
 def _declare_rounding_to_double(name: str, round_finite: Callable[[float], int], **implementation: Any) -> Declaration:
     """Declare a function that rounds a double to a whole number, which is a double too."""
     return Declaration(
@@ -128,7 +150,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures(*_ROUNDED, "numeric -> numeric"),
         row_of=_rounding_row(math.ceil, decimal.ROUND_CEILING),
         sql=_rounding_sql,
-        arrow=_rounding_arrow("ceil"),
+        arrow=_rounding_arrow("ceil", decimal.ROUND_CEILING),
         monotonic_argument=0,
     ),
     Declaration(
@@ -136,7 +158,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures(*_ROUNDED, "numeric -> numeric"),
         row_of=_rounding_row(math.floor, decimal.ROUND_FLOOR),
         sql=_rounding_sql,
-        arrow=_rounding_arrow("floor"),
+        arrow=_rounding_arrow("floor", decimal.ROUND_FLOOR),
         monotonic_argument=0,
     ),
     Declaration(
@@ -144,7 +166,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures(*_ROUNDED, "numeric -> numeric", "numeric,integer -> numeric"),
         row_of=_rounding_row(_round_half_up, decimal.ROUND_HALF_UP),
         sql=_rounding_sql,
-        arrow=_rounding_arrow("round"),
+        arrow=_rounding_arrow("round", decimal.ROUND_HALF_UP),
     ),
     Declaration(
         name="trunc",
@@ -153,7 +175,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         ),
         row_of=_rounding_row(math.trunc, decimal.ROUND_DOWN),
         sql=_rounding_sql,
-        arrow=_rounding_arrow("trunc"),
+        arrow=_rounding_arrow("trunc", decimal.ROUND_DOWN),
     ),
     *(_declare_rounding_to_double(name, getattr(math, name), sql=f"{name}({{0}})") for name in ("floor", "ceil")),
     _declare_rounding_to_double("trunc", math.trunc, arrow=lambda _arguments, _result: pc.trunc),

@@ -7,10 +7,13 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from cratepy.functions.scalar.numbers.arithmetic import can_overflow
+from cratepy.functions.scalar.numbers.decimal_kernels import numeric_kernel
 from cratepy.functions.scalar.numbers.numeric_kernels import checked_arithmetic, double_kernel
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types import lazy_compute as pc
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
+from cratepy.types.decimal_arrays import drop_signs
+from cratepy.types.decimal_conversion import from_integers
 from cratepy.types.values import checked_integer, decimal_of, numeric_text
 
 _SAME: Final = ("double", "real", "byte", "smallint", "integer", "bigint", "numeric")
@@ -36,7 +39,7 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures(*(f"{name} -> {name}" for name in _SAME)),
         row_of=_abs_row,
         sql=lambda _arguments, result: "abs({0})" if result.kind in FLOAT_KINDS else None,
-        arrow=checked_arithmetic("abs"),
+        arrow=numeric_kernel(drop_signs, checked_arithmetic("abs")),
         can_raise=can_overflow,
     ),
     Declaration(
@@ -47,6 +50,9 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
             if result.kind == TypeKind.NUMERIC
             else _sign
         ),
-        arrow=double_kernel(lambda x: pc.if_else(pc.equal(x, 0), x, pc.sign(x))),
+        arrow=numeric_kernel(
+            lambda numbers: from_integers(numbers.signs, numbers.is_known),
+            double_kernel(lambda x: pc.if_else(pc.equal(x, 0), x, pc.sign(x))),
+        ),
     ),
 )

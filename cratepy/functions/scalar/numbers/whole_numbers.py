@@ -14,8 +14,10 @@ import pyarrow as pa
 from cratepy.errors import RowDivisionByZero, RowOverflow
 from cratepy.functions.kernel_utils import PartialResult, null_mask, to_numbers
 from cratepy.functions.scalar.numbers.arithmetic import check_digit_limit
+from cratepy.functions.scalar.numbers.decimal_kernels import numeric_kernel
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.data_types import DataType, TypeKind, decimal_digits
+from cratepy.types.decimal_arrays import divide
 from cratepy.types.values import EXACT_CONTEXT, checked_integer, decimal_of, numeric_text, truncate_near_bigint
 
 #: The largest number whose factorial a numeric holds.
@@ -80,7 +82,12 @@ def _declare_common(name: str, compute: Callable[[int, int], int]) -> Declaratio
 
 
 DECLARATIONS: Final[tuple[Declaration, ...]] = (
-    Declaration(name="div", signatures=signatures("numeric,numeric -> numeric"), row=_divide_truncating),
+    Declaration(
+        name="div",
+        signatures=signatures("numeric,numeric -> numeric"),
+        row=_divide_truncating,
+        arrow=numeric_kernel(divide),
+    ),
     _declare_common("gcd", math.gcd),
     _declare_common("lcm", math.lcm),
     Declaration(name="factorial", signatures=signatures("bigint -> numeric"), row=_factorial, is_costly=True),
@@ -89,5 +96,6 @@ DECLARATIONS: Final[tuple[Declaration, ...]] = (
         signatures=signatures("numeric -> bigint"),
         row=lambda value: checked_integer(truncate_near_bigint(decimal_of(value)), TypeKind.BIGINT),
         sql=lambda arguments, _result: "arrow_cast({0}, 'Int64')" if decimal_digits(arguments[0]) is not None else None,
+        arrow=numeric_kernel(lambda numbers: numbers),
     ),
 )

@@ -18,8 +18,11 @@ import pyarrow as pa
 
 from cratepy.errors import SQLParseError
 from cratepy.functions.kernel_utils import PartialResult, is_repeated, null_mask, to_numbers
+from cratepy.functions.scalar.numbers.decimal_kernels import numeric_kernel
 from cratepy.functions.signatures import Declaration, signatures
 from cratepy.types.data_types import FLOAT_KINDS, DataType, TypeKind
+from cratepy.types.decimal_arrays import DecimalArray, divide, multiply, subtract
+from cratepy.types.decimal_conversion import from_integers, write_integers
 from cratepy.types.ordering import order_key
 from cratepy.types.values import EXACT_CONTEXT, checked_integer, decimal_of
 
@@ -74,10 +77,10 @@ def _find_bucket(value: _Number, start: _Number, end: _Number, count: int) -> in
     return min(int(count * (value - start) / (end - start) + 1), count)
 
 
-def _width_bucket_kernel(arguments: tuple[DataType, ...], _result: DataType) -> Callable[..., Any] | None:
+def _width_bucket_kernel(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
     """Return the kernel of ``width_bucket`` for numbers and timestamps, or None for other types."""
     if len(arguments) == 4:
-        return _find_float_buckets if arguments[0].kind == TypeKind.DOUBLE else None
+        return numeric_kernel(_find_numeric_buckets)(arguments, result) or _find_float_buckets
     kind = arguments[0]
     return _search_thresholds if kind.is_integer or kind.is_timestamp or kind.kind in FLOAT_KINDS else None
 
@@ -93,6 +96,15 @@ def _find_float_buckets(*arrays: pa.Array) -> PartialResult:
         inside = np.minimum(count * (value - start) / (end - start) + 1, count)
         buckets = np.where(value < start, 0, np.where(value >= end, count + 1, inside)).astype(np.int32)
     return PartialResult(pa.array(buckets, mask=null_mask(*arrays)), ~is_plain)
+
+
+def _find_numeric_buckets(value: DecimalArray, start: DecimalArray, end: DecimalArray, count: Any) -> DecimalArray:
+    """Compute ``width_bucket`` for arrays of numerics."""
+    distance, width = subtract(value, start), subtract(end, start)
+    counts = from_integers(count, (count > 0) & (count < _INTEGER_MAX))
+    passed = divide(multiply(distance, counts), width)
+    buckets = np.minimum(to_numbers(write_integers(passed).fill_null(_INTEGER_MAX)), count) + 1
+    return from_integers(buckets * (distance.signs * width.signs >= 0), passed.is_known)
 
 
 def _search_thresholds(values: pa.Array, lists: pa.Array) -> pa.Array | None:

@@ -1,0 +1,143 @@
+"""Computes exact sums, averages and variances of numerics over many ranges of rows, such as frames or groups.
+
+Exact numbers can be subtracted without loss, so the sum of a range is the difference of two running totals. Only the
+ranges that contain a number which is too long for :mod:`cratepy.types.decimal_arrays` are finished in Python.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from decimal import Decimal
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.aggregate.collectors import make_collector
+from cratepy.functions.kernel_utils import as_large_string, to_mask, to_numbers
+from cratepy.functions.scalar.numbers.arithmetic import QUOTIENT_DIGITS, decimal_quotient
+from cratepy.functions.scalar.numbers.decimal_kernels import find_square_roots
+from cratepy.functions.scalar.numbers.decimal_math import RESULT_DIGITS
+from cratepy.runtime.abandonment import end_if_abandoned
+from cratepy.types import lazy_compute as pc
+from cratepy.types.arrow import from_arrow, to_arrow
+from cratepy.types.data_types import DOUBLE, NUMERIC, DataType
+from cratepy.types.decimal_arrays import (
+    DecimalArray,
+    align,
+    carry,
+    count_places,
+    divide_to_digits,
+    find_exponents,
+    multiply,
+    subtract,
+)
+from cratepy.types.decimal_conversion import SLICE_ROWS, format_numbers, from_integers, read_numerics, write_numerics
+from cratepy.types.memory_checks import reserve
+from cratepy.types.sortable_numbers import decode_sortable
+from cratepy.types.values import EXACT_CONTEXT, numeric_text
+
+#: A variance is computed on arrays from numbers with at most so many digits before and after the point. The row
+#: function works with 76 digits, so it would round longer ones.
+_VARIANCE_WHOLE_DIGITS_MAX: Final = 20
+_VARIANCE_PLACES_MAX: Final = 44
+#: A variance has this many digits before its root is taken, or before it becomes a double.
+_VARIANCE_DIGITS: Final = 50
+
+
+class _RunningTotals:
+    """The sums of the numbers before each of some positions. ``read`` gives the terms of a slice of the values."""
+
+    def __init__(self, values: pa.Array, positions: Any, read: Callable[[pa.Array], DecimalArray]) -> None:
+        """The positions ascend from 0."""
+        parts, is_known = [], np.ones(len(values), bool)
+        for start in range(0, len(values), SLICE_ROWS):
+            end_if_abandoned()
+            terms = read(values.slice(start, SLICE_ROWS))
+            is_known[start : start + SLICE_ROWS] = terms.is_known
+            rows = slice(*positions.searchsorted([start, start + SLICE_ROWS], "right"))
+            totals = (terms.limbs * (terms.signs * terms.is_known)).cumsum(axis=1)
+            parts.append((rows, terms._replace(limbs=totals[:, np.append(positions[rows] - start - 1, -1)])))
+        self._point = max((part.point for _, part in parts), default=0)
+        whole_limbs = max((part.whole_limbs for _, part in parts), default=1)
+        self._totals, before = np.zeros((self._point + whole_limbs, len(positions)), np.int64), 0
+        for rows, part in parts:
+            totals = align(part, point=self._point, whole_limbs=whole_limbs) + before
+            self._totals[:, rows], before = totals[:, :-1], totals[:, -1:]
+        is_valid = to_mask(values.is_valid())
+        #: The number of values before each position, and the rows of those that the totals leave out.
+        self.counts = np.append(0, is_valid.cumsum())[positions]
+        self.long_rows = np.flatnonzero(is_valid & ~is_known)
+
+    def sum_between(self, starts: Any, ends: Any) -> DecimalArray:
+        """Return the sums between the positions with these indexes. A sum of no values is unknown."""
+        spare = np.zeros((2, len(starts)), np.int64)
+        limbs = carry(np.vstack([self._totals.take(ends, axis=1) - self._totals.take(starts, axis=1), spare]))
+        sums = DecimalArray(limbs, self._point, limbs[-1] < 0, self.counts[ends] > self.counts[starts])
+        return sums.with_limbs(carry(limbs * (1 - 2 * sums.is_negative)), self._point)
+
+
+def sum_numeric_ranges(values: pa.Array, starts: Any, ends: Any, *, is_average: bool) -> pa.Array:
+    """Return the sum or the average of the numerics of unknown size from each start up to its exclusive end."""
+    totals = _RunningTotals(values, np.arange(len(values) + 1), read_numerics)
+    long_before = _accumulate_long_numbers(as_large_string(values).take(totals.long_rows), len(starts))
+    found = [pa.nulls(0, pa.string_view())]
+    for first in range(0, len(starts), SLICE_ROWS):
+        end_if_abandoned()
+        low, high = starts[first : first + SLICE_ROWS], ends[first : first + SLICE_ROWS]
+        sums, counts = totals.sum_between(low, high), totals.counts[high] - totals.counts[low]
+        numbers = divide_to_digits(sums, from_integers(counts, counts > 0), QUOTIENT_DIGITS) if is_average else sums
+        results = write_numerics(numbers, NUMERIC)
+        low, high = totals.long_rows.searchsorted(low), totals.long_rows.searchsorted(high)
+        if (has_long := low < high).any():
+            shorts, texts = format_numbers(sums).to_pylist(), []
+            for row in np.flatnonzero(has_long):
+                long = EXACT_CONTEXT.subtract(long_before[high[row]], long_before[low[row]])
+                total = EXACT_CONTEXT.add(long, Decimal(shorts[row]))
+                texts.append(numeric_text(decimal_quotient(total, Decimal(int(counts[row]))) if is_average else total))
+            results = pc.replace_with_mask(results, has_long, to_arrow(texts, NUMERIC, for_storage=True))
+        found.append(results.cast(pa.string_view()))
+    return pa.concat_arrays(found)
+
+
+def _accumulate_long_numbers(numerics: pa.Array, result_count: int) -> list[Decimal]:
+    """Return running totals from 0 on. Raise CircuitBreaking if so many results of that length would be too large."""
+    totals, longest = [Decimal(0)], 0
+    for numeric in numerics:
+        end_if_abandoned()
+        if len(text := decode_sortable(numeric.as_py())) > longest:
+            longest = len(text)
+            reserve("sum", longest * result_count)
+        totals.append(EXACT_CONTEXT.add(totals[-1], Decimal(text)))
+    return totals
+
+
+def find_numeric_dispersions(name: str, argument: DataType, result: DataType, lists: pa.Array) -> pa.Array:
+    """Return the variance or the standard deviation of each list of numerics, from their sum and sum of squares."""
+    if not len(lists):
+        return to_arrow([], result)
+    values, groups = lists.flatten(), np.arange(len(lists))
+    bounds = np.append(0, to_numbers(pc.list_value_length(lists)).cumsum())
+    totals, squares = (_RunningTotals(values, bounds, read) for read in (_read_short, _read_squares))
+    counts, sums = np.diff(totals.counts), totals.sum_between(groups, groups + 1)
+    divisors = counts * (counts - name.endswith("_samp"))
+    is_short = np.diff(totals.long_rows.searchsorted(bounds)) == 0
+    scaled = multiply(squares.sum_between(groups, groups + 1), from_integers(counts, is_short))
+    deviations = subtract(scaled, multiply(sums, sums))
+    variances = divide_to_digits(deviations, from_integers(divisors, is_short), _VARIANCE_DIGITS)
+    numbers = find_square_roots(variances, RESULT_DIGITS) if name.startswith("stddev") else variances
+    found = format_numbers(numbers).cast(pa.float64()) if result == DOUBLE else write_numerics(numbers, result)
+    is_left, collect = (divisors > 0) & ~numbers.is_known, make_collector(name, (argument,), result)
+    rest = [collect(from_arrow(group.values, argument)) for group in lists.filter(is_left)]
+    return pc.replace_with_mask(found, is_left, to_arrow(rest, result, for_storage=True))
+
+
+def _read_short(values: pa.Array) -> DecimalArray:
+    numbers = read_numerics(values)
+    is_small = find_exponents(numbers) < _VARIANCE_WHOLE_DIGITS_MAX
+    return numbers.only_where(is_small & (count_places(numbers) <= _VARIANCE_PLACES_MAX))
+
+
+def _read_squares(values: pa.Array) -> DecimalArray:
+    numbers = _read_short(values)
+    return multiply(numbers, numbers)

@@ -1,0 +1,95 @@
+"""Builds the kernels of the functions of numerics from the operations of :mod:`cratepy.types.decimal_arrays`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+import numpy as np
+import pyarrow as pa
+
+from cratepy.functions.kernel_utils import PartialResult, null_mask, to_mask, to_numbers
+from cratepy.functions.signatures import ArrowMaker
+from cratepy.types.data_types import DataType, TypeKind
+from cratepy.types.decimal_arrays import (
+    DecimalArray,
+    add,
+    count_places,
+    divide,
+    estimate,
+    find_exponents,
+    multiply,
+    round_to,
+    shift,
+)
+from cratepy.types.decimal_conversion import (
+    ARRAY_ROWS_MIN,
+    compute_in_slices,
+    from_integers,
+    read_floats,
+    read_numerics,
+    write_integers,
+    write_numerics,
+)
+
+_GUARD_DIGITS: Final = 9
+
+
+def numeric_kernel(compute: Callable[..., Any], otherwise: ArrowMaker | None = None) -> ArrowMaker:
+    """Return a kernel factory that uses ``compute`` if the first argument is a numeric, and else ``otherwise``.
+
+    ``compute`` gets a DecimalArray for each numeric, and a NumPy array for each integer. It returns a DecimalArray,
+    whose unknown rows are left to the row function.
+    """
+
+    def make(arguments: tuple[DataType, ...], result: DataType) -> Callable[..., Any] | None:
+        if arguments[0].kind != TypeKind.NUMERIC:
+            return None if otherwise is None else otherwise(arguments, result)
+
+        def compute_slice(*arrays: pa.Array) -> pa.Array:
+            operands = (
+                read_numerics(array) if kind.kind == TypeKind.NUMERIC else to_numbers(array).astype(np.int64)
+                for array, kind in zip(arrays, arguments, strict=True)
+            )
+            found, nulls = compute(*operands), null_mask(*arrays)
+            found = found if nulls is None else found.only_where(~nulls)
+            return write_integers(found) if result.is_integer else write_numerics(found, result)
+
+        def kernel(*arrays: pa.Array) -> PartialResult | None:
+            if len(arrays[0]) < ARRAY_ROWS_MIN:
+                return None
+            values, nulls = compute_in_slices(compute_slice, *arrays), null_mask(*arrays)
+            is_unknown = to_mask(values.is_null())
+            return PartialResult(values, is_unknown if nulls is None else is_unknown & ~nulls)
+
+        return kernel
+
+    return make
+
+
+def raise_to_small_powers(bases: DecimalArray, exponents: DecimalArray, digits: int) -> DecimalArray:
+    """Raise to positive whole powers by repeated squaring. A result that may have more than ``digits`` is unknown."""
+    counts = to_numbers(write_integers(exponents)).clip(0, digits + 1)
+    lengths = np.maximum(find_exponents(bases), 0) + 1 + np.maximum(count_places(bases), 0)
+    is_known = bases.is_known & (count_places(exponents) <= 0) & (counts > 0) & (counts * lengths <= digits)
+    counts = counts * is_known
+    found = from_integers(np.ones_like(counts), is_known)
+    for bit in reversed(range(int(counts.max()).bit_length())):
+        is_set = counts >> bit & 1
+        factors = add(multiply(bases, from_integers(is_set, is_known)), from_integers(1 - is_set, is_known))
+        found = multiply(multiply(found, found), factors)
+    return found
+
+
+def find_square_roots(numbers: DecimalArray, digits: int) -> DecimalArray:
+    """Return square roots that are rounded half up to at most 34 digits. That of a negative number is unknown."""
+    is_positive, is_known = numbers.signs > 0, numbers.is_known & (numbers.signs >= 0)
+    roots = read_floats(pa.array(np.where(is_positive, np.sqrt(estimate(numbers)), 1)))
+    half, least = shift(from_integers(np.full(len(is_known), 5), is_known), -1), find_exponents(roots).min()
+    # Each step of Newton's method doubles the 14 digits of the estimate that are certainly right.
+    for right_digits in (24, 46):
+        roots = multiply(add(roots, divide(numbers, roots, right_digits - least)), half)
+    roots = roots.with_limbs(roots.limbs * is_positive, roots.point)
+    places = digits - 1 - find_exponents(roots)
+    # Near a tie, the remaining error could decide. Such a root ends one digit later once that error is rounded off.
+    return round_to(roots, places).only_where(count_places(round_to(roots, places + _GUARD_DIGITS)) != places + 1)
